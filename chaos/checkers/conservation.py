@@ -6,10 +6,20 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from chaos.checkers.history import Ending, FinalState, History, Op, Violation, asked_items, born, completions, granted
+from chaos.checkers.history import (
+    Ending,
+    FinalState,
+    History,
+    Op,
+    Violation,
+    added_items,
+    completions,
+    granted,
+    requested_items,
+)
+from chaos.checkers.item_history import canonical
 from chaos.checkers.item_model import FINAL
-from chaos.checkers.life import canonical
-from chaos.checkers.run import WHOLE, Run
+from chaos.checkers.run_settings import MOST_PERMISSIVE, RunSettings
 
 TOKENS_PER_ENTRY = 4096
 """The REST contract defines a token as the log entry's index times this, plus the position in the entry."""
@@ -30,73 +40,75 @@ class Totals:
     violations: list[Violation] = field(default_factory=list)
 
 
-def judge(history: History, finals: Sequence[FinalState], run: Run = WHOLE) -> Totals:
+def analyze(history: History, finals: Sequence[FinalState], run: RunSettings = MOST_PERMISSIVE) -> Totals:
     """Run the conservation checks. Without final reads, only the history is checked."""
     totals = Totals()
-    totals.violations += one_completion(history, finals, run)
-    totals.violations += tokens_rise(history)
-    totals.violations += one_grant_a_token(history)
-    totals.violations += one_effect_a_key(history, run)
+    totals.violations += completed_once(history, finals, run)
+    totals.violations += tokens_increase(history)
+    totals.violations += one_grant_per_token(history)
+    totals.violations += one_effect_per_key(history, run)
     if finals:
-        _adds(history, finals, totals)
-        totals.violations += histories_in_order(finals)
+        _check_adds(history, finals, totals)
+        totals.violations += attempts_in_order(finals)
     return totals
 
 
-def check(history: History, finals: Sequence[FinalState], run: Run = WHOLE) -> list[Violation]:
-    return judge(history, finals, run).violations
+def check(history: History, finals: Sequence[FinalState], run: RunSettings = MOST_PERMISSIVE) -> list[Violation]:
+    return analyze(history, finals, run).violations
 
 
-def _adds(history: History, finals: Sequence[FinalState], totals: Totals) -> None:
+def _check_adds(history: History, finals: Sequence[FinalState], totals: Totals) -> None:
     answered: dict[str, Op] = {}
-    asked: dict[str, Op] = {}
-    nameless = 0
+    requested: dict[str, Op] = {}
+    adds_without_id = 0
     for op in history:
-        for name, _, _ in born(op):
+        for name, _, _ in added_items(op):
             answered.setdefault(name.lower(), op)
         if op.ending is Ending.UNKNOWN:
-            for one in asked_items(op):
+            for one in requested_items(op):
                 if one.get("work_id") is not None:
-                    asked.setdefault(one["work_id"].lower(), op)
+                    requested.setdefault(one["work_id"].lower(), op)
                 else:
-                    nameless += 1
+                    adds_without_id += 1
     totals.acknowledged = len(answered)
     for state in finals:
-        there = state.items.keys() | state.archived.keys()
+        present = state.items.keys() | state.archived.keys()
         for name, op in answered.items():
-            if name not in there:
+            if name not in present:
                 totals.lost.append(name)
-                told = f"{name} was acknowledged at {op.returned_s:.3f} s but is missing on {state.node} at the end"
-                totals.violations.append(Violation("lost_add", told, (op,)))
+                message = f"{name} was acknowledged at {op.returned_s:.3f} s but is missing on {state.node} at the end"
+                totals.violations.append(Violation("lost_add", message, (op,)))
     everywhere = {name for state in finals for name in state.items.keys() | state.archived.keys()}
     for op in history:
         if op.ending is not Ending.NOT_APPLIED:
             continue
-        for name in {str(one.get("work_id", "")).lower() for one in asked_items(op)}:
-            if name in everywhere and name not in answered and name not in asked:
-                told = f"item {name} exists, although every request to add it was reported as not applied"
-                totals.violations.append(Violation("applied_after_all", told, (op,)))
-                asked[name] = op
-    unnamed = sorted(everywhere - answered.keys() - asked.keys())
-    totals.recovered = sorted(everywhere & (asked.keys() - answered.keys()))
-    if len(unnamed) <= nameless:
+        for name in {str(one.get("work_id", "")).lower() for one in requested_items(op)}:
+            if name in everywhere and name not in answered and name not in requested:
+                message = f"item {name} exists, although every request to add it was reported as not applied"
+                totals.violations.append(Violation("applied_after_all", message, (op,)))
+                requested[name] = op
+    unnamed = sorted(everywhere - answered.keys() - requested.keys())
+    totals.recovered = sorted(everywhere & (requested.keys() - answered.keys()))
+    if len(unnamed) <= adds_without_id:
         totals.recovered += unnamed
         return
     totals.unexpected = unnamed
-    told = (
-        f"{len(unnamed)} items exist that no add requested by id ({', '.join(unnamed[:8])}), but only {nameless} adds "
-        "without an id have an unknown outcome: at least one item was added twice or never requested"
+    message = (
+        f"{len(unnamed)} items exist that no add requested by id ({', '.join(unnamed[:8])}), but only "
+        f"{adds_without_id} adds without an id have an unknown outcome: an item was added twice or never requested"
     )
-    totals.violations.append(Violation("unexpected_item", told))
+    totals.violations.append(Violation("unexpected_item", message))
 
 
-def one_completion(history: History, finals: Iterable[FinalState], run: Run = WHOLE) -> list[Violation]:
+def completed_once(
+    history: History, finals: Iterable[FinalState], run: RunSettings = MOST_PERMISSIVE
+) -> list[Violation]:
     """Check that each item is completed by at most one granted token, and ends with the acknowledged result."""
     violations = []
     accepted: dict[str, tuple[int, Op]] = {}
     results: dict[str, set[str | None]] = {}
     # An id that was reused for a second item is checked only for linearizability.
-    other_life = _reused(history, run) | {
+    reused_ids = _reused(history, run) | {
         op.args["work_id"].lower() for op in history.of("retry") if op.args.get("work_id") is not None
     }
     lost_claims = [op.invoked_s for op in history.of("claim") if op.ending is Ending.UNKNOWN]
@@ -114,38 +126,40 @@ def one_completion(history: History, finals: Iterable[FinalState], run: Run = WH
             if ending != Ending.DONE.value:
                 continue
             first = accepted.setdefault(key, (token, op))
-            if first[0] != token and key not in other_life:
-                told = f"item {name} was completed twice, with fencing tokens {first[0]} and {token}"
-                violations.append(Violation("double_completion", told, (first[1], op)))
+            if first[0] != token and key not in reused_ids:
+                message = f"item {name} was completed twice, with fencing tokens {first[0]} and {token}"
+                violations.append(Violation("double_completion", message, (first[1], op)))
             if (
                 (key, token) not in grants
                 and (key, token) not in seen
                 and not any(s <= op.invoked_s for s in lost_claims)
             ):
-                told = f"item {name} was completed with fencing token {token}, which no claim was granted"
-                violations.append(Violation("completed_unclaimed", told, (op,)))
+                message = f"item {name} was completed with fencing token {token}, which no claim was granted"
+                violations.append(Violation("completed_unclaimed", message, (op,)))
     for state in finals:
         for name, (_, op) in accepted.items():
             item = state.items.get(name) or state.archived.get(name)
-            if item is None or name in other_life:
+            if item is None or name in reused_ids:
                 continue
             if item["state"] != "COMPLETED":
-                told = f"{name} was acknowledged as completed, but its final state on {state.node} is {item['state']}"
-                violations.append(Violation("lost_completion", told, (op,)))
+                message = (
+                    f"{name} was acknowledged as completed, but its final state on {state.node} is {item['state']}"
+                )
+                violations.append(Violation("lost_completion", message, (op,)))
             elif "result" in item and canonical(item["result"]) not in results[name]:
-                told = f"item {name} on {state.node} has a result that no client sent: {item.get('result')}"
-                violations.append(Violation("foreign_result", told, (op,)))
+                message = f"item {name} on {state.node} has a result that no client sent: {item.get('result')}"
+                violations.append(Violation("foreign_result", message, (op,)))
     return violations
 
 
-def _reused(history: History, run: Run) -> set[str]:
+def _reused(history: History, run: RunSettings) -> set[str]:
     """Return the ids that may have been reused, by another add or by a retry after the first item was retired."""
     keys: dict[str, set[str]] = {}
     first_s: dict[str, float] = {}
     for op in history:
-        names = [name for name, status, _ in born(op) if status == "added"]
+        names = [name for name, status, _ in added_items(op) if status == "added"]
         if op.ending is Ending.UNKNOWN:
-            names = [one["work_id"] for one in asked_items(op) if one.get("work_id") is not None]
+            names = [one["work_id"] for one in requested_items(op) if one.get("work_id") is not None]
         for name in names:
             is_first = name.lower() not in first_s
             began_s = first_s.setdefault(name.lower(), op.invoked_s)
@@ -159,7 +173,7 @@ def _completed(op: Op) -> list[dict[str, Any]]:
     return [op.args] if op.verb == "complete" else list(op.args["items"])
 
 
-def tokens_rise(history: History) -> list[Violation]:
+def tokens_increase(history: History) -> list[Violation]:
     """Check that a claim invoked after another claim returned gets a higher token for the same item."""
     violations = []
     newest: dict[str, list[tuple[int, Op]]] = {}
@@ -171,14 +185,14 @@ def tokens_rise(history: History) -> list[Violation]:
             repeated.add((op.key, name.lower(), token))
             for before_token, before in newest.setdefault(name.lower(), []):
                 assert before.returned_s is not None
-                if before.returned_s < history.first_call_s(op) and before_token >= token:
-                    told = f"the fencing token of {name} did not increase: {token} was granted after {before_token}"
-                    violations.append(Violation("token_fell", told, (before, op)))
+                if before.returned_s < history.first_invoked_s(op) and before_token >= token:
+                    message = f"the fencing token of {name} did not increase: {token} was granted after {before_token}"
+                    violations.append(Violation("token_fell", message, (before, op)))
             newest[name.lower()].append((token, op))
     return violations
 
 
-def one_grant_a_token(history: History) -> list[Violation]:
+def one_grant_per_token(history: History) -> list[Violation]:
     """Check that no two claims get the same token of an item. Retries with one idempotency key count as one claim."""
     violations = []
     holders: dict[tuple[str, int], Op] = {}
@@ -186,12 +200,12 @@ def one_grant_a_token(history: History) -> list[Violation]:
         for name, token in granted(op):
             first = holders.setdefault((name.lower(), token), op)
             if first is not op and (first.key is None or first.key != op.key):
-                told = f"fencing token {token} of item {name} was granted to two different claims"
-                violations.append(Violation("token_shared", told, (first, op)))
+                message = f"fencing token {token} of item {name} was granted to two different claims"
+                violations.append(Violation("token_shared", message, (first, op)))
     return violations
 
 
-def one_effect_a_key(history: History, run: Run = WHOLE) -> list[Violation]:
+def one_effect_per_key(history: History, run: RunSettings = MOST_PERMISSIVE) -> list[Violation]:
     """Check that all acknowledged requests with one idempotency key report the same effect."""
     violations = []
     first: dict[str, Op] = {}
@@ -203,35 +217,35 @@ def one_effect_a_key(history: History, run: Run = WHOLE) -> list[Violation]:
         before = first.setdefault(op.key, op)
         if before is op or before.verb != op.verb or op.returned_s is None:
             continue
-        life_s = run.key_grace_s if op.verb == "claim" else run.retention_s
-        if op.returned_s >= before.invoked_s + life_s:
+        lifetime_s = run.key_grace_s if op.verb == "claim" else run.retention_s
+        if op.returned_s >= before.invoked_s + lifetime_s:
             continue  # The key may have expired.
-        names, names_before = ([name for name, _, _ in born(one)] for one in (op, before))
+        names, names_before = ([name for name, _, _ in added_items(one)] for one in (op, before))
         if op.verb in ("add", "add_batch") and names != names_before:
-            told = f"idempotency key {op.key} added {', '.join(names_before)} and later {', '.join(names)}"
-            violations.append(Violation("key_forgotten", told, (before, op)))
+            message = f"idempotency key {op.key} added {', '.join(names_before)} and later {', '.join(names)}"
+            violations.append(Violation("key_forgotten", message, (before, op)))
         if op.verb == "claim":
             # A retry returns the remaining leases of the first grant, which was one log entry.
             entries = {token // TOKENS_PER_ENTRY for one in (before, op) for _, token in granted(one)}
             if len(entries) > 1:
-                told = f"idempotency key {op.key} got two different grants: {granted(before)} and {granted(op)}"
-                violations.append(Violation("key_forgotten", told, (before, op)))
+                message = f"idempotency key {op.key} got two different grants: {granted(before)} and {granted(op)}"
+                violations.append(Violation("key_forgotten", message, (before, op)))
     return violations
 
 
-def histories_in_order(finals: Iterable[FinalState]) -> list[Violation]:
+def attempts_in_order(finals: Iterable[FinalState]) -> list[Violation]:
     """Check that fencing tokens increase in each item's list of attempts, and that at most one attempt completed."""
     violations = []
     for state in finals:
         for name, item in (*state.items.items(), *state.archived.items()):
             tokens = [entry["token"] for entry in item.get("history", ())]
             if sorted(tokens) != tokens:
-                told = f"the attempts of item {name} on {state.node} have fencing tokens out of order: {tokens}"
-                violations.append(Violation("token_fell", told))
+                message = f"the attempts of item {name} on {state.node} have fencing tokens out of order: {tokens}"
+                violations.append(Violation("token_fell", message))
             completed = [entry["token"] for entry in item.get("history", ()) if entry["outcome"] == "completed"]
             if len(completed) > 1:
-                told = f"item {name} on {state.node} has several completed attempts, with tokens {completed}"
-                violations.append(Violation("double_completion", told))
+                message = f"item {name} on {state.node} has several completed attempts, with tokens {completed}"
+                violations.append(Violation("double_completion", message))
     return violations
 
 
@@ -242,6 +256,6 @@ def unfinished(finals: Iterable[FinalState]) -> list[Violation]:
         left = {name: item["state"] for name, item in state.items.items() if item["state"] not in FINAL}
         if left:
             shown = ", ".join(f"{name} {at}" for name, at in sorted(left.items())[:8])
-            told = f"{len(left)} items are unfinished on {state.node} after the queue should have drained: {shown}"
-            violations.append(Violation("unfinished", told))
+            message = f"{len(left)} items are unfinished on {state.node} after the queue should have drained: {shown}"
+            violations.append(Violation("unfinished", message))
     return violations

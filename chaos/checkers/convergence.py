@@ -20,11 +20,11 @@ def same_digest(finals: Sequence[FinalState]) -> list[Violation]:
     for state in finals:
         other = first.setdefault(state.index, state)
         if other.digest != state.digest:
-            told = (
+            message = (
                 f"{other.node} and {state.node} both applied entry {state.index} but their states differ: digests "
                 f"{other.digest[:12]}… and {state.digest[:12]}…; {_difference(other, state)}"
             )
-            violations.append(Violation("diverged", told))
+            violations.append(Violation("diverged", message))
     return violations
 
 

@@ -120,37 +120,39 @@ class Op:
         """The error code, if the operation was rejected."""
         return str(self.answer["code"]) if self.is_refused and self.answer is not None else None
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """Format the operation as one readable line."""
-        asked = ", ".join(f"{name}={_plain(value)}" for name, value in self.args.items() if name not in QUIET)
+        requested = ", ".join(
+            f"{name}={_without_hidden(value)}" for name, value in self.args.items() if name not in HIDDEN_ARGS
+        )
         until = "…" if self.returned_s is None else f"{self.returned_s:.3f}"
         ending = self.ending.value if self.code is None else f"refused ({self.code})"
-        said = "" if not self.is_done or self.answer is None else f": {_short(self.answer)}"
+        response = "" if not self.is_done or self.answer is None else f": {_format_response(self.answer)}"
         times = f"[{self.invoked_s:.3f}–{until} s]"
-        return f"{times} {self.client}#{self.number} at {self.node}: {self.verb}({asked}) {ending}{said}"
+        return f"{times} {self.client}#{self.number} at {self.node}: {self.verb}({requested}) {ending}{response}"
 
 
-QUIET = frozenset({"config", "result", "work_type", "priority", "consistency"})
+HIDDEN_ARGS = frozenset({"config", "result", "work_type", "priority", "consistency"})
 """Arguments that are omitted when an operation is printed."""
 
 
-def _plain(value: Any) -> Any:
+def _without_hidden(value: Any) -> Any:
     if isinstance(value, dict):
-        return {name: one for name, one in value.items() if name not in QUIET}
-    return [_plain(one) for one in value] if isinstance(value, list) else value
+        return {name: one for name, one in value.items() if name not in HIDDEN_ARGS}
+    return [_without_hidden(one) for one in value] if isinstance(value, list) else value
 
 
-def _short(answer: dict[str, Any]) -> str:
+def _format_response(answer: dict[str, Any]) -> str:
     """Format the fields of a response that the checkers use."""
-    told = []
+    parts = []
     for name, value in answer.items():
         if name == "lease":
-            told.append(f"lease={value['token'] if value else None}")
+            parts.append(f"lease={value['token'] if value else None}")
         elif name in ("items", "leases"):
-            told.append(f"{name}=[{'; '.join(_short(one) for one in value)}]")
+            parts.append(f"{name}=[{'; '.join(_format_response(one) for one in value)}]")
         elif name in ("work_id", "status", "state", "attempt", "ok", "code", "cancel", "result", "spawned", "then"):
-            told.append(f"{name}={value}")
-    return " ".join(told)
+            parts.append(f"{name}={value}")
+    return " ".join(parts)
 
 
 def granted(op: Op) -> list[tuple[str, int]]:
@@ -161,7 +163,7 @@ def granted(op: Op) -> list[tuple[str, int]]:
     return [(item["work_id"], item["lease"]["token"]) for item in op.answer["items"]]
 
 
-def asked_items(op: Op) -> list[dict[str, Any]]:
+def requested_items(op: Op) -> list[dict[str, Any]]:
     """Return the items that an add, a batch add or a completion asks to add, in order."""
     if op.verb == "add":
         return [op.args]
@@ -173,7 +175,7 @@ def asked_items(op: Op) -> list[dict[str, Any]]:
     return []
 
 
-def born(op: Op) -> list[tuple[str, str, dict[str, Any]]]:
+def added_items(op: Op) -> list[tuple[str, str, dict[str, Any]]]:
     """Return (work_id, status, requested fields) for each item that a successful operation added or found.
 
     The status is ``added`` or ``exists``. Items spawned by a completion count as ``exists``, because the response does
@@ -185,13 +187,15 @@ def born(op: Op) -> list[tuple[str, str, dict[str, Any]]]:
         return [(op.answer["work_id"], op.answer["status"], op.args)]
     if op.verb == "add_batch":
         pairs = zip(op.answer["items"], op.args["items"], strict=True)
-        return [(answer["work_id"], answer["status"], asked) for answer, asked in pairs]
+        return [(answer["work_id"], answer["status"], requested) for answer, requested in pairs]
     if op.verb == "complete":
         then = op.answer.get("then")
         names = [*op.answer.get("spawned", ()), *([then] if then is not None else [])]
-        asked = asked_items(op)
+        requested = requested_items(op)
         # A retry with a different body gets the response of the first request.
-        return [(name, "exists", asked[number] if number < len(asked) else {}) for number, name in enumerate(names)]
+        return [
+            (name, "exists", requested[number] if number < len(requested) else {}) for number, name in enumerate(names)
+        ]
     return []
 
 
@@ -201,13 +205,13 @@ def completions(op: Op) -> list[tuple[str, int, str]]:
         return [(op.args["work_id"], op.args["token"], op.ending.value)]
     if op.verb != "complete_batch":
         return []
-    asked = [(one["work_id"], one["token"]) for one in op.args["items"]]
+    requested = [(one["work_id"], one["token"]) for one in op.args["items"]]
     if not op.is_done or op.answer is None:
-        return [(*one, op.ending.value) for one in asked]
+        return [(*one, op.ending.value) for one in requested]
     endings = [
         Ending.DONE.value if answer["status"] == "completed" else Ending.REFUSED.value for answer in op.answer["items"]
     ]
-    return [(*one, ending) for one, ending in zip(asked, endings, strict=True)]
+    return [(*one, ending) for one, ending in zip(requested, endings, strict=True)]
 
 
 class History:
@@ -234,7 +238,7 @@ class History:
         """Return a history of only the operations with these verbs."""
         return History(op for op in self.ops if op.verb in verbs)
 
-    def first_call_s(self, op: Op) -> float:
+    def first_invoked_s(self, op: Op) -> float:
         """Return when the operation's idempotency key was first sent. The operation cannot take effect earlier."""
         return op.invoked_s if op.key is None else self._called_s[op.key]
 
@@ -283,9 +287,9 @@ class Violation:
 
     rule: str
     """A short name, such as ``lost_add``."""
-    told: str
+    message: str
     ops: tuple[Op, ...] = ()
     """The operations involved, in invocation order."""
 
     def __str__(self) -> str:
-        return "\n    ".join((f"{self.rule}: {self.told}", *(op.told() for op in self.ops)))
+        return "\n    ".join((f"{self.rule}: {self.message}", *(op.describe() for op in self.ops)))

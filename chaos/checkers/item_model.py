@@ -1,11 +1,11 @@
 """A sequential model of one work item: the state changes and responses that each operation allows.
 
 The model follows the REST contract, not the implementation. It has no clock: a lease may expire at any moment
-(``by_itself``), and ``leases.py`` checks whether it expired too early. A state therefore has several successors. An
-operation is legal if one successor gives the observed response.
+(``spontaneous_steps``), and ``leases.py`` checks whether it expired too early. A state therefore has several
+successors. An operation is legal if one successor gives the observed response.
 
 A claim may grant a lease whose fencing token no client sees, because the response was lost or the lease ended before
-the response was built. The model stores such a token as ``GUESS``, and knows only that it is above ``floor``.
+the response was built. The model stores such a token as ``UNSEEN_TOKEN``, and knows only that it is above ``floor``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-GUESS = -1
+UNSEEN_TOKEN = -1
 """The placeholder for a fencing token that no client has seen."""
 
 FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
@@ -28,7 +28,7 @@ class Spec(NamedTuple):
     depends: bool = False
     may_retire: bool = True
     """Whether the run is longer than the retention of final items."""
-    may_be_freed: bool = False
+    workers_reregister: bool = False
     """Whether workers register again during the run, which frees the leases of their previous incarnation."""
 
 
@@ -42,7 +42,7 @@ class ItemState(NamedTuple):
     """A lower bound: every future fencing token is greater than this value."""
     token: int = 0
     """The token of the newest grant, or 0."""
-    verdict: str = ""
+    lease_outcome: str = ""
     """The outcome of the newest lease; empty while the lease is active."""
     was_started: bool = False
     attempt: int = 0
@@ -54,7 +54,7 @@ class ItemState(NamedTuple):
     """The idempotency key of the add."""
 
     @property
-    def is_held(self) -> bool:
+    def is_stored(self) -> bool:
         return self.state != "ABSENT" and not self.is_retired
 
     @property
@@ -79,7 +79,7 @@ class Event(NamedTuple):
     invoked_s: float
     returned_s: float
     """Infinite if the operation may take effect at any later time."""
-    is_certain: bool
+    is_required: bool
     """True if the operation must appear in the linearization. An indeterminate operation may be omitted."""
     token: int = 0
     answers: frozenset[str] | None = None
@@ -97,214 +97,229 @@ Step = tuple[ItemState, str]
 """One outcome of an operation: (next state, response)."""
 
 
-def by_itself(at: ItemState, spec: Spec, may_be_granted: bool) -> Iterator[ItemState]:
+def spontaneous_steps(current: ItemState, spec: Spec, may_be_granted: bool) -> Iterator[ItemState]:
     """Yield the states reachable through time-outs, dependencies and, if ``may_be_granted``, unobserved claims."""
-    if at.is_retired:
+    if current.is_retired:
         return
-    if at.state == "PENDING":
+    if current.state == "PENDING":
         if may_be_granted:
-            yield at._replace(
-                state="ASSIGNED", floor=max(at.floor, at.token), token=GUESS, verdict="", was_started=False
+            yield current._replace(
+                state="ASSIGNED",
+                floor=max(current.floor, current.token),
+                token=UNSEEN_TOKEN,
+                lease_outcome="",
+                was_started=False,
             )
-    elif at.state in LEASED:
-        yield from _lease_ends(at, spec)
-    elif at.state == "BLOCKED":
-        yield at._replace(state="PENDING")
-        yield _cancelled(at)
-    elif at.is_final and spec.may_retire:
-        yield at._replace(is_retired=True)
+    elif current.state in LEASED:
+        yield from _after_lease_end(current, spec)
+    elif current.state == "BLOCKED":
+        yield current._replace(state="PENDING")
+        yield _cancelled(current)
+    elif current.is_final and spec.may_retire:
+        yield current._replace(is_retired=True)
 
 
-def _lease_ends(at: ItemState, spec: Spec) -> Iterator[ItemState]:
-    verdicts = ["expired"]
-    if spec.may_be_freed:
-        verdicts.append("superseded")
-    if at.state == "ASSIGNED":
-        yield from (at._replace(state="PENDING", verdict=verdict) for verdict in verdicts)
+def _after_lease_end(current: ItemState, spec: Spec) -> Iterator[ItemState]:
+    lease_outcomes = ["expired"]
+    if spec.workers_reregister:
+        lease_outcomes.append("superseded")
+    if current.state == "ASSIGNED":
+        yield from (current._replace(state="PENDING", lease_outcome=lease_outcome) for lease_outcome in lease_outcomes)
         return
     if spec.has_timeout:
-        verdicts.append("timeout")
-    yield from (_spent(at, spec, verdict) for verdict in verdicts)
+        lease_outcomes.append("timeout")
+    yield from (_after_attempt(current, spec, lease_outcome) for lease_outcome in lease_outcomes)
 
 
-def _spent(at: ItemState, spec: Spec, verdict: str, *, verb: str = "", is_last: bool = False) -> ItemState:
-    is_spent = at.verdict == "expired" and at.was_started
-    attempt = at.attempt if is_spent else at.attempt + 1
+def _after_attempt(
+    current: ItemState, spec: Spec, lease_outcome: str, *, verb: str = "", is_last: bool = False
+) -> ItemState:
+    is_counted = current.lease_outcome == "expired" and current.was_started
+    attempt = current.attempt if is_counted else current.attempt + 1
     if is_last or attempt >= spec.max_attempts:
-        return at._replace(state="FAILED", attempt=attempt, verdict="failed" if verb else verdict, end_verb=verb)
-    return at._replace(state="PENDING", attempt=attempt, verdict="retry" if verb else verdict)
+        return current._replace(
+            state="FAILED", attempt=attempt, lease_outcome="failed" if verb else lease_outcome, end_verb=verb
+        )
+    return current._replace(state="PENDING", attempt=attempt, lease_outcome="retry" if verb else lease_outcome)
 
 
-def _cancelled(at: ItemState) -> ItemState:
-    verdict = "cancelled" if at.token and at.verdict in ("", "expired") else at.verdict
-    return at._replace(state="CANCELLED", verdict=verdict, end_verb="")
+def _cancelled(current: ItemState) -> ItemState:
+    lease_outcome = "cancelled" if current.token and current.lease_outcome in ("", "expired") else current.lease_outcome
+    return current._replace(state="CANCELLED", lease_outcome=lease_outcome, end_verb="")
 
 
-def outcomes(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
+def outcomes(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
     """Yield every possible outcome of the operation in this state."""
     if event.verb == "read":
-        return _read(at, event)
+        return _read(current, event)
     if event.verb in ("add", "exists"):
-        return _add(at, event, spec)
+        return _add(current, event, spec)
     if event.verb == "grant":
-        return _grant(at, event)
+        return _grant(current, event)
     if event.verb in ("cancel", "cancel_group"):
-        return _cancel(at, event)
+        return _cancel(current, event)
     if event.verb in ("retry", "retry_group"):
-        return _retry(at, event, spec)
-    return _by_token(at, event, spec)
+        return _retry(current, event, spec)
+    return _by_token(current, event, spec)
 
 
-def fits(at: ItemState, event: Event, spec: Spec) -> Iterator[ItemState]:
+def steps(current: ItemState, event: Event, spec: Spec) -> Iterator[ItemState]:
     """Yield the next states of the outcomes that match the observed response."""
-    for after, told in outcomes(at, event, spec):
-        if event.answers is None or told in event.answers:
+    for after, response in outcomes(current, event, spec):
+        if event.answers is None or response in event.answers:
             yield after
 
 
-def _read(at: ItemState, event: Event) -> Iterator[Step]:
+def _read(current: ItemState, event: Event) -> Iterator[Step]:
     view = event.view
     if view is None:
-        if not at.is_held:
-            yield at, "not_found"
+        if not current.is_stored:
+            yield current, "not_found"
         return
-    if at.state != view.state:
+    if current.state != view.state:
         return
-    if view.attempt is not None and at.attempt != view.attempt:
+    if view.attempt is not None and current.attempt != view.attempt:
         return
-    if at.state == "COMPLETED" and view.result is not None and at.result is not None and at.result != view.result:
+    if (
+        current.state == "COMPLETED"
+        and view.result is not None
+        and current.result is not None
+        and current.result != view.result
+    ):
         return
-    if at.state in LEASED and view.token is not None:
-        yield from ((same, "shown") for same in _same_token(at, view.token))
+    if current.state in LEASED and view.token is not None:
+        yield from ((same, "shown") for same in _same_token(current, view.token))
     else:
-        yield at, "shown"
+        yield current, "shown"
 
 
-def _add(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
-    if at.is_held:
-        yield at, "exists"
-        if event.key is not None and event.key == at.key:
+def _add(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
+    if current.is_stored:
+        yield current, "exists"
+        if event.key is not None and event.key == current.key:
             # A retry gets the first response again.
-            yield at, "added"
+            yield current, "added"
         return
-    fresh = ItemState("PENDING", floor=max(at.floor, at.token), key=event.key)
-    told = "exists" if event.verb == "exists" else "added"
-    yield fresh, told
+    fresh = ItemState("PENDING", floor=max(current.floor, current.token), key=event.key)
+    response = "exists" if event.verb == "exists" else "added"
+    yield fresh, response
     if spec.depends:
-        yield fresh._replace(state="BLOCKED"), told
-        yield fresh._replace(state="CANCELLED"), told
+        yield fresh._replace(state="BLOCKED"), response
+        yield fresh._replace(state="CANCELLED"), response
 
 
-def _grant(at: ItemState, event: Event) -> Iterator[Step]:
-    if at.state == "PENDING" and event.token > max(at.floor, at.token):
+def _grant(current: ItemState, event: Event) -> Iterator[Step]:
+    if current.state == "PENDING" and event.token > max(current.floor, current.token):
         yield (
-            at._replace(state="ASSIGNED", floor=event.token, token=event.token, verdict="", was_started=False),
+            current._replace(
+                state="ASSIGNED", floor=event.token, token=event.token, lease_outcome="", was_started=False
+            ),
             "granted",
         )
 
 
-def _cancel(at: ItemState, event: Event) -> Iterator[Step]:
-    if not at.is_held:
-        yield at, "not_found"
-    elif at.is_final:
-        yield at, f"already_final {at.state}"
+def _cancel(current: ItemState, event: Event) -> Iterator[Step]:
+    if not current.is_stored:
+        yield current, "not_found"
+    elif current.is_final:
+        yield current, f"already_final {current.state}"
     else:
-        yield _cancelled(at), "cancelled"
-    if event.verb == "cancel_group" and (at.is_final or not at.is_held):
-        yield at, "cancelled"
+        yield _cancelled(current), "cancelled"
+    if event.verb == "cancel_group" and (current.is_final or not current.is_stored):
+        yield current, "cancelled"
 
 
-def _retry(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
-    is_back = at.is_held and at.state in ("FAILED", "CANCELLED")
-    if is_back:
-        verdict = "retried" if at.verdict == "expired" else at.verdict
-        fresh = at._replace(state="PENDING", attempt=0, verdict=verdict, end_verb="")
+def _retry(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
+    is_retryable = current.is_stored and current.state in ("FAILED", "CANCELLED")
+    if is_retryable:
+        lease_outcome = "retried" if current.lease_outcome == "expired" else current.lease_outcome
+        fresh = current._replace(state="PENDING", attempt=0, lease_outcome=lease_outcome, end_verb="")
         yield fresh, "retried"
         if spec.depends:
             yield fresh._replace(state="BLOCKED"), "retried"
             yield _cancelled(fresh), "retried"
     elif event.verb == "retry_group":
-        yield at, "retried"
-    elif not at.is_held:
-        yield at, "not_found"
-    elif at.state == "COMPLETED":
-        yield at, "already_final COMPLETED"
+        yield current, "retried"
+    elif not current.is_stored:
+        yield current, "not_found"
+    elif current.state == "COMPLETED":
+        yield current, "already_final COMPLETED"
     else:
-        yield at, "wrong_state"
+        yield current, "wrong_state"
 
 
-def _same_token(at: ItemState, token: int) -> Iterator[ItemState]:
+def _same_token(current: ItemState, token: int) -> Iterator[ItemState]:
     """Yield the state if ``token`` is its newest fencing token. A token that no client has seen may be ``token``."""
-    if at.token == token:
-        yield at
-    elif at.token == GUESS and token > at.floor:
-        yield at._replace(token=token, floor=token)
+    if current.token == token:
+        yield current
+    elif current.token == UNSEEN_TOKEN and token > current.floor:
+        yield current._replace(token=token, floor=token)
 
 
-def _by_token(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
+def _by_token(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
     """Yield the outcomes of a worker operation, which requires the newest token."""
-    if not at.is_held:
-        yield at, "not_found"
+    if not current.is_stored:
+        yield current, "not_found"
         return
-    if at.is_final and event.verb == "renew" and at.state == "CANCELLED":
+    if current.is_final and event.verb == "renew" and current.state == "CANCELLED":
         # A worker learns of a cancellation when it renews its lease.
-        yield from ((same, "cancel") for same in _same_token(at, event.token) if same.token)
-        if at.token != event.token or not at.token:
-            yield at, f"already_final {at.state}"
+        yield from ((same, "cancel") for same in _same_token(current, event.token) if same.token)
+        if current.token != event.token or not current.token:
+            yield current, f"already_final {current.state}"
         return
-    if at.is_final and at.end_verb != event.verb:
-        yield at, f"already_final {at.state}"
+    if current.is_final and current.end_verb != event.verb:
+        yield current, f"already_final {current.state}"
         return
-    if at.token != event.token or not at.token:
-        yield at, f"already_final {at.state}" if at.is_final else "stale_token"
-    for same in _same_token(at, event.token):
+    if current.token != event.token or not current.token:
+        yield current, f"already_final {current.state}" if current.is_final else "stale_token"
+    for same in _same_token(current, event.token):
         if same.token:
             yield _WITH_TOKEN[event.verb](same, event, spec)
 
 
-def _start(at: ItemState, event: Event, spec: Spec) -> Step:
-    if at.state in LEASED:
-        return at._replace(state="RUNNING", was_started=True), "running"
-    return at, "wrong_state"
+def _start(current: ItemState, event: Event, spec: Spec) -> Step:
+    if current.state in LEASED:
+        return current._replace(state="RUNNING", was_started=True), "running"
+    return current, "wrong_state"
 
 
-def _renew(at: ItemState, event: Event, spec: Spec) -> Step:
-    return at, "ok" if at.state in LEASED else "wrong_state"
+def _renew(current: ItemState, event: Event, spec: Spec) -> Step:
+    return current, "ok" if current.state in LEASED else "wrong_state"
 
 
-def _release(at: ItemState, event: Event, spec: Spec) -> Step:
-    if at.verdict == "released":
-        return at, "released"
-    if at.state in LEASED:
-        return at._replace(state="PENDING", verdict="released"), "released"
-    return at, "wrong_state"
+def _release(current: ItemState, event: Event, spec: Spec) -> Step:
+    if current.lease_outcome == "released":
+        return current, "released"
+    if current.state in LEASED:
+        return current._replace(state="PENDING", lease_outcome="released"), "released"
+    return current, "wrong_state"
 
 
-def _may_finish(at: ItemState) -> bool:
-    return at.state in LEASED or (at.state == "PENDING" and at.verdict == "expired")
+def _may_finish(current: ItemState) -> bool:
+    return current.state in LEASED or (current.state == "PENDING" and current.lease_outcome == "expired")
 
 
-def _complete(at: ItemState, event: Event, spec: Spec) -> Step:
-    if at.is_final:
-        return at, "completed"
-    if _may_finish(at):
-        done = at._replace(state="COMPLETED", verdict="completed", end_verb="complete", result=event.result)
+def _complete(current: ItemState, event: Event, spec: Spec) -> Step:
+    if current.is_final:
+        return current, "completed"
+    if _may_finish(current):
+        done = current._replace(state="COMPLETED", lease_outcome="completed", end_verb="complete", result=event.result)
         return done, "completed"
-    return at, "wrong_state"
+    return current, "wrong_state"
 
 
-def _fail(at: ItemState, event: Event, spec: Spec) -> Step:
-    if at.verdict in ("failed", "retry"):
-        return at, at.verdict
-    if _may_finish(at):
-        after = _spent(at, spec, "failed", verb="fail", is_last=event.is_last)
-        return after, after.verdict
-    return at, "wrong_state"
+def _fail(current: ItemState, event: Event, spec: Spec) -> Step:
+    if current.lease_outcome in ("failed", "retry"):
+        return current, current.lease_outcome
+    if _may_finish(current):
+        after = _after_attempt(current, spec, "failed", verb="fail", is_last=event.is_last)
+        return after, after.lease_outcome
+    return current, "wrong_state"
 
 
-def _hold(at: ItemState, event: Event, spec: Spec) -> Step:
+def _hold(current: ItemState, event: Event, spec: Spec) -> Step:
     """Model a retried claim that returns an earlier grant, which requires the lease to be active."""
-    return at, "held" if at.state in LEASED else "not_held"
+    return current, "held" if current.state in LEASED else "not_held"
 
 
 _WITH_TOKEN = {

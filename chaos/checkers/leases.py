@@ -12,7 +12,7 @@ LEASE_DEFAULT_S = 30.0
 """The lease duration of a claim that specifies none."""
 
 
-GRAIN_S = 0.001
+RESOLUTION_S = 0.001
 """Log time has millisecond resolution."""
 
 
@@ -39,18 +39,18 @@ def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
     for grant in sorted(grants, key=lambda one: one.token):
         before = last.get(grant.work_id)
         if before is not None and (before.ended_log_ms is None or before.ended_log_ms > grant.granted_log_ms):
-            told = (
+            message = (
                 f"two leases overlap: {grant.work_id} was granted to {grant.node_id} (token {grant.token}) at log time "
                 f"{grant.granted_log_ms} ms, while {before.node_id} held token {before.token} until "
                 f"{before.expires_log_ms} ms"
             )
-            violations.append(Violation("two_leases", told))
+            violations.append(Violation("two_leases", message))
         if grant.ending == "expired" and grant.ended_log_ms is not None and grant.ended_log_ms < grant.expires_log_ms:
-            told = (
+            message = (
                 f"the lease on {grant.work_id} (token {grant.token}) expired at log time {grant.ended_log_ms} ms, "
                 f"but it was valid until {grant.expires_log_ms} ms"
             )
-            violations.append(Violation("expired_early", told))
+            violations.append(Violation("expired_early", message))
         last[grant.work_id] = grant
     return violations
 
@@ -62,7 +62,7 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
     the highest rate of a leader's clock relative to that clock. Lease durations are divided by it.
     """
     violations = []
-    ends = _Ends(history)
+    index = _LeaseIndex(history)
     holds: dict[str, list[tuple[float, float, int, Op]]] = {}
     repeated: set[tuple[str, str, int]] = set()
     for op in sorted(history.of("claim"), key=lambda one: one.returned_s if one.returned_s is not None else inf):
@@ -74,22 +74,22 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
             lease_s = float(op.args.get("lease_s", LEASE_DEFAULT_S))
             assert op.returned_s is not None
             for called_s, before_lease_s, before_token, before in holds.get(key, ()):
-                if before_token >= token or ends.may_be_over(key, before_token, op.returned_s):
+                if before_token >= token or index.may_be_over(key, before_token, op.returned_s):
                     continue
-                renewed_s = ends.renewed_s(key, before_token, called_s)
+                renewed_s = index.renewed_s(key, before_token, called_s)
                 over_s = renewed_s + before_lease_s / rate_max
-                over_s = min(over_s, ends.times_out_s(key, before_token, rate_max))
-                if op.returned_s < over_s - GRAIN_S:
-                    told = (
+                over_s = min(over_s, index.times_out_s(key, before_token, rate_max))
+                if op.returned_s < over_s - RESOLUTION_S:
+                    message = (
                         f"{name} was granted again (token {token}) by {op.returned_s:.3f} s, but the lease with token "
                         f"{before_token} was valid until at least {over_s:.3f} s and no client had ended it"
                     )
-                    violations.append(Violation("two_leases", told, (before, op)))
-            holds.setdefault(key, []).append((history.first_call_s(op), lease_s, token, op))
+                    violations.append(Violation("two_leases", message, (before, op)))
+            holds.setdefault(key, []).append((history.first_invoked_s(op), lease_s, token, op))
     return violations
 
 
-class _Ends:
+class _LeaseIndex:
     """Indexes the operations that may have ended or renewed each lease."""
 
     def __init__(self, history: History) -> None:
@@ -116,13 +116,13 @@ class _Ends:
                     name = op.args["work_id"].lower()
                     self._cancelled[name] = min(self._cancelled.get(name, inf), op.invoked_s)
             elif op.verb == "renew" and op.is_done and op.answer is not None:
-                for ref, told in zip(op.args["leases"], op.answer["leases"], strict=True):
-                    if told["ok"]:
+                for ref, renewal in zip(op.args["leases"], op.answer["leases"], strict=True):
+                    if renewal["ok"]:
                         self._renewed.setdefault((ref["work_id"].lower(), ref["token"]), []).append(op.invoked_s)
 
     def _learn_timeouts(self, op: Op) -> None:
-        shown = op.answer["items"] if op.verb == "claim" and op.is_done and op.answer is not None else []
-        for item in shown:
+        claimed = op.answer["items"] if op.verb == "claim" and op.is_done and op.answer is not None else []
+        for item in claimed:
             if item.get("timeout_s") is not None:
                 self._timeout_s[item["work_id"].lower()] = item["timeout_s"]
 

@@ -10,7 +10,7 @@ from collections import defaultdict
 from math import inf
 
 from chaos.checkers.history import Ending, History, Op, Violation
-from chaos.checkers.leases import GRAIN_S
+from chaos.checkers.leases import RESOLUTION_S
 
 
 def check(history: History, rate_max: float = 1.0) -> list[Violation]:
@@ -21,9 +21,9 @@ def check(history: History, rate_max: float = 1.0) -> list[Violation]:
     violations = []
     for name, ops in sorted(by_name.items()):
         grants = sorted((op for op in ops if op.verb == "lock" and op.is_done), key=_token)
-        violations += _tokens(name, grants)
-        violations += _exclusive(name, grants, ops, rate_max)
-        violations += _stale(name, grants, ops)
+        violations += _check_tokens(name, grants)
+        violations += _check_exclusive(name, grants, ops, rate_max)
+        violations += _check_stale_renewals(name, grants, ops)
     return violations
 
 
@@ -36,7 +36,7 @@ def _holder(op: Op) -> str:
     return str(op.args["holder"])
 
 
-def _tokens(name: str, grants: list[Op]) -> list[Violation]:
+def _check_tokens(name: str, grants: list[Op]) -> list[Violation]:
     """Check that each token has one holder, and that a later request never gets a lower token."""
     violations = []
     holders: dict[int, Op] = {}
@@ -44,18 +44,18 @@ def _tokens(name: str, grants: list[Op]) -> list[Violation]:
     for op in grants:
         first = holders.setdefault(_token(op), op)
         if _holder(first) != _holder(op):
-            told = f"token {_token(op)} of lock {name} was granted to both {_holder(first)} and {_holder(op)}"
-            violations.append(Violation("lock_token_shared", told, (first, op)))
+            message = f"token {_token(op)} of lock {name} was granted to both {_holder(first)} and {_holder(op)}"
+            violations.append(Violation("lock_token_shared", message, (first, op)))
     for op in sorted(grants, key=lambda one: one.invoked_s):
         before = [one for one in grants if one.returned_s is not None and one.returned_s < op.invoked_s]
         newest_returned = max(before, key=_token, default=None)
         if newest_returned is not None and _token(newest_returned) > _token(op):
-            told = f"the token of lock {name} decreased from {_token(newest_returned)} to {_token(op)}"
-            violations.append(Violation("lock_token_fell", told, (newest_returned, op)))
+            message = f"the token of lock {name} decreased from {_token(newest_returned)} to {_token(op)}"
+            violations.append(Violation("lock_token_fell", message, (newest_returned, op)))
     return violations
 
 
-def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> list[Violation]:
+def _check_exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> list[Violation]:
     """Check that a lock is not granted to another holder before it is released or expires."""
     ended_s: dict[int, float] = {}
     renewals: dict[int, list[Op]] = defaultdict(list)
@@ -79,16 +79,16 @@ def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> l
         over_s = before.invoked_s + left_s / rate_max
         for renewal in renewals[token]:
             over_s = max(over_s, renewal.invoked_s + float(renewal.args.get("ttl_s", ttl_s)) / rate_max)
-        if op.returned_s < min(over_s, ended_s.get(token, inf)) - GRAIN_S:
-            told = (
+        if op.returned_s < min(over_s, ended_s.get(token, inf)) - RESOLUTION_S:
+            message = (
                 f"lock {name} was granted to {_holder(op)} (token {_token(op)}) by {op.returned_s:.3f} s, but "
                 f"{_holder(before)} held it with token {token} until at least {over_s:.3f} s"
             )
-            violations.append(Violation("two_holders", told, (before, *renewals[token][-1:], op)))
+            violations.append(Violation("two_holders", message, (before, *renewals[token][-1:], op)))
     return violations
 
 
-def _stale(name: str, grants: list[Op], ops: list[Op]) -> list[Violation]:
+def _check_stale_renewals(name: str, grants: list[Op], ops: list[Op]) -> list[Violation]:
     """Check that an old token cannot renew a lock after a newer token was granted."""
     violations = []
     for op in ops:
@@ -100,6 +100,8 @@ def _stale(name: str, grants: list[Op], ops: list[Op]) -> list[Violation]:
             if _token(one) > int(op.args["token"]) and one.returned_s is not None and one.returned_s < op.invoked_s
         ]
         if newer:
-            told = f"lock {name} was renewed with stale token {op.args['token']} after {_token(newer[0])} was granted"
-            violations.append(Violation("lock_renewed_stale", told, (newer[0], op)))
+            message = (
+                f"lock {name} was renewed with stale token {op.args['token']} after {_token(newer[0])} was granted"
+            )
+            violations.append(Violation("lock_renewed_stale", message, (newer[0], op)))
     return violations

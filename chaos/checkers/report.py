@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from chaos.checkers import conservation, convergence, items, leases, unique
 from chaos.checkers.history import FinalState, History, Violation
-from chaos.checkers.run import WHOLE, Run
+from chaos.checkers.run_settings import MOST_PERMISSIVE, RunSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,24 +28,29 @@ class Report:
         return not self.violations
 
     def __str__(self) -> str:
-        books = (
+        summary = (
             f"{self.histories} histories checked, {self.undecided} undecided; {self.acknowledged} adds acknowledged, "
             f"{self.recovered} unacknowledged adds took effect; {len(self.violations)} violations"
         )
-        return "\n".join((books, *(str(one) for one in self.violations)))
+        return "\n".join((summary, *(str(one) for one in self.violations)))
 
 
 def report(
-    history: History, finals: Sequence[FinalState], run: Run = WHOLE, *, rate_max: float = 1.0, drained: bool = True
+    history: History,
+    finals: Sequence[FinalState],
+    run: RunSettings = MOST_PERMISSIVE,
+    *,
+    rate_max: float = 1.0,
+    drained: bool = True,
 ) -> Report:
     """Run all queue checkers.
 
     ``drained`` means that all faults were healed and the workers had enough time to finish all items. ``rate_max`` is
     the highest rate of a node's clock relative to the test harness's clock.
     """
-    totals = conservation.judge(history, finals, run)
-    by_item = items.judge(history, finals, run)
-    by_key = unique.judge(history)
+    totals = conservation.analyze(history, finals, run)
+    by_item = items.analyze(history, finals, run)
+    by_key = unique.analyze(history)
     violations = [
         *totals.violations,
         *by_item.violations,

@@ -10,9 +10,9 @@ from pathlib import Path
 import click
 
 from chaos.fuzz import files, network
-from chaos.fuzz.target import Broken, attack
+from chaos.fuzz.target import FuzzFailure, run_target
 
-MEMORY = Path("/dev/shm")
+TMPFS = Path("/dev/shm")
 """Files are kept here if the directory exists, to avoid waiting for a disk."""
 
 
@@ -24,8 +24,8 @@ def main(names: tuple[str, ...], seconds: float, seed: int | None) -> None:
     """Fuzz the TARGETs (default: all). If an input crashes or stalls one, save it and exit with 1."""
     seed = time.time_ns() % 1_000_000 if seed is None else seed
     with (
-        tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as place,
-        files.targets(Path(place)) as on_disk,
+        tempfile.TemporaryDirectory(dir=TMPFS if TMPFS.is_dir() else None) as scratch,
+        files.targets(Path(scratch)) as on_disk,
     ):
         known = {target.name: target for target in (*network.targets(), *on_disk)}
         if unknown := set(names) - known.keys():
@@ -35,13 +35,14 @@ def main(names: tuple[str, ...], seconds: float, seed: int | None) -> None:
         print(f"{'target':<10}{'inputs':>12}{'accepted':>12}{'CPU s':>9}{'slowest ms':>12}")
         for target in chosen:
             try:
-                tried = attack(target, seed, until_s=time.monotonic() + seconds / len(chosen))
-            except Broken as broken:
-                kept = Path(f"fuzz-{target.name}-{seed}.bin")
-                kept.write_bytes(broken.data)
-                sys.exit(f"{broken}\nthe full input was saved to {kept}")
+                stats = run_target(target, seed, until_s=time.monotonic() + seconds / len(chosen))
+            except FuzzFailure as failure:
+                saved = Path(f"fuzz-{target.name}-{seed}.bin")
+                saved.write_bytes(failure.data)
+                sys.exit(f"{failure}\nthe full input was saved to {saved}")
             print(
-                f"{tried.target:<10}{tried.inputs:>12,}{tried.taken:>12,}{tried.cpu_s:>9.1f}{tried.slowest_ms:>12.1f}",
+                f"{stats.target:<10}{stats.inputs:>12,}{stats.accepted:>12,}"
+                f"{stats.cpu_s:>9.1f}{stats.slowest_ms:>12.1f}",
                 flush=True,
             )
 

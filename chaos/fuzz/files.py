@@ -43,32 +43,32 @@ def _machine() -> StateMachine:
     return machine
 
 
-class Journals:
+class WalTarget:
     """Fuzzes WAL recovery: each input replaces one file of a valid WAL directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory / "log"
-        journal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
-        journal.setCurrentTerm(*VOTE)
+        wal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
+        wal.setCurrentTerm(*VOTE)
         for index in range(1, 40):
-            journal.add(_entries()[index % 3] * 2, index, VOTE[0])
-            journal.sync()
-        journal.close()
+            wal.add(_entries()[index % 3] * 2, index, VOTE[0])
+            wal.sync()
+        wal.close()
         self._contents = {path.name: path.read_bytes() for path in self._directory.iterdir()}
         self._names = sorted(self._contents)
 
-    def make(self, seed: int) -> Callable[[], bytes]:
+    def make_generator(self, seed: int) -> Callable[[], bytes]:
         """Return an input generator. The first byte of an input selects the file."""
         rng = random.Random(seed)
-        makers = [Mutator([self._contents[name]], rng) for name in self._names]
+        mutators = [Mutator([self._contents[name]], rng) for name in self._names]
 
         def one() -> bytes:
-            number = rng.randrange(len(makers))
-            return bytes([number]) + makers[number].next()
+            number = rng.randrange(len(mutators))
+            return bytes([number]) + mutators[number].next()
 
         return one
 
-    def take(self, data: bytes) -> bool:
+    def feed(self, data: bytes) -> bool:
         """Open the WAL and read every entry."""
         changed = self._names[data[0] % len(self._names)] if data else ""
         shutil.rmtree(self._directory)
@@ -76,11 +76,11 @@ class Journals:
         for name, content in self._contents.items():
             (self._directory / name).write_bytes(data[1:] if name == changed else content)
         try:
-            journal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
+            wal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
         except WalDamaged:
             return False
-        entries = journal[:]
-        journal.close()
+        entries = wal[:]
+        wal.close()
         assert [index for _, index, _ in entries] == list(range(1, len(entries) + 1))
         return True
 
@@ -92,7 +92,7 @@ def _snapshots(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
         writer.write(chunk)
     path = writer.commit().path
 
-    def take(data: bytes) -> bool:
+    def feed(data: bytes) -> bool:
         path.write_bytes(data)
         try:
             StateMachine.restore(store.read(path).chunks())
@@ -100,7 +100,7 @@ def _snapshots(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
             return False
         return True
 
-    return path.read_bytes(), take
+    return path.read_bytes(), feed
 
 
 def _backups(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
@@ -108,7 +108,7 @@ def _backups(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
     head = Head(1, "1", "c-1", "n1", 3, 3, 3, 3, 0, 1, machine.digest(), 1, False)
     parts = [writer.head(head), *map(writer.state, machine.snapshot()), writer.end()]
 
-    def take(data: bytes) -> bool:
+    def feed(data: bytes) -> bool:
         path.write_bytes(data)
         try:
             check(path)
@@ -117,10 +117,10 @@ def _backups(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
             return False
         return True
 
-    return b"".join(parts), take
+    return b"".join(parts), feed
 
 
-def _take_image(data: bytes) -> bool:
+def _feed_state(data: bytes) -> bool:
     """Decode a snapshot's content without checksums. In production, only a bug or a forged checksum gets this far."""
     try:
         StateMachine.restore([data])
@@ -129,7 +129,7 @@ def _take_image(data: bytes) -> bool:
     return True
 
 
-def _take_entry(data: bytes) -> bool:
+def _feed_entry(data: bytes) -> bool:
     try:
         entry = decode_entry(data)
     except CodecError:
@@ -141,7 +141,7 @@ def _take_entry(data: bytes) -> bool:
 def _settings(directory: Path) -> Callable[[bytes], bool]:
     path = directory / "settings.yaml"
 
-    def take(data: bytes) -> bool:
+    def feed(data: bytes) -> bool:
         path.write_bytes(data)
         try:
             load_settings({}, env={}, files=[path])
@@ -150,7 +150,7 @@ def _settings(directory: Path) -> Callable[[bytes], bool]:
             return False
         return True
 
-    return take
+    return feed
 
 
 @contextmanager
@@ -160,17 +160,17 @@ def targets(directory: Path) -> Iterator[list[Target]]:
     def of(samples: list[bytes]) -> Callable[[int], Callable[[], bytes]]:
         return lambda seed: Mutator(samples, random.Random(seed)).next
 
-    journals, (snapshot, take_snapshot), (backup, take_backup) = (
-        Journals(directory), _snapshots(directory), _backups(directory),
+    wal_target, (snapshot, feed_snapshot), (backup, feed_backup) = (
+        WalTarget(directory), _snapshots(directory), _backups(directory),
     )  # fmt: skip
     logging.disable(logging.CRITICAL)
     try:
         yield [
-            Target("journal", journals.make, journals.take),
-            Target("snapshot", of([snapshot]), take_snapshot),
-            Target("backup", of([backup]), take_backup),
-            Target("image", of([b"".join(_machine().snapshot())]), _take_image),
-            Target("entry", of(_entries()), _take_entry),
+            Target("journal", wal_target.make_generator, wal_target.feed),
+            Target("snapshot", of([snapshot]), feed_snapshot),
+            Target("backup", of([backup]), feed_backup),
+            Target("image", of([b"".join(_machine().snapshot())]), _feed_state),
+            Target("entry", of(_entries()), _feed_entry),
             # Settings are read before the event loop starts, so they may take longer.
             Target(
                 "settings", of([(ROOT / name).read_bytes() for name in SETTINGS]), _settings(directory), stall_s=1.0

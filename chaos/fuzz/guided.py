@@ -35,28 +35,30 @@ def main(name: str, seconds: int, path: Path | None) -> None:
     # Only modules first imported here are instrumented, so ringraft must not be imported earlier.
     with atheris.instrument_imports(include=["ringraft"]):
         from chaos.fuzz import files, network
-    with tempfile.TemporaryDirectory() as place, files.targets(Path(place)) as on_disk:
+    with tempfile.TemporaryDirectory() as scratch, files.targets(Path(scratch)) as on_disk:
         known = {target.name: target for target in (*network.targets(), *on_disk)}
         if name not in known:
             raise click.UsageError(f"unknown target {name}; choose from {', '.join(known)}")
-        target, corpus = known[name], Path(place) / "corpus"
+        target, corpus = known[name], Path(scratch) / "corpus"
         corpus.mkdir()
-        make = target.make(time.time_ns() % 1_000_000)
+        make_generator = target.make_generator(time.time_ns() % 1_000_000)
         for number in range(CORPUS):
-            (corpus / str(number)).write_bytes(make())
-        atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", f"-timeout={STALL_S}", str(corpus)], target.take)
+            (corpus / str(number)).write_bytes(make_generator())
+        atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", f"-timeout={STALL_S}", str(corpus)], target.feed)
         atheris.Fuzz()
 
 
 def record(path: Path, name: str, seconds: int) -> int:
     """Fuzz in a subprocess, because libFuzzer exits its process. Records the result and returns the exit code."""
-    told = ["-m", "chaos.fuzz.guided", name, "--seconds", str(seconds)]
-    done = subprocess.run([sys.executable, *told], stderr=subprocess.PIPE, text=True, errors="replace", check=False)
+    arguments = ["-m", "chaos.fuzz.guided", name, "--seconds", str(seconds)]
+    done = subprocess.run(
+        [sys.executable, *arguments], stderr=subprocess.PIPE, text=True, errors="replace", check=False
+    )
     sys.stderr.write(done.stderr)
     end, covered = END.search(done.stderr), COVERED.findall(done.stderr)
     line = {
         "commit": commit(),
-        "command": f"python {' '.join(told)}",
+        "command": f"python {' '.join(arguments)}",
         "target": name,
         "inputs": int(end[1]) if end else None,
         "seconds": int(end[2]) if end else None,

@@ -9,9 +9,11 @@ from typing import Any
 
 CHANGES_MAX = 6
 """The maximum mutations per input. Inputs with more are usually rejected at once."""
-WORDS = (b"\x00", b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80", b"\xdf\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff",
-         b"{", b"[" * 40, b'"', b"\\u0000", b"\\ud800", b"1e999", b"NaN", b"-0", b"null", b"\xed\xa0\x80", b"\xc0\xaf",
-         b"&a *a", b"!!python/object/apply:os.system", b"../", b"\r\n", b"\x1b[2J")  # fmt: skip
+SPECIAL_BYTES = (
+    b"\x00", b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80", b"\xdf\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff",
+    b"{", b"[" * 40, b'"', b"\\u0000", b"\\ud800", b"1e999", b"NaN", b"-0", b"null", b"\xed\xa0\x80", b"\xc0\xaf",
+    b"&a *a", b"!!python/object/apply:os.system", b"../", b"\r\n", b"\x1b[2J",
+)  # fmt: skip
 """Byte sequences that commonly break parsers."""
 VALUES: tuple[Any, ...] = (
     None, True, False, 0, -1, 1, 2**53, -(2**53) - 1, 2**63, 2**64, 10**40, 0.5, -0.0, 1e-320, 1.7e308, "", " ",
@@ -32,7 +34,7 @@ class Mutator:
         self._samples = samples
         self._rng = rng
         self._changes: tuple[Callable[[bytearray], None], ...] = (
-            self._flip, self._set, self._cut, self._repeat, self._insert, self._end, self._splice,
+            self._flip, self._set, self._delete, self._repeat, self._insert, self._truncate, self._splice,
         )  # fmt: skip
 
     def next(self) -> bytes:
@@ -43,7 +45,7 @@ class Mutator:
             rng.choice(self._changes)(data)
         return bytes(data)
 
-    def _place(self, data: bytearray) -> int:
+    def _offset(self, data: bytearray) -> int:
         return self._rng.randrange(len(data) + 1)
 
     def _flip(self, data: bytearray) -> None:
@@ -54,24 +56,24 @@ class Mutator:
         if data:
             data[self._rng.randrange(len(data))] = self._rng.randrange(256)
 
-    def _cut(self, data: bytearray) -> None:
-        start = self._place(data)
+    def _delete(self, data: bytearray) -> None:
+        start = self._offset(data)
         del data[start : start + self._rng.choice((1, 2, 4, 8, 64))]
 
     def _repeat(self, data: bytearray) -> None:
-        start = self._place(data)
+        start = self._offset(data)
         data[start:start] = data[start : start + self._rng.choice((1, 4, 16, 256))] * self._rng.choice((1, 2, 20))
 
     def _insert(self, data: bytearray) -> None:
-        start = self._place(data)
-        data[start:start] = self._rng.choice(WORDS)
+        start = self._offset(data)
+        data[start:start] = self._rng.choice(SPECIAL_BYTES)
 
-    def _end(self, data: bytearray) -> None:
-        del data[self._place(data) :]
+    def _truncate(self, data: bytearray) -> None:
+        del data[self._offset(data) :]
 
     def _splice(self, data: bytearray) -> None:
         other = self._rng.choice(self._samples)
-        data[self._place(data) :] = other[self._rng.randrange(len(other) + 1) :]
+        data[self._offset(data) :] = other[self._rng.randrange(len(other) + 1) :]
 
 
 class JsonMutator:
@@ -97,8 +99,8 @@ class JsonMutator:
         if not isinstance(value, dict | list) or not value or rng.random() < 0.05:
             return rng.choice(VALUES)
         if isinstance(value, list):
-            place = rng.randrange(len(value))
-            return [*value[:place], self._changed(value[place]), *value[place + rng.randrange(2) :]]
+            position = rng.randrange(len(value))
+            return [*value[:position], self._changed(value[position]), *value[position + rng.randrange(2) :]]
         name, act = rng.choice(list(value)), rng.random()
         if act < 0.15:
             return {key: one for key, one in value.items() if key != name}

@@ -25,11 +25,11 @@ from ringraft.state.model import Command, Done, Entry, Epoch, Limits, Rejected
 DEPTH_MAX = 32
 INPUTS_PER_MACHINE = 5000
 """The state machine is reset after this many inputs, to keep it small."""
-NOBODY_LEADS = LeaderHint(None, 0)
+NO_LEADER = LeaderHint(None, 0)
 WORK = "/work/"
 
 
-class Bodies:
+class RequestBodyTarget:
     """Passes a request body through parsing, validation, encoding, the state machine and the response.
 
     The first byte of an input selects the route.
@@ -47,38 +47,38 @@ class Bodies:
         """Return each route's example body."""
         return [{**(route.body_example or {})} for route in self.routes]
 
-    def make(self, seed: int) -> Callable[[], bytes]:
+    def make_generator(self, seed: int) -> Callable[[], bytes]:
         """Return an input generator for all routes. At least half of its inputs go to the work queue's routes."""
         rng = random.Random(seed)
-        makers = [JsonMutator([sample], rng) for sample in self.samples()]
+        mutators = [JsonMutator([sample], rng) for sample in self.samples()]
         queue = [number for number, route in enumerate(self.routes) if route.path.startswith(WORK)]
 
         def one() -> bytes:
-            number = rng.choice(queue) if rng.random() < 0.5 else rng.randrange(len(makers))
-            return bytes([number]) + makers[number].next()
+            number = rng.choice(queue) if rng.random() < 0.5 else rng.randrange(len(mutators))
+            return bytes([number]) + mutators[number].next()
 
         return one
 
-    def take(self, data: bytes) -> bool:
+    def feed(self, data: bytes) -> bool:
         """Return whether the body was valid, even if the state machine then rejects the command."""
         number = data[0] % len(self.routes) if data else 0
         try:
             body = strictjson.parse(data[1:], depth_max=DEPTH_MAX)
         except strictjson.NotStrict as fault:
-            self._tell(Problem("bad_json", str(fault)))
+            self._render_problem(Problem("bad_json", str(fault)))
             return False
         checker = self._checkers[number]
         if not checker.accepts(body):
             faults = checker.faults(body)
             assert faults, "the body was rejected without a validation error"
-            self._tell(of_faults(faults))
+            self._render_problem(of_faults(faults))
             return False
         verb = self._submission.verbs.get(self.routes[number].path.removeprefix(WORK))
         if verb is not None:
             try:
                 command = Command(verb.build(body, ADMIN), verb.key(ADMIN, "k", body))
             except Problem as problem:
-                self._tell(problem)
+                self._render_problem(problem)
                 return False
             self._apply(command, verb.answer, body)
         return True
@@ -95,14 +95,14 @@ class Bodies:
             if isinstance(outcome, Done):
                 strictjson.dump(answer(outcome.value, self._machine, body))
 
-    def _tell(self, problem: Problem) -> None:
+    def _render_problem(self, problem: Problem) -> None:
         assert 400 <= problem.kind.status < 500, problem
-        strictjson.dump(document(problem, instance="0", where=NOBODY_LEADS))
+        strictjson.dump(document(problem, instance="0", where=NO_LEADER))
 
 
 def _peer_messages() -> list[bytes]:
     entries = ((1, b"x" * 40), (1, b""))
-    said: list[messages.Message] = [
+    samples: list[messages.Message] = [
         messages.RequestVote(3, 7, 2), messages.Vote(3), messages.TimeoutNow(3),
         messages.Append(3, 7, 2, 6, entries, 1),
         messages.Appended(3, 7, True, 9, 0, 1), messages.Chunk(3, 9, 2, 2, 0, False, b"y" * 60),
@@ -110,11 +110,11 @@ def _peer_messages() -> list[bytes]:
         messages.PreVote(3, 7, 2),
         messages.AskLogEnd(3), messages.LogEnd(3, 7, 2, 2, 4, ("n1", "n2")),
     ]  # fmt: skip
-    frames = [messages.encode(one) for one in said]
+    frames = [messages.encode(one) for one in samples]
     return [*frames, messages.join(frames)]
 
 
-def _take_peer(data: bytes) -> bool:
+def _feed_peer(data: bytes) -> bool:
     try:
         messages.decode_all(data)
     except messages.WireError:
@@ -130,7 +130,7 @@ RELAYED = (
 )  # fmt: skip
 
 
-def _take_relayed(data: bytes) -> bool:
+def _feed_relayed(data: bytes) -> bool:
     try:
         relay.parse(data)
     except relay.BadFrame:
@@ -147,37 +147,37 @@ REPORT = {
     "version": "1", "resources": {"cpu_percent": 12.5}, "gpus": [{"name": "H100"}], "left": False, "priority": 1,
     "applied_index": 7, "swim": "", "relay": "",
 }  # fmt: skip
-BEAT = {**REPORT, "cluster_id": "c-1", "view": "n1/1/7", "heard": [{**REPORT, "age_s": 1.5}]}
+HEARTBEAT = {**REPORT, "cluster_id": "c-1", "view": "n1/1/7", "heard": [{**REPORT, "age_s": 1.5}]}
 
 
-def _take_gossip(data: bytes) -> bool:
+def _feed_gossip(data: bytes) -> bool:
     """Parse the input as a gossip message and as a heartbeat."""
     try:
         body = strictjson.parse(data, depth_max=DEPTH_MAX)
     except strictjson.NotStrict:
         return False
-    taken = False
+    accepted = False
     for parse, refusal in ((gossip.parse, gossip.BadGossip), (membership.parse_heartbeat, membership.BadHeartbeat)):
         if isinstance(body, dict):
             try:
                 parse(body)
-                taken = True
+                accepted = True
             except refusal:
                 pass
-    return taken
+    return accepted
 
 
 def targets() -> list[Target]:
     """Return the network targets."""
-    bodies = Bodies()
+    bodies = RequestBodyTarget()
     frames, relayed = _peer_messages(), [frame.raw() for frame in RELAYED]
 
     def of(samples: list[bytes]) -> Callable[[int], Callable[[], bytes]]:
         return lambda seed: Mutator(samples, random.Random(seed)).next
 
     return [
-        Target("bodies", bodies.make, bodies.take),
-        Target("frames", of(frames), _take_peer),
-        Target("relay", of(relayed), _take_relayed),
-        Target("gossip", lambda seed: JsonMutator([GOSSIP, BEAT], random.Random(seed)).next, _take_gossip),
+        Target("bodies", bodies.make_generator, bodies.feed),
+        Target("frames", of(frames), _feed_peer),
+        Target("relay", of(relayed), _feed_relayed),
+        Target("gossip", lambda seed: JsonMutator([GOSSIP, HEARTBEAT], random.Random(seed)).next, _feed_gossip),
     ]

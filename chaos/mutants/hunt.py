@@ -64,7 +64,7 @@ def hunt(asked: Hunt) -> Catch:
 def _violation(seed: int, asked: Hunt) -> tuple[str, str] | None:
     with contextlib.suppress(_Stuck), _limited():
         found = play(Asked(seed, asked.seconds, asked.nodes, mode=asked.mode)).violation
-        return None if found is None else (found.rule, found.told)
+        return None if found is None else (found.rule, found.message)
     return None
 
 

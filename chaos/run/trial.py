@@ -13,10 +13,10 @@ from pathlib import Path
 
 import aiohttp
 
-from chaos.checkers import flat, logs
+from chaos.checkers import leaks, logs
 from chaos.checkers.history import VERBS, FinalState, History, Violation
 from chaos.checkers.report import report
-from chaos.checkers.run import Run
+from chaos.checkers.run_settings import RunSettings
 from chaos.disk.votes import Votes
 from chaos.live.builds import older_build
 from chaos.live.cores import LoadAwareTimeout
@@ -34,9 +34,9 @@ from chaos.run.outcome import Outcome, Struck
 from chaos.run.plan import RunPlan
 from chaos.run.watch import Watch, Weight
 from chaos.workloads.checkpoints import WORKER_SETTINGS, Checkpoints
+from chaos.workloads.context import HistoryRecorder, Workload, WorkloadContext
 from chaos.workloads.locks import Locks
 from chaos.workloads.queue import Queue
-from chaos.workloads.scene import Record, Scene, Workload
 from chaos.workloads.selfplay import SelfPlay
 from chaos.workloads.zombies import Zombies
 from ringraft.client import Client, ClientError
@@ -84,7 +84,7 @@ class Trial:
         """The active faults, by their index."""
         self.left = 0
         """The number of unfinished items during the drain."""
-        self.scene: Scene | None = None
+        self.scene: WorkloadContext | None = None
         self.watch: Watch | None = None
         self.schedule: Schedule | None = None
         self._excuses: list[ExpectedFailure] = []
@@ -142,9 +142,9 @@ class Trial:
     ) -> None:
         voters = {name: node.url for name, node in environment.nodes.items() if node.kind == "voter"}
         urls = {name: node.url for name, node in environment.nodes.items()}
-        record = Record(self._folder / "history.jsonl")
+        record = HistoryRecorder(self._folder / "history.jsonl")
         calling = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), headers=environment.headers)
-        self.scene = scene = Scene(urls, calling, self._rng, record)
+        self.scene = scene = WorkloadContext(urls, calling, self._rng, record)
         self.watch = watch = Watch(environment.nodes, session, self.outcome.began_s)
         watch.told = lambda: self._show(self.phase, self)
         await serving(client, LoadAwareTimeout(FIRST_S, arena.pids))
@@ -165,7 +165,7 @@ class Trial:
             self._enter("wait")
             await serving(client, LoadAwareTimeout(SERVE_S, arena.pids))
             self._enter("drain")
-            scene.dusk.set()
+            scene.submission_stopped.set()
             await drained(client, LoadAwareTimeout(DRAIN_S, arena.pids), self._drains)
             scene.is_over = True
             await asyncio.gather(*playing)
@@ -250,18 +250,18 @@ class Trial:
     def _wrong(self, rule: str, told: str) -> None:
         self.outcome.violations.append(Violation(rule, told))
 
-    def _judge(self, scene: Scene, found: list[FinalState]) -> None:
+    def _judge(self, scene: WorkloadContext, found: list[FinalState]) -> None:
         self._enter("judge")
         outcome = self.outcome
-        run = Run(retention_s=RETENTION_S / self._rate_max, key_grace_s=KEY_GRACE_S / self._rate_max)
+        run = RunSettings(retention_s=RETENTION_S / self._rate_max, key_grace_s=KEY_GRACE_S / self._rate_max)
         history = History(op for op in scene.record.ops if op.verb in VERBS and not self._owned(op.args))
         recorded = [self._without_owned(state) for state in found]
         judged = report(history, recorded, run, rate_max=self._rate_max)
         outcome.histories, outcome.undecided = judged.histories, judged.undecided
         outcome.acknowledged, outcome.recovered = judged.acknowledged, judged.recovered
-        outcome.violations += [*judged.violations, *scene.faults]
+        outcome.violations += [*judged.violations, *scene.violations]
         for workload in self._workloads:
-            outcome.violations += workload.judge(scene, found)
+            outcome.violations += workload.check(scene, found)
         if outcome.acknowledged < ACKNOWLEDGED_MIN:
             told = f"only {outcome.acknowledged} items were acknowledged, fewer than {ACKNOWLEDGED_MIN}"
             self._wrong("nothing_shown", f"{told}: too few to show that no write is lost")
@@ -284,7 +284,7 @@ class Trial:
         self._enter("rest")
         before = [_held(weight) for weight in rest.weights]
         while True:
-            wrong = flat.check(before, [_held(weight) for weight in await watch.weigh()], items)
+            wrong = leaks.check(before, [_held(weight) for weight in await watch.weigh()], items)
             if not wrong or patience.is_over():
                 break
             await asyncio.sleep(1.0)
@@ -307,9 +307,9 @@ class Trial:
             self.outcome.watcher_starved_s = self.watch.starved_s
         if self.scene is not None:
             self.outcome.ops = self.scene.record.ops
-            self.outcome.notes |= self.scene.notes
+            self.outcome.notes |= self.scene.counters
             for workload in self._workloads:
-                self.outcome.notes |= workload.seen(self.scene)
+                self.outcome.notes |= workload.coverage(self.scene)
 
 
 def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
@@ -324,8 +324,8 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
     return [made[name]() for name in plan.workloads if name in made]
 
 
-def _held(weight: Weight) -> flat.Held:
-    return flat.Held(weight.node, weight.pid, weight.rss_bytes, weight.fds, weight.threads, weight.tasks)
+def _held(weight: Weight) -> leaks.ResourceUsage:
+    return leaks.ResourceUsage(weight.node, weight.pid, weight.rss_bytes, weight.fds, weight.threads, weight.tasks)
 
 
 async def _first_failure(faults: asyncio.Task[None], playing: list[asyncio.Task[None]]) -> None:

@@ -114,7 +114,7 @@ def run_one(asked: Asked) -> Outcome:
         simulated_s=result.simulated_s,
         cpu_s=time.process_time() - began_s,
         trace=result.trace,
-        violation=None if result.violation is None else f"{result.violation.rule}: {result.violation.told}",
+        violation=None if result.violation is None else f"{result.violation.rule}: {result.violation.message}",
         counts=result.counts,
         endings=result.endings,
         elections=result.elections,

@@ -45,7 +45,7 @@ class Broken(Exception):
     """Stops the simulation at a violation."""
 
     def __init__(self, violation: Violation) -> None:
-        super().__init__(f"{violation.rule}: {violation.told}")
+        super().__init__(f"{violation.rule}: {violation.message}")
         self.violation = violation
 
 

@@ -33,7 +33,7 @@ def breaks(plan: Plan) -> tuple[str, str, float] | None:
     result = World(plan).run()
     if result.violation is None or result.violated_s is None:
         return None
-    return result.violation.rule, result.violation.told, result.violated_s
+    return result.violation.rule, result.violation.message, result.violated_s
 
 
 def shrink(plan: Plan, *, runs_max: int, told: Callable[[str], None] = lambda _line: None) -> Shrunk | None:

@@ -111,7 +111,7 @@ def spans(notes: list[Note], node: str, end_s: float) -> list[Span]:
 
 
 def _verdict(result: Result) -> str:
-    return "no violation" if result.violation is None else f"{result.violation.rule}: {result.violation.told}"[:170]
+    return "no violation" if result.violation is None else f"{result.violation.rule}: {result.violation.message}"[:170]
 
 
 def _legend() -> list[str]:

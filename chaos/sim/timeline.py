@@ -37,7 +37,7 @@ def lines(result: Result) -> Iterator[str]:
     if result.violated_s is not None:
         for op in result.history:
             if op.returned_s is not None and op.returned_s >= result.violated_s - AROUND_S:
-                told.append((op.returned_s, 1, f"{op.returned_s:10.4f}    {'op':<6}{op.told()}"))
+                told.append((op.returned_s, 1, f"{op.returned_s:10.4f}    {'op':<6}{op.describe()}"))
     for _, _, line in sorted(told, key=lambda one: (one[0], one[1])):
         yield line
     if result.violation is not None:

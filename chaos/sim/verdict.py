@@ -9,7 +9,7 @@ from math import prod
 from chaos.checkers import locks
 from chaos.checkers.history import LOCK_VERBS, VERBS, History
 from chaos.checkers.report import Report, report
-from chaos.checkers.run import Run
+from chaos.checkers.run_settings import RunSettings
 from chaos.sim.context import WorldContext
 from chaos.sim.plan import Plan
 
@@ -29,7 +29,7 @@ def fastest_clock(plan: Plan) -> float:
 def judge(world: WorldContext) -> Report:
     """Check the whole history. The cluster must be quiescent."""
     rate_max = fastest_clock(world.plan)
-    run = Run(
+    run = RunSettings(
         retention_s=world.limits.retention_ms / 1000 / rate_max,
         key_grace_s=world.limits.key_grace_ms / 1000 / rate_max,
     )

@@ -13,14 +13,14 @@ from urllib.parse import urlencode
 import aiohttp
 
 from chaos.checkers.history import Ending, Op, Violation
-from chaos.workloads.scene import Scene
+from chaos.workloads.context import WorkloadContext
 
-PATIENCE_S = (0.3, 1.0, 3.0, 8.0)
+TIMEOUTS_S = (0.3, 1.0, 3.0, 8.0)
 """Request time-outs. Some are deliberately shorter than an election."""
 TRIES_MAX = 5
 PAUSE_S_MAX = 0.25
 REPEAT_SHARE = 0.15
-TAKEN_UNDECIDED = (429, 503)
+NOT_APPLIED_STATUSES = (429, 503)
 """HTTP statuses which mean that the request was not applied."""
 LOCK_PATHS = {"lock": "/lease/request", "lock_renew": "/lease/renew", "unlock": "/lease/release"}
 
@@ -28,11 +28,11 @@ LOCK_PATHS = {"lock": "/lease/request", "lock_renew": "/lease/renew", "unlock": 
 class Caller:
     """A client that runs one operation at a time, and takes a new name after an unknown outcome."""
 
-    def __init__(self, scene: Scene, name: str) -> None:
-        self.scene = scene
-        self.rng = scene.rng
+    def __init__(self, context: WorkloadContext, name: str) -> None:
+        self.context = context
+        self.rng = context.rng
         self.name = name
-        self._lives = 0
+        self._generation = 0
         self._number = 0
         self._keys = 0
 
@@ -55,31 +55,31 @@ class Caller:
         return None
 
     async def once(
-        self, verb: str, body: dict[str, Any], *, node: str | None = None, patience_s: float | None = None
+        self, verb: str, body: dict[str, Any], *, node: str | None = None, timeout_s: float | None = None
     ) -> Op:
         """Send one request to ``node``, or to a random node."""
-        node = node or self.rng.choice(sorted(self.scene.urls))
-        client = f"{self.name}.{self._lives}" if self._lives else self.name
+        node = node or self.rng.choice(sorted(self.context.urls))
+        client = f"{self.name}.{self._generation}" if self._generation else self.name
         invoked_s = time.monotonic()
-        ending, answer = await self._ask(node, verb, body, patience_s or self.rng.choice(PATIENCE_S))
+        ending, answer = await self._send(node, verb, body, timeout_s or self.rng.choice(TIMEOUTS_S))
         op = Op(client, self._number, verb, body, node, invoked_s, time.monotonic(), ending, answer)
         self._number += 1
         if ending is Ending.UNKNOWN:
-            self._lives, self._number = self._lives + 1, 0
-        self.scene.record.add(op)
+            self._generation, self._number = self._generation + 1, 0
+        self.context.record.add(op)
         return op
 
-    async def _ask(
-        self, node: str, verb: str, body: dict[str, Any], patience_s: float
+    async def _send(
+        self, node: str, verb: str, body: dict[str, Any], timeout_s: float
     ) -> tuple[Ending, dict[str, Any] | None]:
-        scene = self.scene
+        context = self.context
         fields = {name: value for name, value in body.items() if name != "idempotency_key"}
         headers = {"Idempotency-Key": body["idempotency_key"]} if "idempotency_key" in body else {}
         method, path, sent = _request(verb, fields)
-        timeout = aiohttp.ClientTimeout(total=patience_s)
+        timeout = aiohttp.ClientTimeout(total=timeout_s)
         try:
-            async with scene.session.request(
-                method, scene.urls[node] + path, json=sent, headers=headers, timeout=timeout
+            async with context.session.request(
+                method, context.urls[node] + path, json=sent, headers=headers, timeout=timeout
             ) as response:
                 answer = await response.json(content_type=None)
         except aiohttp.ClientConnectorError:
@@ -89,11 +89,11 @@ class Caller:
         if response.status < 400:
             return Ending.DONE, answer
         if response.status == 500 or answer.get("outcome") not in ("not_applied", "unknown", "applied"):
-            told = f"{verb} on {node} got a response that violates the API contract: {response.status} {answer}"
-            scene.faults.append(Violation("bad_answer", told))
+            message = f"{verb} on {node} got a response that violates the API contract: {response.status} {answer}"
+            context.violations.append(Violation("bad_answer", message))
         if answer.get("outcome") == "unknown":
             return Ending.UNKNOWN, None
-        if response.status in TAKEN_UNDECIDED:
+        if response.status in NOT_APPLIED_STATUSES:
             return Ending.NOT_APPLIED, None
         return Ending.REFUSED, answer
 

@@ -20,7 +20,7 @@ from typing import Any
 from chaos.checkers.history import Ending, FinalState, Violation
 from chaos.workloads import resumable
 from chaos.workloads.caller import Caller
-from chaos.workloads.scene import Scene
+from chaos.workloads.context import WorkloadContext
 from ringraft.client import Client, ClientError, Queue, TransferError
 
 PREFIX = "resume-"
@@ -52,17 +52,17 @@ class Checkpoints:
     def __init__(self) -> None:
         self._items: dict[str, Observed] = {}
 
-    async def run(self, scene: Scene) -> None:
-        token = scene.session.headers.get("Authorization", "").removeprefix("Bearer ") or None
-        voters = [url for name, url in scene.urls.items() if not name.startswith("w")]
+    async def run(self, context: WorkloadContext) -> None:
+        token = context.session.headers.get("Authorization", "").removeprefix("Bearer ") or None
+        voters = [url for name, url in context.urls.items() if not name.startswith("w")]
         with tempfile.TemporaryDirectory() as folder:
             async with Client(voters, token=token) as client:
-                queue, adder = Queue(client), Caller(scene, "trainer")
-                while scene.is_submitting:
+                queue, adder = Queue(client), Caller(context, "trainer")
+                while context.is_submitting:
                     with contextlib.suppress(ClientError, TransferError):
-                        await self._run_one(scene, queue, adder, Path(folder))
+                        await self._run_one(context, queue, adder, Path(folder))
                     await asyncio.sleep(POLL_S)
-                while not scene.is_over:  # noqa: ASYNC110
+                while not context.is_over:  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
                 for work_id, observed in self._items.items():
                     with contextlib.suppress(ClientError, TransferError):
@@ -71,7 +71,7 @@ class Checkpoints:
                         [path] = await queue.download(work_id, Path(folder, work_id))
                         observed.artifact = path.read_bytes()
 
-    async def _run_one(self, scene: Scene, queue: Queue, adder: Caller, folder: Path) -> None:
+    async def _run_one(self, context: WorkloadContext, queue: Queue, adder: Caller, folder: Path) -> None:
         # A retry after a lost response sends the same id and body, so it cannot add a second item.
         number = len(self._items)
         work_id, data = f"{PREFIX}{number}", f"input {number}\n".encode() * 1000
@@ -81,7 +81,7 @@ class Checkpoints:
         if (await adder.once("add", item)).ending is not Ending.DONE:
             return
         observed = self._items[work_id] = Observed(data)
-        while not scene.is_over:
+        while not context.is_over:
             with contextlib.suppress(ClientError):
                 found = await queue.item(work_id)
                 if found.is_final:
@@ -93,7 +93,7 @@ class Checkpoints:
     def owns(self, work_id: str) -> bool:
         return work_id.startswith(PREFIX)
 
-    def judge(self, scene: Scene, finals: list[FinalState]) -> list[Violation]:
+    def check(self, context: WorkloadContext, finals: list[FinalState]) -> list[Violation]:
         violations = [
             violation
             for state in finals
@@ -101,11 +101,11 @@ class Checkpoints:
             for violation in check(f"{work_id} on {state.node}", state.items.get(work_id), observed)
         ]
         results = [(finals[0].items.get(work_id) or {}).get("result") or {} for work_id in self._items]
-        scene.notes["items resumed"] = sum(bool(result.get("resumed_at")) for result in results)
+        context.counters["items resumed"] = sum(bool(result.get("resumed_at")) for result in results)
         return violations
 
-    def seen(self, scene: Scene) -> Mapping[str, int]:
-        return {"items resumed": scene.notes.get("items resumed", 0)}
+    def coverage(self, context: WorkloadContext) -> Mapping[str, int]:
+        return {"items resumed": context.counters.get("items resumed", 0)}
 
 
 def check(name: str, item: Mapping[str, Any] | None, observed: Observed) -> list[Violation]:

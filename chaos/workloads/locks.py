@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from chaos.checkers import locks
 from chaos.checkers.history import LOCK_VERBS, FinalState, History, Violation
 from chaos.workloads.caller import Caller
-from chaos.workloads.scene import Scene
+from chaos.workloads.context import WorkloadContext
 
 NAMES = ("ladder", "merge", "upload")
 TTL_S = 5
@@ -22,7 +22,7 @@ class Holder(Caller):
 
     async def run(self) -> None:
         """Run until submission stops."""
-        while self.scene.is_submitting:
+        while self.context.is_submitting:
             name = self.rng.choice(NAMES)
             answer = await self.call("lock", {"name": name, "holder": self.name, "ttl_s": TTL_S})
             if answer is not None and answer.get("granted"):
@@ -46,26 +46,26 @@ class Locks:
         self._holders = holders
         self._rate_max = rate_max
 
-    async def run(self, scene: Scene) -> None:
+    async def run(self, context: WorkloadContext) -> None:
         """Run until submission stops."""
         async with asyncio.TaskGroup() as group:
             for number in range(self._holders):
-                group.create_task(Holder(scene, f"h{number}").run())
-            group.create_task(self._look(scene))
+                group.create_task(Holder(context, f"h{number}").run())
+            group.create_task(self._read(context))
 
-    async def _look(self, scene: Scene) -> None:
-        looker = Caller(scene, "lock-looker")
-        while scene.is_submitting:
-            await looker.call("lock_status", {"name": scene.rng.choice(NAMES)})
-            await asyncio.sleep(scene.rng.uniform(0, 2 * PAUSE_S_MAX))
+    async def _read(self, context: WorkloadContext) -> None:
+        reader = Caller(context, "lock-looker")
+        while context.is_submitting:
+            await reader.call("lock_status", {"name": context.rng.choice(NAMES)})
+            await asyncio.sleep(context.rng.uniform(0, 2 * PAUSE_S_MAX))
 
     def owns(self, work_id: str) -> bool:
         return False
 
-    def judge(self, scene: Scene, finals: list[FinalState]) -> list[Violation]:
-        return locks.check(History(scene.record.ops).only(LOCK_VERBS), self._rate_max)
+    def check(self, context: WorkloadContext, finals: list[FinalState]) -> list[Violation]:
+        return locks.check(History(context.record.ops).only(LOCK_VERBS), self._rate_max)
 
-    def seen(self, scene: Scene) -> Mapping[str, int]:
-        done = Counter(op.verb for op in scene.record.ops if op.is_done)
-        refused = Counter(op.verb for op in scene.record.ops if op.is_refused)
+    def coverage(self, context: WorkloadContext) -> Mapping[str, int]:
+        done = Counter(op.verb for op in context.record.ops if op.is_done)
+        refused = Counter(op.verb for op in context.record.ops if op.is_refused)
         return {"lock answered": done["lock"], "lock refused": refused["lock"]}

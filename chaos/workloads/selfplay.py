@@ -12,7 +12,7 @@ from typing import Any
 
 from chaos.checkers.history import Ending, FinalState, Violation
 from chaos.workloads.caller import Caller
-from chaos.workloads.scene import Scene
+from chaos.workloads.context import WorkloadContext
 
 PREFIX = "play-"
 GAMES = 4
@@ -28,17 +28,17 @@ class SelfPlay:
     def __init__(self) -> None:
         self._acknowledged: dict[str, int] = {}
 
-    async def run(self, scene: Scene) -> None:
+    async def run(self, context: WorkloadContext) -> None:
         """Run until submission stops."""
-        adder, number = Caller(scene, "player"), 0
-        while scene.is_submitting:
+        adder, number = Caller(context, "player"), 0
+        while context.is_submitting:
             item = self._item(number)
             # The fixed id and body make a retry after a lost response idempotent.
             op = await adder.once("add", item)
             if op.ending is Ending.DONE:
                 self._acknowledged[item["work_id"]] = GAMES
                 number += 1
-            await asyncio.sleep(scene.rng.uniform(*PAUSE_S))
+            await asyncio.sleep(context.rng.uniform(*PAUSE_S))
 
     @staticmethod
     def _item(number: int) -> dict[str, Any]:
@@ -53,7 +53,7 @@ class SelfPlay:
     def owns(self, work_id: str) -> bool:
         return work_id.startswith(PREFIX)
 
-    def judge(self, scene: Scene, finals: list[FinalState]) -> list[Violation]:
+    def check(self, context: WorkloadContext, finals: list[FinalState]) -> list[Violation]:
         violations = []
         for state in finals:
             for work_id, games in self._acknowledged.items():
@@ -63,13 +63,13 @@ class SelfPlay:
                         Violation("lost_add", f"{work_id} was acknowledged but is missing on {state.node}")
                     )
                 elif item["state"] != "COMPLETED":
-                    told = f"{work_id} is {item['state']} on {state.node} instead of COMPLETED: {item.get('error')}"
-                    violations.append(Violation("unplayed", told))
+                    message = f"{work_id} is {item['state']} on {state.node} instead of COMPLETED: {item.get('error')}"
+                    violations.append(Violation("unplayed", message))
                 elif (item["result"] or {}).get("games") != games:
-                    told = f"{work_id} has the result {item['result']} on {state.node}; expected {games} games"
-                    violations.append(Violation("unplayed", told))
-        scene.notes["games played"] = sum(self._acknowledged.values())
+                    message = f"{work_id} has the result {item['result']} on {state.node}; expected {games} games"
+                    violations.append(Violation("unplayed", message))
+        context.counters["games played"] = sum(self._acknowledged.values())
         return violations
 
-    def seen(self, scene: Scene) -> Mapping[str, int]:
-        return {"games played": scene.notes.get("games played", 0)}
+    def coverage(self, context: WorkloadContext) -> Mapping[str, int]:
+        return {"games played": context.counters.get("games played", 0)}

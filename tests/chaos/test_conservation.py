@@ -9,8 +9,8 @@ from chaos.checkers import conservation, convergence, leases, unique
 from chaos.checkers.history import Ending, FinalState, History, Op, Violation
 from chaos.checkers.leases import LoggedGrant
 from chaos.checkers.report import report
-from chaos.checkers.run import Run
-from tests.chaos.play import Play
+from chaos.checkers.run_settings import RunSettings
+from tests.chaos.random_histories import Play
 
 
 def op(
@@ -59,9 +59,9 @@ def test_an_archived_item_is_not_lost() -> None:
 
 def test_more_items_than_were_asked_for_are_unexpected() -> None:
     history = History([add(0, "a"), op(1, "add", {"config": {}}, None, ending=Ending.UNKNOWN)])
-    totals = conservation.judge(history, [final(a="PENDING", w1="PENDING")])
+    totals = conservation.analyze(history, [final(a="PENDING", w1="PENDING")])
     assert (totals.violations, totals.recovered) == ([], ["w1"])
-    totals = conservation.judge(history, [final(a="PENDING", w1="PENDING", w2="PENDING")])
+    totals = conservation.analyze(history, [final(a="PENDING", w1="PENDING", w2="PENDING")])
     assert rules(totals.violations) == ["unexpected_item"]
 
 
@@ -95,24 +95,24 @@ def test_an_acknowledged_completion_stands_at_the_end() -> None:
 
 def test_tokens_that_fall_or_are_shared() -> None:
     assert rules(conservation.check(History([claim(1, "a", 9), claim(2, "a", 5)]), [])) == ["token_fell"]
-    assert rules(conservation.one_grant_a_token(History([claim(1, "a", 9), claim(2, "a", 9)]))) == ["token_shared"]
+    assert rules(conservation.one_grant_per_token(History([claim(1, "a", 9), claim(2, "a", 9)]))) == ["token_shared"]
     again = [claim(1, "a", 9, idempotency_key="k"), claim(2, "a", 9, idempotency_key="k")]
     assert conservation.check(History(again), []) == []
 
 
 def test_a_key_that_was_forgotten() -> None:
-    run = Run(retention_s=1000.0, key_grace_s=120.0)
+    run = RunSettings(retention_s=1000.0, key_grace_s=120.0)
     twice = History([add(0, "a", idempotency_key="k"), add(1, "b", idempotency_key="k")])
-    assert rules(conservation.one_effect_a_key(twice, run)) == ["key_forgotten"]
+    assert rules(conservation.one_effect_per_key(twice, run)) == ["key_forgotten"]
     claims = [claim(0, "a", 1 * 4096, idempotency_key="k"), claim(1, "b", 2 * 4096, idempotency_key="k")]
-    assert rules(conservation.one_effect_a_key(History(claims), run)) == ["key_forgotten"]
-    assert conservation.one_effect_a_key(History(claims), Run()) == []
+    assert rules(conservation.one_effect_per_key(History(claims), run)) == ["key_forgotten"]
+    assert conservation.one_effect_per_key(History(claims), RunSettings()) == []
 
 
 def test_the_record_of_an_item_is_in_order() -> None:
     entries = [{"token": 5, "outcome": "completed"}, {"token": 4, "outcome": "completed"}]
     item = {"work_id": "a", "state": "COMPLETED", "history": entries}
-    found = conservation.histories_in_order([replace(final(), items={"a": item})])
+    found = conservation.attempts_in_order([replace(final(), items={"a": item})])
     assert rules(found) == ["token_fell", "double_completion"]
 
 
@@ -120,8 +120,8 @@ def test_nodes_that_differ_or_stay_behind_or_leave_work_undone() -> None:
     finals = [final(a="COMPLETED"), final("n2", digest="e", a="PENDING"), final("n3", index=4)]
     found = convergence.check(History(), finals)
     assert rules(found) == ["left_behind", "diverged", "unfinished"]
-    assert "n1 and n2 both applied entry 9 but their states differ" in found[1].told
-    assert "1 items differ, starting with a" in found[1].told
+    assert "n1 and n2 both applied entry 9 but their states differ" in found[1].message
+    assert "1 items differ, starting with a" in found[1].message
     assert convergence.check(History(), [final(a="COMPLETED"), final("n2", a="COMPLETED")]) == []
 
 
@@ -129,7 +129,7 @@ def test_two_leases_in_real_time() -> None:
     early = [claim(0, "a", 1), claim(20, "a", 2)]
     (found,) = leases.check(History(early), [])
     assert found.rule == "two_leases"
-    assert "by 20.500 s" in found.told
+    assert "by 20.500 s" in found.message
     assert leases.check(History([claim(0, "a", 1), claim(31, "a", 2)]), []) == []
     ended = op(10, "release", {"work_id": "a", "token": 1}, None, ending=Ending.UNKNOWN)
     assert leases.check(History([*early, ended]), []) == []
@@ -159,7 +159,7 @@ def test_leases_in_log_time() -> None:
 
 
 def unique_rules(*ops: Op) -> list[str]:
-    return rules(unique.judge(History(ops)).violations)
+    return rules(unique.analyze(History(ops)).violations)
 
 
 def test_a_unique_key_has_one_live_item() -> None:
@@ -181,6 +181,6 @@ def test_a_key_whose_item_time_may_have_ended_is_left_out() -> None:
 
 def test_a_clean_run_is_clean_and_says_how_much_was_judged() -> None:
     play = Play(11, steps=150)
-    told = report(play.history(), [play.final()], play.run, drained=False)
-    assert told.is_clean
-    assert str(told).startswith(f"{told.histories} histories checked, ")
+    result = report(play.history(), [play.final()], play.run, drained=False)
+    assert result.is_clean
+    assert str(result).startswith(f"{result.histories} histories checked, ")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.checkers.history import Ending, History, Op, born, completions, granted
+from chaos.checkers.history import Ending, History, Op, added_items, completions, granted
 
 
 def op(verb: str, args: dict[str, object], answer: dict[str, object] | None, number: int = 0) -> Op:
@@ -57,9 +57,9 @@ def test_readers_know_where_a_fact_stands() -> None:
         {"items": [{}, {}]},
         {"items": [{"work_id": "a", "status": "added"}, {"work_id": "b", "status": "exists"}]},
     )
-    assert [(name, status) for name, status, _ in born(batch)] == [("a", "added"), ("b", "exists")]
+    assert [(name, status) for name, status, _ in added_items(batch)] == [("a", "added"), ("b", "exists")]
     then = op("complete", {"work_id": "a", "token": 7, "spawn": [{}], "then": {}}, {"spawned": ["b"], "then": "c"})
-    assert [name for name, _, _ in born(then)] == ["b", "c"]
+    assert [name for name, _, _ in added_items(then)] == ["b", "c"]
     many = op(
         "complete_batch",
         {"items": [{"work_id": "a", "token": 1}, {"work_id": "b", "token": 2}]},

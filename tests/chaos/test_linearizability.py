@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 
 from chaos.checkers import items
 from chaos.checkers.history import Ending, FinalState, History, Op
+from chaos.checkers.item_history import ItemHistory, UnreportedGrants
 from chaos.checkers.item_model import Event, Spec, View
-from chaos.checkers.life import Life, UnreportedGrants
 from chaos.checkers.linearizability import Model, Verdict, check
 from chaos.checkers.report import report
 from tests.breadth import examples
-from tests.chaos.play import Play
+from tests.chaos.random_histories import Play
 
 
 class Told:
@@ -56,9 +56,9 @@ class Told:
         return self("get", at, shown if state is not None else "not_found", work_id="a", consistency="linearizable")
 
     def verdict(self) -> bool:
-        judged = items.judge(History(self.ops))
-        assert judged.undecided == 0
-        return judged.violations == []
+        analysis = items.analyze(History(self.ops))
+        assert analysis.undecided == 0
+        return analysis.violations == []
 
 
 DONE = {"status": "completed", "spawned": [], "then": None}
@@ -177,18 +177,18 @@ def test_what_cannot_be_is_refused(name: str) -> None:
 
 def test_a_violation_names_the_operation_that_does_not_fit() -> None:
     history = BAD["a stale read"].ops + Told().add((20, 21)).ops
-    (violation,) = items.judge(History(history)).violations
+    (violation,) = items.analyze(History(history)).violations
     assert violation.rule == "not_linearizable"
     assert violation.ops[-1].verb == "get"
-    assert "a up to 7.000 s is not linearizable" in violation.told
+    assert "a up to 7.000 s is not linearizable" in violation.message
     assert "[6.000–7.000 s]" in str(violation)
 
 
 def test_a_bound_that_is_reached_is_an_answer_of_its_own() -> None:
     play = Play(3, steps=200, overlap_s=5.0)
-    judged = items.judge(play.history(), visits_max=5)
-    assert judged.undecided > 0
-    assert judged.violations == []
+    analysis = items.analyze(play.history(), visits_max=5)
+    assert analysis.undecided > 0
+    assert analysis.violations == []
 
 
 plays = st.builds(
@@ -205,9 +205,9 @@ plays = st.builds(
 @given(plays)
 def test_what_the_state_machine_did_is_accepted(play: Play) -> None:
     history = play.history()
-    judged = report(history, [play.final(), play.final("n2")], play.run, drained=False)
-    assert judged.violations == ()
-    assert judged.histories > 0
+    analysis = report(history, [play.final(), play.final("n2")], play.run, drained=False)
+    assert analysis.violations == ()
+    assert analysis.histories > 0
 
 
 def final_ops(history: History, rule: str) -> list[tuple[Op, Op]]:
@@ -233,8 +233,8 @@ def test_a_spoilt_history_is_refused(seed: int, data: st.DataObject) -> None:
     spoil = data.draw(st.sampled_from(spoilers), label="how")
     spoilt = spoil(history, finals[0])
     assert spoilt is not None
-    judged = report(spoilt[0], [spoilt[1]], play.run, drained=False)
-    assert judged.violations != ()
+    analysis = report(spoilt[0], [spoilt[1]], play.run, drained=False)
+    assert analysis.violations != ()
 
 
 Spoilt = tuple[History, FinalState] | None
@@ -318,17 +318,17 @@ def test_every_spoiler_gets_something_to_spoil() -> None:
 
 
 def brute(model: Model, events: Sequence[Event], state: Any, since_s: float = -inf, depth: int = 0) -> bool:
-    if not any(event.is_certain for event in events):
+    if not any(event.is_required for event in events):
         return True
-    until_s = min(event.returned_s for event in events if event.is_certain)
-    moved = model.by_itself(state, since_s, until_s) if depth < 2 else ()
+    until_s = min(event.returned_s for event in events if event.is_required)
+    moved = model.spontaneous_steps(state, since_s, until_s) if depth < 2 else ()
     if any(brute(model, events, after, since_s, depth + 1) for after in moved):
         return True
     for number, event in enumerate(events):
         if event.invoked_s <= until_s:
             rest = [*events[:number], *events[number + 1 :]]
             now_s = max(since_s, event.invoked_s)
-            if any(brute(model, rest, after, now_s) for after in model.fits(state, event)):
+            if any(brute(model, rest, after, now_s) for after in model.steps(state, event)):
                 return True
     return False
 
@@ -341,9 +341,9 @@ tokens = st.sampled_from([5, 9])
 def small_events(draw: st.DrawFn) -> list[Event]:
     events = []
     for _ in range(draw(st.integers(1, 5))):
-        invoked_s, is_certain = draw(times), draw(st.sampled_from([True, True, False]))
+        invoked_s, is_required = draw(times), draw(st.sampled_from([True, True, False]))
         verb = draw(st.sampled_from(["add", "grant", "start", "complete", "release", "read", "cancel"]))
-        told = {
+        responses = {
             "add": ["added"],
             "grant": ["granted"],
             "start": ["running", "stale_token"],
@@ -355,19 +355,19 @@ def small_events(draw: st.DrawFn) -> list[Event]:
         view = None
         if verb == "read" and draw(st.booleans()):
             view = View(draw(st.sampled_from(["PENDING", "ASSIGNED", "COMPLETED"])))
-        answers = frozenset({draw(st.sampled_from(told[verb]))}) if is_certain and view is None else None
+        answers = frozenset({draw(st.sampled_from(responses[verb]))}) if is_required and view is None else None
         if verb == "grant":
-            is_certain, answers = True, frozenset({"granted"})
+            is_required, answers = True, frozenset({"granted"})
         if verb == "read":
-            is_certain = True
-        returned_s = invoked_s + draw(st.integers(0, 4)) if is_certain else inf
-        events.append(Event(verb, invoked_s, returned_s, is_certain, draw(tokens), answers, view))
+            is_required = True
+        returned_s = invoked_s + draw(st.integers(0, 4)) if is_required else inf
+        events.append(Event(verb, invoked_s, returned_s, is_required, draw(tokens), answers, view))
     return events
 
 
 @settings(max_examples=examples(400), deadline=None)
 @given(small_events(), st.sampled_from([Told(), Told().claim((0, 1), None), Told().claim_nothing((2, 3))]))
 def test_it_agrees_with_trying_every_order(events: list[Event], claims: Told) -> None:
-    model = items.model_of(Life("a", Spec(may_retire=False)), UnreportedGrants(claims.ops))
-    expected = Verdict.LINEARIZABLE if brute(model, events, model.start) else Verdict.BROKEN
+    model = items.model_of(ItemHistory("a", Spec(may_retire=False)), UnreportedGrants(claims.ops))
+    expected = Verdict.LINEARIZABLE if brute(model, events, model.start) else Verdict.NOT_LINEARIZABLE
     assert check(model, events) is expected

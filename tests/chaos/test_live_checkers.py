@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.checkers import flat, locks, logs
-from chaos.checkers.flat import Held
+from chaos.checkers import leaks, locks, logs
 from chaos.checkers.history import Ending, History, Op
+from chaos.checkers.leaks import ResourceUsage
 from chaos.checkers.logs import FaultLog
 
 AT = "2026-01-01T00:00:00.000Z"
@@ -65,12 +65,12 @@ def test_a_fault_explains_only_what_was_written_while_it_was_felt() -> None:
 def test_a_traceback_by_itself_is_told_whole() -> None:
     lines = [b"Traceback (most recent call last):\n", b'  File "x.py", line 1\n', b"ValueError: no\n", FULL]
     [found] = logs.check("n1", lines, [FaultLog("disk", 0)])
-    assert "ValueError: no" in found.told
+    assert "ValueError: no" in found.message
     assert logs.check("n1", [lines[0], b"OSError: [Errno 28] No space left on device"], [FaultLog("disk", 0)]) == []
 
 
 def test_what_grows_beyond_its_bound_is_found() -> None:
-    before = [Held("n1", 1, 60_000_000, 20, 8, 30)]
-    assert flat.check(before, [Held("n1", 2, 70_000_000, 25, 9, 40)], items=10) == []
-    grown = flat.check(before, [Held("n1", 1, 500_000_000, 900, 80, 900)], items=10)
+    before = [ResourceUsage("n1", 1, 60_000_000, 20, 8, 30)]
+    assert leaks.check(before, [ResourceUsage("n1", 2, 70_000_000, 25, 9, 40)], items=10) == []
+    grown = leaks.check(before, [ResourceUsage("n1", 1, 500_000_000, 900, 80, 900)], items=10)
     assert rules(grown) == ["not_flat"] * 4

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from chaos.checkers.history import Ending, History, Op
-from chaos.checkers.unique import judge
+from chaos.checkers.unique import analyze
 
 
 def added(number: int, work_id: str, **fields: object) -> Op:
@@ -13,10 +13,10 @@ def added(number: int, work_id: str, **fields: object) -> Op:
 
 
 def test_two_live_items_of_one_key_are_found() -> None:
-    assert judge(History([added(0, "a"), added(1, "b")])).violations
+    assert analyze(History([added(0, "a"), added(1, "b")])).violations
 
 
 def test_an_item_that_its_dependency_may_have_cancelled_proves_nothing() -> None:
-    assert not judge(History([added(0, "a", depends_on=["x"]), added(1, "b")])).violations
+    assert not analyze(History([added(0, "a", depends_on=["x"]), added(1, "b")])).violations
     waiting = added(0, "a", depends_on=["x"], on_dependency_failure="run")
-    assert judge(History([waiting, added(1, "b")])).violations
+    assert analyze(History([waiting, added(1, "b")])).violations

@@ -12,7 +12,7 @@ import pytest
 
 from chaos.fuzz import files, network
 from chaos.fuzz.mutator import JsonMutator
-from chaos.fuzz.target import Broken, Target, attack
+from chaos.fuzz.target import FuzzFailure, Target, run_target
 from ringraft.api.server.route import JSON_TYPE
 from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
@@ -24,7 +24,7 @@ COUNTS = {
 }  # fmt: skip
 """Inputs of each kind with ``--long``, else a tenth of them. The last six are files."""
 LIVE = by_tier(500, long=3_000)
-ENDS_IT = ("/admin/shutdown", "/admin/reset")
+STOPS_THE_NODE = ("/admin/shutdown", "/admin/reset")
 
 
 @pytest.fixture(scope="module")
@@ -37,8 +37,8 @@ def known(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", COUNTS)
 def test_every_input_is_taken_or_refused_without_a_stall(known: dict[str, Target], name: str) -> None:
-    tried = attack(known[name], SEED, inputs=by_tier(COUNTS[name] // 10, long=COUNTS[name]))
-    assert 0 < tried.taken < tried.inputs, "inputs that are all good, or all bad, try nothing"
+    stats = run_target(known[name], SEED, inputs=by_tier(COUNTS[name] // 10, long=COUNTS[name]))
+    assert 0 < stats.accepted < stats.inputs, "inputs that are all good, or all bad, try nothing"
 
 
 def test_every_reader_is_tried(known: dict[str, Target]) -> None:
@@ -46,31 +46,31 @@ def test_every_reader_is_tried(known: dict[str, Target]) -> None:
 
 
 def test_a_fault_is_found_and_told_with_its_input() -> None:
-    def take(data: bytes) -> bool:
+    def feed(data: bytes) -> bool:
         return bool(1 // (len(data) % 7))
 
     made = iter(bytes(length) for length in range(1, 100))
-    with pytest.raises(Broken, match=r"sevens: input 6 of seed 3: ZeroDivisionError.*b'\\x00") as found:
-        attack(Target("sevens", lambda seed: lambda: next(made), take), 3, inputs=50)
+    with pytest.raises(FuzzFailure, match=r"sevens: input 6 of seed 3: ZeroDivisionError.*b'\\x00") as found:
+        run_target(Target("sevens", lambda seed: lambda: next(made), feed), 3, inputs=50)
     assert found.value.data == bytes(7)
 
 
 def test_a_live_node_answers_odd_bodies_with_reasons(tmp_path: Path) -> None:
     cluster, rng = Cluster(tmp_path, voters=1), random.Random(SEED)
-    bodies = network.Bodies()
-    makers = {
+    bodies = network.RequestBodyTarget()
+    mutators = {
         route.path.replace("{id}", "x1").replace("{type}", "sync"): (route.method, JsonMutator([sample], rng))
         for route, sample in zip(bodies.routes, bodies.samples(), strict=True)
-        if route.path not in ENDS_IT
+        if route.path not in STOPS_THE_NODE
     }
     try:
         cluster.start()
         node = cluster.nodes["n1"]
         connection = http.client.HTTPConnection(urlsplit(node.url).netloc, timeout=20)
         for _ in range(LIVE):
-            path = rng.choice(list(makers))
-            method, maker = makers[path]
-            body = maker.next()
+            path = rng.choice(list(mutators))
+            method, mutator = mutators[path]
+            body = mutator.next()
             connection.request(method, f"{path}?timeout_s=1", body=body, headers={"Content-Type": JSON_TYPE})
             answer = connection.getresponse()
             said = answer.read()

@@ -18,7 +18,7 @@ from chaos.checkers.history import FinalState, Op, Violation
 KNOWN_MAX = 400
 
 
-class Record:
+class HistoryRecorder:
     """Records each operation in memory and as a line of JSON, so that a failed run leaves its history."""
 
     def __init__(self, path: Path | None = None) -> None:
@@ -36,51 +36,51 @@ class Record:
 
 
 @dataclass(slots=True)
-class Scene:
+class WorkloadContext:
     """The state that all clients of a run share."""
 
     urls: dict[str, str]
     session: aiohttp.ClientSession
     rng: random.Random
-    record: Record = field(default_factory=Record)
+    record: HistoryRecorder = field(default_factory=HistoryRecorder)
     known: list[str] = field(default_factory=list)
     """Ids of items that were acknowledged, the newest last."""
-    news: asyncio.Event = field(default_factory=asyncio.Event)
+    item_added: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced by a new event whenever an id is added to ``known``."""
-    dusk: asyncio.Event = field(default_factory=asyncio.Event)
+    submission_stopped: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when submission stops. Clients then only finish existing items."""
     is_over: bool = False
-    faults: list[Violation] = field(default_factory=list)
+    violations: list[Violation] = field(default_factory=list)
     """Responses that violate the API contract."""
-    notes: dict[str, int] = field(default_factory=dict)
+    counters: dict[str, int] = field(default_factory=dict)
     """Counters of the events that the workloads try to provoke."""
 
     @property
     def is_submitting(self) -> bool:
-        return not self.dusk.is_set()
+        return not self.submission_stopped.is_set()
 
     async def sleep(self, seconds: float) -> None:
         """Sleep, but wake up when submission stops, so that the drain is not delayed."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self.dusk.wait()
+                await self.submission_stopped.wait()
 
-    def learn(self, work_id: str) -> None:
+    def add_known(self, work_id: str) -> None:
         """Record an acknowledged item and wake the readers."""
         self.known.append(work_id)
         del self.known[:-KNOWN_MAX]
-        told, self.news = self.news, asyncio.Event()
-        told.set()
+        waiters, self.item_added = self.item_added, asyncio.Event()
+        waiters.set()
 
-    def count(self, what: str) -> None:
-        """Increment a counter in ``notes``."""
-        self.notes[what] = self.notes.get(what, 0) + 1
+    def count(self, name: str) -> None:
+        """Increment a counter in ``counters``."""
+        self.counters[name] = self.counters.get(name, 0) + 1
 
 
 class Workload(Protocol):
     """A group of clients with one purpose."""
 
-    async def run(self, scene: Scene) -> None:
+    async def run(self, context: WorkloadContext) -> None:
         """Run the clients. After submission stops, they only finish existing work."""
         ...
 
@@ -88,10 +88,10 @@ class Workload(Protocol):
         """Return whether real workers run this item, so that only this workload can check it."""
         ...
 
-    def judge(self, scene: Scene, finals: list[FinalState]) -> list[Violation]:
+    def check(self, context: WorkloadContext, finals: list[FinalState]) -> list[Violation]:
         """Return the violations that are specific to this workload."""
         ...
 
-    def seen(self, scene: Scene) -> Mapping[str, int]:
+    def coverage(self, context: WorkloadContext) -> Mapping[str, int]:
         """Return counters of the events that this workload tries to provoke. A zero means that a case went untested."""
         ...

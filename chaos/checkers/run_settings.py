@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunSettings:
     """The cluster settings that determine which histories are legal.
 
     Times are on the test harness's clock: divide a log time by the highest relative rate of a node's clock.
@@ -16,9 +16,9 @@ class Run:
     """The minimum retention of final items and of the idempotency keys of adds."""
     key_grace_s: float = 0.0
     """The minimum lifetime of a claim's idempotency key, from its grant."""
-    may_be_freed: bool = False
+    workers_reregister: bool = False
     """Whether workers register again, which frees the leases of their previous incarnation."""
 
 
-WHOLE = Run()
+MOST_PERMISSIVE = RunSettings()
 """The most permissive settings, for a run whose settings are unknown."""

@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 
 from chaos.checkers.history import Ending, FinalState, History, Op
-from chaos.checkers.run import Run
+from chaos.checkers.run_settings import RunSettings
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome
@@ -49,8 +49,8 @@ class Play:
         self._apply(ops.Configure(limits), None)
 
     @property
-    def run(self) -> Run:
-        return Run(retention_s=self.retention_s, key_grace_s=120.0)
+    def run(self) -> RunSettings:
+        return RunSettings(retention_s=self.retention_s, key_grace_s=120.0)
 
     def history(self) -> History:
         for _ in range(self.steps):
