@@ -33,14 +33,14 @@ console = Console(stderr=True)
 EXPLAINED_MAX = 3
 """``run`` shrinks at most this many failing seeds, because one bug usually fails many seeds in the same way."""
 PART_SEEDS = 100
-"""``more`` records after this many seeds, which bounds the loss if it is killed."""
+"""``more`` appends to the results file after this many seeds, which bounds the loss if the command is killed."""
 
 
 def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> frozenset[str]:
     kinds = frozenset(kind for kind in value.split(",") if kind)
     unknown = kinds - KINDS.keys()
     if unknown:
-        raise click.BadParameter(f"{', '.join(sorted(unknown))}: no such fault; there are {', '.join(KINDS)}")
+        raise click.BadParameter(f"unknown fault {', '.join(sorted(unknown))}; choose from {', '.join(KINDS)}")
     return kinds
 
 
@@ -50,15 +50,21 @@ OPTIONS = (
     click.option("--ops", type=click.FloatRange(0, min_open=True), default=OPS_PER_S, show_default=True,
                  help="Target client operations per second, not counting the polls of idle workers."),
     click.option("--mode", type=click.Choice(MODES), help="Consensus mode; by default the seed chooses."),
-    click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
+    click.option("--without", default="", callback=_kinds, help="Comma-separated fault kinds to leave out."),
     click.option("--dense", is_flag=True, help="Inject short faults, one to three per second."),
 )  # fmt: skip
-JOBS = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True)
+JOBS = click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=os.cpu_count() or 1,
+    show_default=True,
+    help="Number of seeds to run in parallel.",
+)
 JSON = click.option("--json", "as_json", is_flag=True, help="Print the totals as JSON.")
 
 
 def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options of a run to a command, and pass them as the template ``like``."""
+    """Add the simulation options to a command, and pass their values as one ``Asked`` named ``like``."""
 
     @wraps(command)
     def called(
@@ -84,7 +90,7 @@ def main() -> None:
 
 
 @main.command()
-@click.option("--seeds", type=int, default=300, show_default=True)
+@click.option("--seeds", type=int, default=300, show_default=True, help="Number of seeds to run.")
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
 @JOBS
 @of_a_run
@@ -112,19 +118,30 @@ def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_js
 
 
 @main.command()
-@click.option("--minutes", type=click.FloatRange(0), default=60.0, show_default=True, help="Stop after so long.")
-@click.option("--goal", type=click.IntRange(1), default=SEEDS_GOAL, show_default=True, help="Clean seeds in all.")
-@click.option("--record", "path", type=click.Path(path_type=Path), default=RESULTS, help="Another results file.")
+@click.option("--minutes", type=click.FloatRange(0), default=60.0, show_default=True, help="Time limit in minutes.")
+@click.option(
+    "--goal",
+    type=click.IntRange(1),
+    default=SEEDS_GOAL,
+    show_default=True,
+    help="Stop when the results file has this many passing seeds.",
+)
+@click.option(
+    "--record", "path", type=click.Path(path_type=Path), default=RESULTS, help="The results file to continue."
+)
 @JOBS
 @of_a_run
 @JSON
 def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
-    """Continue the long run from the end of its results file; exit with 1 on a violation.
+    """Run the next seeds that the results file lacks, and record them; exit with 1 on a violation.
 
     Progress is recorded periodically and on Ctrl-C.
     """
     if like.seconds < FULL_S:
-        raise click.UsageError(f"--seconds is {like.seconds:g}; a seed counts from {FULL_S:g} on: use run --record")
+        raise click.UsageError(
+            f"--seconds is {like.seconds:g}, but only seeds of at least {FULL_S:g} s count towards the goal; "
+            "use `run --record` for shorter seeds"
+        )
     seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, like.seconds)
     until_s = time.monotonic() + minutes * 60
     total, part, first = Total(), Total(), seeds.start
@@ -142,7 +159,7 @@ def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json:
             if part.seeds:
                 recorder.record(first, part)
     _tell_total(total, as_json)
-    console.print(f"{len(clean_seeds(recorded(path))):,} of {goal:,} seeds are recorded as clean", highlight=False)
+    console.print(f"{len(clean_seeds(recorded(path))):,} of {goal:,} seeds are recorded as passing", highlight=False)
     sys.exit(1 if total.violations else 0)
 
 
@@ -173,10 +190,10 @@ def _tell_total(total: Total, as_json: bool) -> None:
 
 
 def _explain(plan: Plan, runs_max: int) -> None:
-    """Print the shortest schedule with which ``plan`` fails, and its timeline."""
+    """Print the shortest fault schedule with which ``plan`` still fails, and its timeline."""
     shortest = find_shortest(plan, runs_max=runs_max, told=lambda line: console.print(line, highlight=False))
     if shortest is None:
-        console.print(f"seed {plan.seed} breaks nothing when it is run again: that is a bug of the simulator")
+        console.print(f"seed {plan.seed} passed when run again; the simulator is not deterministic, which is a bug")
         return
     _tell_shortest(shortest)
     for line in lines(World(shortest.plan, keep_notes=True).run()):
@@ -208,7 +225,7 @@ def _sums(total: Total) -> Table:
     table = Table(title=f"{total.seeds} seeds", show_header=False)
     table.add_row("simulated hours", f"{total.simulated_s / 3600:.2f}")
     table.add_row("cluster-hours per CPU minute", f"{total.hours_per_cpu_minute:.2f}")
-    table.add_row("what happened", ", ".join(f"{name} {count}" for name, count in sorted(total.counts.items())))
+    table.add_row("faults and events", ", ".join(f"{name} {count}" for name, count in sorted(total.counts.items())))
     table.add_row("operations", ", ".join(f"{name} {count}" for name, count in sorted(total.endings.items())))
     table.add_row("terms with a leader", str(total.elections))
     table.add_row("messages", str(total.messages))
@@ -220,17 +237,21 @@ def _sums(total: Total) -> Table:
 
 @main.command()
 @click.argument("seed", type=int, required=False)
-@click.option("--schedule", type=click.Path(exists=True, path_type=Path), help="A plan saved as JSON, not a seed.")
+@click.option(
+    "--schedule",
+    type=click.Path(exists=True, path_type=Path),
+    help="Replay this plan, saved with --save, instead of a SEED.",
+)
 @of_a_run
-@click.option("--timeline", is_flag=True, help="Show what happened, line by line.")
-@click.option("--html", "page", type=click.Path(path_type=Path), help="Draw it into this file.")
+@click.option("--timeline", is_flag=True, help="Print a timeline of the run.")
+@click.option("--html", "page", type=click.Path(path_type=Path), help="Write a chart of the run to this HTML file.")
 @click.option("--save", type=click.Path(path_type=Path), help="Save the plan as JSON.")
 def replay(
     like: Asked, seed: int | None, schedule: Path | None, timeline: bool, page: Path | None, save: Path | None
 ) -> None:
     """Replay one SEED or a saved plan; exit with 1 on a violation."""
     if (seed is None) == (schedule is None):
-        raise click.UsageError("name a SEED or a --schedule")
+        raise click.UsageError("pass either a SEED or --schedule, but not both")
     with quiet():
         if schedule is not None:
             try:
@@ -265,7 +286,7 @@ def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
             replace(like, seed=seed).plan(), runs_max=runs, told=lambda line: console.print(line, highlight=False)
         )
     if shortest is None:
-        click.echo(f"seed {seed} breaks no promise")
+        click.echo(f"seed {seed} has no violation, so there is nothing to shrink")
         return
     _tell_shortest(shortest)
     if save is not None:
@@ -277,7 +298,7 @@ def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
 @main.command()
 @click.argument("paths", nargs=-1, type=click.Path(exists=True, path_type=Path))
 def table(paths: tuple[Path, ...]) -> None:
-    """Summarize results files as Markdown. The default is this repository's file."""
+    """Summarize results files as Markdown tables. The default is chaos/results/sim.jsonl."""
     found = [row for path in paths or (RESULTS,) for row in recorded(path)]
     click.echo(f"{render(found)}\n\n{render_kinds(found)}")
 

@@ -124,7 +124,7 @@ def run_one(asked: Asked) -> Outcome:
 
 def play(asked: Asked, *, keep_notes: bool = False) -> Result:
     """Run a seed and return its full result."""
-    # Nothing outlives a run, so one garbage collection at its end is enough.
+    # No object outlives a run, so one garbage collection at its end is enough.
     gc.disable()
     try:
         return _play(asked, keep_notes=keep_notes)
@@ -172,6 +172,6 @@ def _settle() -> None:
 def _end_with_parent() -> None:
     """Exit when the parent does. A pool process would otherwise wait forever for a killed parent."""
     parent = multiprocessing.parent_process()
-    assert parent is not None, "a pool has started this process"
+    assert parent is not None, "this process must be started by a process pool"
     parent.join()
     os._exit(1)

@@ -25,7 +25,7 @@ KNOWN_MAX = 400
 """The maximum number of item ids that clients remember."""
 CLAIM_WAIT_S = 2.0
 IDLE_MAX_S = 30.0
-"""A longer idle time would keep the cluster from becoming quiescent in time."""
+"""The maximum pause between a submitter's requests. A longer pause would delay quiescence after healing."""
 LOCK_NAMES = ("ladder", "merge")
 LOCK_EVERY_S = 1.0
 """The mean pause between lock requests."""
@@ -76,7 +76,7 @@ class Client(ABC):
         return answer
 
     async def _beat(self) -> None:
-        """Wait for the next instant at which many clients call together."""
+        """Wait for the next multiple of the plan's ``beat_s``, so that many clients send their requests in a burst."""
         beat_s = self.world.plan.beat_s
         if beat_s and self.world.is_submitting:
             await asyncio.sleep(beat_s - self.world.queue.now_s % beat_s)

@@ -8,7 +8,7 @@ WALL_EPOCH_MS = 1_700_000_000_000
 
 
 class TimeSource(Protocol):
-    """The simulation's event queue, which holds the true time."""
+    """The source of true simulated time. The simulation's event queue implements it."""
 
     now_s: float
 
@@ -17,7 +17,7 @@ class TimeSource(Protocol):
 
 class BlockingLoop(Protocol):
     ahead_s: float
-    """How long the loop's current callback has blocked."""
+    """The time for which the loop's current callback has blocked."""
 
 
 class NodeClock:
@@ -31,12 +31,12 @@ class NodeClock:
         self._true_s = queue.now_s
         self._local_s = began_s
         self.wall_ahead_ms = wall_ahead_ms
-        """The wall clock's offset. Jumps are added to it."""
+        """The wall clock's offset. Clock jumps are added to this value."""
         self.loop: BlockingLoop | None = None
 
     @property
     def rate(self) -> float:
-        """Local seconds per true second."""
+        """The clock's speed, in local seconds per true second."""
         return self._rate
 
     def set_rate(self, rate: float) -> None:

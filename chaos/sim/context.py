@@ -1,4 +1,4 @@
-"""What clients, faults and watchers may use of the simulated world. ``world.World`` implements it."""
+"""The interface through which clients, faults and monitors use the simulation. ``world.World`` implements it."""
 
 from __future__ import annotations
 

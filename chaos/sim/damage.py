@@ -12,9 +12,10 @@ from ringraft.consensus.storage.vote_floor import HIGH_WATER_NAME, decode_high_w
 
 
 def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | None:
-    """Corrupt an intact file whose name starts with ``prefix``, and return a description or None.
+    """Corrupt an intact file whose name starts with ``prefix``, and return a description, or None if there is no such
+    file.
 
-    ``how`` is flip or cut.
+    ``how`` is ``flip`` (flip one bit) or ``cut`` (truncate the file).
     """
     sizes = {
         path: len(inode.data) if how == "flip" else _known_bytes(disk, path)
@@ -35,10 +36,11 @@ def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | No
 
 
 def damage_last_batch(disk: SimDisk, how: str, rng: random.Random) -> tuple[Inode, str] | None:
-    """Damage the last batch of the WAL, and return the segment and a description, or None.
+    """Corrupt the last batch of the WAL. Return the segment and a description, or None if nothing can be corrupted.
 
-    ``how`` is bytes, sector, cut or cut_record. A sector may include earlier batches. A cut exactly at a record
-    boundary is undetectable after a power cut has lost the high-water mark, so that cut is moved inside the record.
+    ``how`` is ``bytes`` (overwrite 16 bytes), ``sector`` (zero a sector), ``cut`` (truncate) or ``cut_record``
+    (truncate at a record boundary). A sector may include earlier batches. A truncation exactly at a record boundary is
+    undetectable after a power cut has lost the high-water mark, so in that case it is moved inside the record.
     """
     path = max((path for path in disk.names if segment_sequence(path.name) is not None), default=None)
     if path is None or disk.is_damaged or not disk.names[path].write_back():
@@ -73,12 +75,15 @@ def _is_below_high_water(disk: SimDisk, path: Path, place: int) -> bool:
 
 
 def _known_bytes(disk: SimDisk, path: Path) -> int:
-    """Return the file length that the directory records. A cut beyond it is indistinguishable from a crash."""
+    """Return the length up to which a truncation of the file is detectable.
+
+    For a WAL segment this is the length that the WAL's mark file records. A truncation beyond it looks like a crash.
+    """
     size, sequence = len(disk.names[path].data), segment_sequence(path.name)
     if sequence is None:
         return size
     inode = disk.names.get(path.with_name(MARK_NAME))
     if inode is None or (mark := decode_mark(bytes(inode.data))) is None or mark.sequence < sequence:
         return 0
-    inode.sync()  # The kernel has written it back by now.
+    inode.sync()  # Assume that the kernel has written the mark file back by now.
     return min(size, mark.offset) if mark.sequence == sequence else size

@@ -12,17 +12,23 @@ from dataclasses import replace
 from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, RESIZE, WARM_UP_S, Fault, Plan
 
 EVERY_S = (0.3, 0.7)
-"""The mean time between faults is one of these."""
+"""The choices for the mean time between faults."""
 SHORTENED = (0.1, 0.3)
-"""A fault's normal duration is multiplied by one of these."""
+"""The choices for the factor by which a fault's normal duration is multiplied."""
 LOSSES = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
 DEATHS = ("die_in_disk", "power_cut", "restart", "fail_sync")
 OTHERS = tuple(kind for kind in KINDS if kind not in ("clock_rate", RESIZE))
-"""Overlapping clock rates would multiply to unrealistic values. Resizes are taken from the normal plan."""
+"""All fault kinds except two.
+
+Overlapping clock rates would multiply to unrealistic values, and resizes are copied from the normal plan.
+"""
 
 
 def densely(plan: Plan, without: frozenset[str]) -> Plan:
-    """Return the plan with more snapshots and new faults: two kinds of data loss, one of crash, and any four."""
+    """Return the plan with more frequent snapshots and a dense fault schedule.
+
+    The schedule mixes two kinds of data loss, one kind of crash, and four fault kinds of any type.
+    """
     rng = random.Random(f"dense {plan.seed}")
     drawn = [*rng.sample(LOSSES, 2), rng.choice(DEATHS), *rng.sample(OTHERS, 4)]
     kinds = [kind for kind in drawn if kind not in without and (plan.voters > 1 or kind not in NEEDS_PEERS)]

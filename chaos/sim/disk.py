@@ -40,7 +40,7 @@ class Write:
 
 
 class Inode:
-    """A file's content in the page cache, and the writes that have not reached the medium."""
+    """A file's content in the page cache, and the writes that are not durable yet."""
 
     __slots__ = ("_medium", "data", "is_damaged", "synced_s", "unsynced")
 
@@ -51,7 +51,7 @@ class Inode:
         self.is_damaged = False
         """True if durable bytes were corrupted."""
         self._medium: bytearray | None = None
-        """The medium's content after a failed fsync, when clean pages in the cache may differ from it."""
+        """The content on the storage device after a failed fsync, when clean pages in the cache may differ from it."""
 
     def write(self, data: bytes, offset: int) -> None:
         content = self.data
@@ -63,7 +63,7 @@ class Inode:
         del self.data[size:]
 
     def sync(self, count: int | None = None) -> None:
-        """The first ``count`` unsynced writes, or all, reach the medium."""
+        """Make the first ``count`` unsynced writes durable, or all of them if ``count`` is None."""
         done = self.unsynced[:count]
         if self._medium is not None:
             for write in done:
@@ -71,12 +71,12 @@ class Inode:
         del self.unsynced[: len(done)]
 
     def write_back(self) -> bool:
-        """Write the page cache to the medium. Returns False if a failed fsync has left the two different."""
+        """Flush the page cache to the storage device. Returns False if a failed fsync has left the two different."""
         self.sync()
         return self._medium is None
 
     def fail_sync(self) -> None:
-        """Drop the unsynced writes from the medium, and mark their pages as clean."""
+        """Simulate a failed fsync: the unsynced writes never reach the device, but their pages are marked as clean."""
         if self._medium is None:
             self._medium = self._synced()
         self.unsynced.clear()
@@ -89,7 +89,7 @@ class Inode:
             if chance < kept:
                 _apply(write, content)
             elif chance < kept + TORN and write.data is not None:
-                # Whole sectors reach the medium.
+                # A write is torn at a sector boundary.
                 border = rng.randrange(len(write.data) + 1)
                 border -= (write.offset + border) % SECTOR
                 if border > 0:
@@ -129,7 +129,7 @@ class Watch(Protocol):
     """An observer of disk operations."""
 
     def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
-        """Called after ``operation`` has completed. A sync is durable by then."""
+        """Called after ``operation`` has completed. After a sync, the data is already durable."""
         ...
 
 
@@ -160,7 +160,7 @@ class SimDisk:
         return self.rng.uniform(*self.sync_ms) / 1000
 
     def move(self, name: Path, inode: Inode | None, before: Path | None = None) -> None:
-        """Create a name, rename it from ``before``, or remove it if ``inode`` is None."""
+        """Create the directory entry ``name``, rename it from ``before``, or remove it if ``inode`` is None."""
         if before is not None:
             del self.names[before]
         if inode is None:
@@ -210,12 +210,14 @@ class DiskHandle:
         self._loop = loop
         self._die = die
         self.deadly: tuple[str, int, str] | None = None
-        """The crash point: (``failpoints`` step or "" for any, remaining count, before|torn|after)."""
+        """The planned crash: (failpoint step or "" for any, matching operations left, ``before``, ``torn`` or
+        ``after``).
+        """
         self.has_refused = False
         """True if this process has seen a full disk or a failed fsync."""
         self._renamed: dict[Path, Path] = {}
 
-    # Every operation goes through here.
+    # Every operation that changes the disk passes through this method.
 
     def step(self, operation: str, path: Path, act: Callable[[], None], torn: Callable[[], None] | None = None) -> None:
         disk = self._disk
@@ -267,7 +269,7 @@ class DiskHandle:
             self.has_refused = True
             raise OSError(errno.EIO, "Input/output error", str(path))
 
-    # ``Disk``
+    # The ``Disk`` interface
 
     def open(self, path: Path, *, create: bool = False) -> SimFile:
         disk = self._disk
@@ -321,7 +323,7 @@ class DiskHandle:
 
 
 class SimFile:
-    """An open file: ``DiskFile``."""
+    """An open file on the simulated disk. Implements ``DiskFile``."""
 
     __slots__ = ("_disk", "_handle", "_inode", "_is_open", "_path")
 

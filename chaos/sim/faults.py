@@ -25,7 +25,7 @@ from ringraft.state.model import Command
 Undo = Callable[[], None]
 Direction = tuple[str, str]
 STRIKES = ("kill", "power_cut", "pause", "isolate")
-"""The faults that a ``hunt`` applies to the leader."""
+"""The fault kinds that the ``hunt`` fault repeatedly injects into the current leader."""
 
 
 class Faults:
@@ -172,7 +172,7 @@ class Faults:
         return lambda: None
 
     def _hunt(self, fault: Fault) -> Undo:
-        """Hit the current leader repeatedly while messages are delayed and duplicated."""
+        """Repeatedly inject a fault into the current leader, while messages are delayed and duplicated."""
         args, calm = fault.args, self._storm(replace(fault, args={**fault.args, "loss": 0.0}))
         hits: list[Undo] = []
         is_over = False
@@ -227,7 +227,7 @@ class Faults:
         return cut
 
     def _slow_node(self, fault: Fault) -> Undo:
-        """Run the process for only a share of each period."""
+        """Simulate CPU starvation: the process runs for only a share of each period."""
         machine, period_s, share = self._machines(fault)[0], fault.args["period_s"], fault.args["share"]
         is_over = False
 
@@ -402,7 +402,7 @@ class Faults:
             machine.process.disk.deadly, machine.deadly = machine.deadly, None
 
     def _bit_flip(self, fault: Fault) -> Undo | None:
-        """Corrupt durable bytes while the machine is down. At most a minority is affected."""
+        """Corrupt durable bytes while the machine is down. Skipped unless a majority of the disks stays intact."""
         machine = self._machines(fault)[0]
         if not self._world.may_harm(machine):
             return None
@@ -412,7 +412,7 @@ class Faults:
         return undo
 
     def _wipe(self, fault: Fault) -> Undo | None:
-        """Erase a machine's disk. At most a minority is affected."""
+        """Erase a machine's disk. Skipped unless a majority of the disks stays intact."""
         machine = self._machines(fault)[0]
         if not self._world.may_harm(machine):
             return None

@@ -30,7 +30,7 @@ VERBS = {
     "lock_renew": LOCKS.verbs["renew"],
     "unlock": LOCKS.verbs["release"],
 }
-"""The operations, by their names in histories."""
+"""The API operations, keyed by the verbs that histories use."""
 ANSWER_MARGIN_S = 0.5
 """Extra time beyond the deadline for the leader's response to arrive."""
 
@@ -167,5 +167,8 @@ class Frontend:
 
 
 def _of_repeat(answer: Answer, verb: Verb) -> Answer:
-    """Treat a rejected retry without a key as unknown, as the API does: the first try may have succeeded."""
+    """Turn the rejection of a retry without an idempotency key into an unknown outcome.
+
+    The API does the same, because the first try may have succeeded.
+    """
     return UNKNOWN if answer.ending is Ending.REFUSED and not verb.is_keyed else answer

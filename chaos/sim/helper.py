@@ -16,7 +16,7 @@ from chaos.sim.died import Died
 
 
 class HelperOwner(Protocol):
-    """The event loop that started a helper."""
+    """The event loop that started an executor job."""
 
     def finish_helper(self) -> None: ...
 
@@ -24,7 +24,7 @@ class HelperOwner(Protocol):
 class Thread:
     """A reusable real thread. Starting a thread for each job would cost more than the job."""
 
-    idle: list[Thread] = []  # noqa: RUF012 - of the process: whoever is done waits here for the next piece
+    idle: list[Thread] = []  # noqa: RUF012 - one pool of idle threads for the whole process
 
     def __init__(self) -> None:
         self.go = allocate_lock()
@@ -86,7 +86,7 @@ class Helper:
     def wait(self) -> None:
         """Pause the job's thread until it is resumed. Raises Died if the process was killed."""
         if not self._is_abandoned:
-            assert self._thread is not None, "only a piece that runs can wait"
+            assert self._thread is not None, "only a running job can wait"
             self._thread.switch_back()
         if self._is_abandoned:
             raise Died
@@ -102,13 +102,16 @@ class Helper:
     def _run(self) -> None:
         try:
             self.result = self._func(*self._args)
-        except BaseException as error:  # noqa: BLE001 - handed to whoever waits, by set_exception or as the death it is
+        except BaseException as error:  # noqa: BLE001 - the event loop re-raises it or sets it on the future
             self.error = error
         self.is_done = True
 
 
 class HelperLock:
-    """A replacement for ``threading.Lock``. If the loop has to wait for it, the helper runs to completion."""
+    """A replacement for ``threading.Lock``.
+
+    If the event loop must wait for the lock, the job that holds it runs to its end.
+    """
 
     def __init__(self) -> None:
         self._is_held = False
@@ -116,9 +119,9 @@ class HelperLock:
 
     def __enter__(self) -> None:
         if self._is_held:
-            assert self._holder is not None, "a lock is taken twice by one caller"
+            assert self._holder is not None, "the event loop tried to acquire a lock that it already holds"
             self._holder.finish_helper()
-        assert not self._is_held, "whoever held the lock is done and holds it still"
+        assert not self._is_held, "an executor job finished without releasing the lock"
         self._is_held = True
         self._holder = RUNNING[0]
 
@@ -128,4 +131,4 @@ class HelperLock:
 
 
 RUNNING: list[HelperOwner | None] = [None]
-"""The loop whose helper is running."""
+"""The event loop whose executor job is running now, if any."""

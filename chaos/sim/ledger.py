@@ -33,7 +33,7 @@ class Ledger:
         self._keys: dict[tuple[str, str], dict[str, Track]] = {}
         """The items that each idempotency key added, in order.
 
-        They are compared by identity, since ids can be reused.
+        They are compared by identity, because ids can be reused.
         """
         self._limits = Limits()
         self._locks = LockMonitor(break_promise)
@@ -81,19 +81,27 @@ class Ledger:
                     leader_id = command.op.leader_id
                     known = self._begun.setdefault(entry.epoch, leader_id)
                     if known != leader_id:
-                        self._break("two_begin", f"{leader_id} begins epoch {entry.epoch}, which {known} had begun")
+                        self._break("two_begin", f"{leader_id} began epoch {entry.epoch}, but {known} already had")
         self._log_ms = log_ms
 
     def _keyed(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
-        """Check an idempotency key. It is valid while one of its items is retained; a later retry is a new add."""
+        """Check that a retry with an idempotency key returns the same items.
+
+        A key is valid while one of its items is retained. A later retry is a new add.
+        """
         known = self._keys.get(key, {})
         if any(self._tracks.get(work_id) is track for work_id, track in known.items()):
             if tuple(known) != work_ids:
-                self._break("key_twice", f"the key {key[1]} of {key[0]} made {tuple(known)} and later {work_ids}")
+                self._break(
+                    "key_twice", f"idempotency key {key[1]} of {key[0]} added {tuple(known)} and later {work_ids}"
+                )
             return
         gone = [work_id for work_id in work_ids if work_id not in self._tracks]
         if gone:
-            self._break("key_outlived", f"the key {key[1]} of {key[0]} still answers {gone[0]}, and nothing is held")
+            self._break(
+                "key_outlived",
+                f"idempotency key {key[1]} of {key[0]} still returns {gone[0]}, although its items are retired",
+            )
         self._keys[key] = {work_id: self._tracks[work_id] for work_id in work_ids}
 
     def _renewed(self, outcome: Done, log_ms: int) -> None:
@@ -101,7 +109,9 @@ class Ledger:
             track = self._tracks.get(lease["work_id"].lower())
             if lease["ok"] and not lease["cancel"]:
                 if track is None or track.until_ms is None:
-                    self._break("renewed_without_lease", f"{lease['work_id']} was renewed, and nobody holds it")
+                    self._break(
+                        "renewed_without_lease", f"item {lease['work_id']} was renewed although it has no lease"
+                    )
                     return
                 track.until_ms = log_ms + track.lease_ms
 
@@ -119,12 +129,12 @@ class Ledger:
         if kind == "WORK_ADDED":
             self.added += 1
             if work_id in self._tracks:
-                self._break("added_twice", f"{name} was added in entry {event.index} while it was there")
+                self._break("added_twice", f"item {name} was added in entry {event.index} but already existed")
             self._tracks[work_id] = Track()
             return
         track = self._tracks.get(work_id)
         if track is None:
-            self._break("ghost", f"{kind} for {name} in entry {event.index}, which is not there")
+            self._break("ghost", f"entry {event.index} reports {kind} for item {name}, which does not exist")
             return
         if kind == "WORK_CLAIMED":
             self._claimed(track, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
@@ -132,36 +142,43 @@ class Ledger:
             self._completed(track, event)
         elif kind == "WORK_EXPIRED":
             if track.until_ms is not None and log_ms < track.until_ms:
-                self._break("expired_early", f"{name}: its lease ended at {log_ms} and was granted to {track.until_ms}")
+                self._break(
+                    "expired_early",
+                    f"the lease on {name} expired at log time {log_ms} but was valid until {track.until_ms}",
+                )
             track.until_ms = None
         elif kind in ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED"):
             track.until_ms = None
         elif kind == "WORK_RETRIED":
             if track.is_completed:
-                self._break("completed_undone", f"{name} was completed and then taken back in entry {event.index}")
+                self._break("completed_undone", f"item {name} was completed and then retried in entry {event.index}")
         elif kind == "WORK_RETIRED":
             del self._tracks[work_id]
 
     def _claimed(self, track: Track, event: Event, lease_ms: int, log_ms: int) -> None:
         name, token = event.data["work_id"], event.data["token"]
         if token <= track.token:
-            self._break("token_fell", f"{name} was granted with token {token} after {track.token}")
+            self._break(
+                "token_fell", f"the fencing token of {name} did not increase: {token} was granted after {track.token}"
+            )
         if track.until_ms is not None and track.until_ms > log_ms:
             self._break(
                 "lease_overlap",
-                f"{name} was granted with token {token} at log time {log_ms}, and token {track.token} holds it "
-                f"until {track.until_ms}",
+                f"{name} was granted with token {token} at log time {log_ms}, but the lease with token "
+                f"{track.token} was valid until {track.until_ms}",
             )
         if track.is_completed:
             self._break("claimed_after_end", f"{name} was granted with token {token} after it was completed")
         track.token, track.lease_ms, track.until_ms = token, lease_ms, log_ms + lease_ms
 
     def _completed(self, track: Track, event: Event) -> None:
-        # An item recorded as completed elsewhere was never granted, so it has no token.
+        # An item that was recorded as completed outside the queue was never claimed, so it has no token.
         name, token = event.data["work_id"], event.data.get("token", 0)
         self.completed += 1
         if track.is_completed:
             self._break("completed_twice", f"{name} was completed again in entry {event.index} with token {token}")
         if token != track.token:
-            self._break("stale_completion", f"{name} was completed with token {token}; {track.token} was granted since")
+            self._break(
+                "stale_completion", f"{name} was completed with token {token}, but its newest token is {track.token}"
+            )
         track.is_completed, track.until_ms = True, None

@@ -16,7 +16,7 @@ class Held:
     holder: str
     token: int
     until_ms: int
-    """Log time."""
+    """The log time at which the lock expires."""
 
 
 class LockMonitor:
@@ -42,24 +42,32 @@ class LockMonitor:
         name = event.data["name"]
         held = self._held.pop(name, None)
         if held is not None and log_ms < held.until_ms:
-            self._break("lock_expired_early", f"lock {name} ended at {log_ms} and was granted to {held.until_ms}")
+            self._break(
+                "lock_expired_early", f"lock {name} expired at log time {log_ms} but was valid until {held.until_ms}"
+            )
 
     def _granted(self, op: LockRequest | LockRenew, outcome: Done, log_ms: int) -> None:
         name, told = op.name, outcome.value
         holder, token = told["holder"], told["token"]
         held = self._held.get(name)
         if isinstance(op, LockRenew) and token != op.token:
-            self._break("lock_renewed_stale", f"lock {name} was renewed with token {op.token}; {token} holds it")
+            self._break(
+                "lock_renewed_stale",
+                f"lock {name} was renewed with stale token {op.token}; the current token is {token}",
+            )
         if held is None or held.token != token:
             if held is not None and log_ms < held.until_ms:
                 self._break(
                     "lock_overlap",
-                    f"lock {name} was granted to {holder} with token {token} at log time {log_ms}, and {held.holder} "
-                    f"holds it with token {held.token} until {held.until_ms}",
+                    f"lock {name} was granted to {holder} with token {token} at log time {log_ms}, but {held.holder} "
+                    f"held it with token {held.token} until {held.until_ms}",
                 )
             if token <= self._newest.get(name, 0):
-                self._break("lock_token_fell", f"lock {name} was granted with {token} after {self._newest[name]}")
+                self._break(
+                    "lock_token_fell",
+                    f"the token of lock {name} did not increase: {token} was granted after {self._newest[name]}",
+                )
         elif held.holder != holder:
-            self._break("lock_shared", f"lock {name} with token {token} is {held.holder}'s and was given to {holder}")
+            self._break("lock_shared", f"token {token} of lock {name} was granted to both {held.holder} and {holder}")
         self._newest[name] = max(token, self._newest.get(name, 0))
         self._held[name] = Held(holder, token, log_ms + told["expires_in_ms"])

@@ -22,7 +22,7 @@ from chaos.sim.helper import RUNNING, Helper
 CALLBACK_S = 2e-7
 """The minimum duration of a callback, so that code which polls the clock terminates."""
 CLOSE_TRIES = 6
-"""A coroutine that awaits during clean-up is closed again, up to this many times."""
+"""The maximum number of attempts to close a coroutine. One that awaits during clean-up must be closed again."""
 
 
 class Event:
@@ -64,7 +64,7 @@ class EventQueue:
         self.now_s = 0.0
         self.events_run = 0
         self.is_halted = False
-        """Set to stop the simulation, for example on a violation."""
+        """True stops the simulation, for example on a violation."""
         self.on_fault: Callable[[NodeLoop, BaseException, str], None] | None = None
         """Called with each unhandled exception."""
         self.ready: deque[Event] = deque()
@@ -107,8 +107,8 @@ class EventQueue:
                     else:
                         event._context.run(event._callback, *event._args)
                 except Died:
-                    assert owner.is_gone, "a process died without being told"
-                except Exception as error:  # noqa: BLE001 - the top of every simulated process: told to the monitors
+                    assert owner.is_gone, "a process was aborted, but its loop is not marked as killed"
+                except Exception as error:  # noqa: BLE001 - reported to the monitors as an uncaught exception
                     owner.call_exception_handler({"message": "in a callback", "exception": error})
                 if owner.ahead_s:
                     owner.stall()
@@ -144,7 +144,7 @@ class SimTask(asyncio.Task[Any]):
 
 
 if TYPE_CHECKING:
-    # What asyncio itself does with a loop is all there is below; the rest of the interface stays unimplemented.
+    # Only the methods that asyncio itself calls are implemented, so type checkers are shown a concrete base class.
     Loop = asyncio.BaseEventLoop
 else:
     Loop = asyncio.AbstractEventLoop
@@ -174,12 +174,13 @@ class NodeLoop(Loop):
         self.ahead_s = 0.0
         """The time for which the current callback has blocked. The process's clock includes it."""
         self.thread_delay: Callable[[], tuple[float, bool]] = lambda: (0.0001, False)
-        """Draws the duration of the next executor job, and whether it runs at the start of that duration."""
+        """Returns a random duration for the next executor job, and whether the job runs at the start of that duration.
+        """
         self.in_thread = False
         self.splits: Callable[[], bool] = lambda: False
-        """Draws whether the next executor job pauses at its fsyncs while the loop continues."""
+        """Decides at random whether the next executor job pauses at its fsyncs while the loop continues."""
         self.helper: Helper | None = None
-        """The executor job that is paused."""
+        """The executor job that is paused at an fsync, if any."""
         self._helper_future: asyncio.Future[Any] = asyncio.Future(loop=self)
         self._held_executor = 0
         """The id of the executor that runs ``helper``."""
@@ -192,7 +193,7 @@ class NodeLoop(Loop):
     # Pausing and killing
 
     def hold(self) -> None:
-        """Pause the process until ``release``. Holds nest."""
+        """Pause the process until ``release`` is called. Pauses nest."""
         self._holds += 1
         if self.held is None:
             self.held = deque()
@@ -231,7 +232,7 @@ class NodeLoop(Loop):
         self.held = deque()
 
     def bury(self) -> None:
-        """Close the coroutines and the helper of a killed process. Must be called from outside that process."""
+        """Close the coroutines and the executor job of a killed process. Must be called from outside that process."""
         if self.helper is not None:
             self.helper.abandon()
             self.helper = None
@@ -285,7 +286,10 @@ class NodeLoop(Loop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
-        """Run the jobs of one executor in order. An unsplit job runs atomically at its start or its end."""
+        """Run the jobs of one executor in order.
+
+        A job either pauses at its fsyncs, or runs atomically at the start or the end of its duration.
+        """
         piece = Piece(func, args, self.create_future(), *self.thread_delay())
         if self.helper is not None and id(executor) == self._held_executor:
             self._behind.append(piece)
@@ -311,7 +315,7 @@ class NodeLoop(Loop):
         self.deliver(self.queue.now_s, self._go_on)
 
     def _go_on(self) -> None:
-        """Run the helper to its next fsync or to its end."""
+        """Run the paused executor job to its next fsync or to its end."""
         helper = self.helper
         if helper is None:
             return
@@ -320,9 +324,9 @@ class NodeLoop(Loop):
             self.deliver(self.queue.now_s + self.thread_delay()[0], self._go_on)
 
     def finish_helper(self) -> None:
-        """Block the loop until the helper finishes, because the loop needs a lock that the helper holds."""
+        """Block the loop until the paused executor job finishes, because the loop needs a lock that the job holds."""
         helper = self.helper
-        assert helper is not None, "the lock is held, and no helper runs"
+        assert helper is not None, "the lock is held, but no executor job is running"
         while not helper.is_done:
             self.ahead_s += self.thread_delay()[0]
             self._run_helper(helper)
@@ -351,7 +355,7 @@ class NodeLoop(Loop):
         self.in_thread = True
         try:
             result, error = piece.func(*piece.args), None
-        except Exception as fault:  # noqa: BLE001 - carried to whoever waits for the thread, by set_exception below
+        except Exception as fault:  # noqa: BLE001 - set on the job's future
             result, error = None, fault
         finally:
             self.in_thread = False
@@ -399,7 +403,7 @@ def _close(coro: Any) -> None:
 
 
 class _Waker(NodeLoop):
-    """The owner of events that are never paused, such as faults and wake-ups."""
+    """The loop that owns the simulator's own events, such as faults and wake-ups. It is never paused."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Raise the error: it is a bug in the simulator, not a violation."""

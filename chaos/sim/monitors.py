@@ -26,11 +26,11 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Epoch
 
 DIGEST_EVERY = 16
-"""Digests are compared at each multiple of this index."""
+"""State digests are compared at each log index that is a multiple of this value."""
 CHECK_STATE_EVERY = 400
 """The state machine's own invariants are checked after one in this many entries, on average."""
 BY_TIME = frozenset({GrantReason.NONE, GrantReason.EXPIRED})
-"""A voter may grant the leader lease for these reasons only if no holder still relies on its previous grant."""
+"""The grant reasons that depend on time. A voter may use them only if no holder still relies on its previous grant."""
 
 
 class Lease(NamedTuple):
@@ -60,7 +60,7 @@ class Monitors:
         self.frontier = 1
         """The highest index applied on any node. PySyncObj's log starts with one entry."""
         self.accounted = 0
-        """The newest entry in the ledger."""
+        """The index of the newest entry that the queue monitor has checked."""
         self.terms = 0
         """The number of terms that had a leader."""
         self._entries: dict[int, tuple[int, bytes]] = {}
@@ -117,7 +117,7 @@ class Monitors:
             self._told("violation", str(violation))
         raise Broken(violation)
 
-    # The log
+    # The Raft log
 
     def leads(self, node_id: str, leader_id: str | None, epoch: Epoch) -> None:
         """Check a node's report of the leader of ``epoch``."""
@@ -131,17 +131,19 @@ class Monitors:
             self.terms += 1
             self._told("leader", f"{leader_id} leads term {term}")
         elif known != leader_id:
-            self.broken("two_leaders", f"{node_id} says that {leader_id} leads term {term}; {known} does")
+            self.broken(
+                "two_leaders", f"{node_id} reports {leader_id} as the leader of term {term}, but {known} already is"
+            )
 
     def _elected(self, leader_id: str, term: int) -> None:
         """Check that the leader received the votes of a majority."""
         voted = {voter for (voter, of), candidate in self._votes.items() if of == term and candidate == leader_id}
         index = self._stood.get((leader_id, term), self._applied.get(leader_id, 0))
         if not self.voters.is_majority(voted | {leader_id}, index):
-            self.broken("no_majority", f"{leader_id} leads term {term} with votes of {sorted(voted)} only")
+            self.broken("no_majority", f"{leader_id} became leader of term {term} with votes from only {sorted(voted)}")
 
     def said(self, source: str, target: str, message: Message) -> None:
-        """Check a delivered message."""
+        """Check that a delivered vote or vote request does not contradict an earlier vote in the same term."""
         if type(message) is Vote:
             self._vote(source, message.term, target)
         elif type(message) is RequestVote:
@@ -154,8 +156,8 @@ class Monitors:
         if message.term > term or (message.term == term and voted_for != candidate):
             self.broken(
                 "vote_not_kept",
-                f"{source} says that it votes in term {message.term} for {candidate}; its disk holds a vote in term "
-                f"{term} for {voted_for}",
+                f"{source} sent a vote for {candidate} in term {message.term} before it was durable; its disk has a "
+                f"vote for {voted_for} in term {term}",
             )
 
     # The leader lease
@@ -168,7 +170,8 @@ class Monitors:
             if message.epoch > epoch or (message.epoch == epoch and holder != target):
                 self.broken(
                     "grant_not_kept",
-                    f"{source} grants epoch {message.epoch} to {target}; its disk holds epoch {epoch} of {holder!r}",
+                    f"{source} granted the leader lease of epoch {message.epoch} to {target} before the grant was "
+                    f"durable; its disk has a grant of epoch {epoch} to {holder!r}",
                 )
         elif isinstance(message, Victory):
             self._holds(source, message.epoch)
@@ -183,14 +186,16 @@ class Monitors:
         if held is not None and voter in held.voters:
             self.broken(
                 "grant_cut_short",
-                f"{voter} grants the lease to {candidate} on ground {ground}; {before} holds epoch {held.epoch} and by "
-                "its own clock this voter's grant still runs",
+                f"{voter} granted the leader lease to {candidate} (reason: {ground}), but {before} holds the lease of "
+                f"epoch {held.epoch} and by its own clock can still rely on this voter's grant",
             )
 
     def _holds(self, holder: str, epoch: int) -> None:
         known = self._holders.setdefault(Epoch(self._generations.get(holder, 0), epoch), holder)
         if known != holder:
-            self.broken("two_holders", f"{holder} says that it holds epoch {epoch}; {known} holds it")
+            self.broken(
+                "two_holders", f"{holder} claims the leader lease of epoch {epoch}, but {known} already holds it"
+            )
         for name, held in self.leases().items():
             # After a membership change, the old voters renew a lease until the new voters do.
             index = self._applied.get(name, 0)
@@ -198,13 +203,14 @@ class Monitors:
             if not self.voters.is_majority(held.voters, index, since=since):
                 self.broken(
                     "lease_outlived",
-                    f"{name} holds epoch {held.epoch}; by its own clock only the grants of {sorted(held.voters)} run",
+                    f"{name} holds the leader lease of epoch {held.epoch} without a majority: by its own clock, only "
+                    f"the grants of {sorted(held.voters)} are still valid",
                 )
 
     def _vote(self, voter: str, term: int, candidate: str) -> None:
         known = self._votes.setdefault((voter, term), candidate)
         if known != candidate:
-            self.broken("voted_twice", f"{voter} voted in term {term} for {known} and for {candidate}")
+            self.broken("voted_twice", f"{voter} voted in term {term} for both {known} and {candidate}")
 
     def kept(self, node_id: str, disk: SimDisk, directory: Path) -> None:
         """Record and check a node's durable vote and lease grant."""
@@ -218,9 +224,12 @@ class Monitors:
         vote = decode_vote(bytes(inode.data))
         term, candidate = self._kept_votes.get(node_id, (0, None))
         if vote.term < term:
-            self.broken("term_fell", f"{node_id} keeps term {vote.term} after it kept {term}")
+            self.broken("term_fell", f"the durable term of {node_id} decreased from {term} to {vote.term}")
         if vote.term == term and candidate is not None and vote.voted_for != candidate:
-            self.broken("vote_changed", f"{node_id} keeps a vote for {vote.voted_for} in term {term} after {candidate}")
+            self.broken(
+                "vote_changed",
+                f"the durable vote of {node_id} in term {term} changed from {candidate} to {vote.voted_for}",
+            )
         self._kept_votes[node_id] = (vote.term, vote.voted_for)
         if vote.voted_for == node_id:
             self._stood.setdefault((node_id, vote.term), self._applied.get(node_id, 0))
@@ -231,8 +240,8 @@ class Monitors:
         if durable_index < index <= last_index:
             self.broken(
                 "snapshot_ahead",
-                f"{node_id} keeps a snapshot at entry {index}; its own log ends at {last_index} and survives a power "
-                f"cut up to {durable_index} only",
+                f"{node_id} stored a snapshot at index {index}, but its log, which ends at {last_index}, is durable "
+                f"only up to {durable_index}",
             )
 
     def forget(self, node_id: str) -> None:
@@ -243,10 +252,10 @@ class Monitors:
         self._generations.pop(node_id, None)
 
     def admitted(self, node_id: str) -> None:
-        """Discard the votes that a newly admitted node's lost disks cast in later terms.
+        """Discard the votes for later terms that a newly admitted node cast before its disk was wiped.
 
-        Such votes cannot elect a leader (see ``voters.py``). A candidate that wins with one is reported as having no
-        majority.
+        Such votes cannot elect a leader (see ``ringraft/consensus/voters.py``). A candidate that wins with one is
+        reported as having no majority.
         """
         for term in range(self._committing_term + 1, self._lost_terms.get(node_id, 0) + 1):
             self._votes.pop((node_id, term), None)
@@ -257,13 +266,15 @@ class Monitors:
         known = self._entries.get(index)
         if known is None:
             if index > self.frontier + 1:
-                self.broken("gap", f"{node_id} applies entry {index}; the newest applied anywhere is {self.frontier}")
+                self.broken(
+                    "gap", f"{node_id} applied entry {index}, but no node has applied entries after {self.frontier}"
+                )
             self._entries[index] = (term, command)
         elif known != (term, command):
             self.broken(
                 "other_entry",
-                f"{node_id} applies at index {index} an entry of term {term} and {len(command)} bytes; one of term "
-                f"{known[0]} and {len(known[1])} bytes was applied there before",
+                f"{node_id} applied an entry of term {term} ({len(command)} bytes) at index {index}, but a different "
+                f"entry of term {known[0]} ({len(known[1])} bytes) was already applied at that index",
             )
         if index > self.frontier:
             self.frontier, self._committing_term = index, own_term
@@ -272,15 +283,20 @@ class Monitors:
                 self.replaced(node_id)
             holders = self.holders(index, term)
             if not self.voters.is_majority(holders, index):
-                self.broken("not_held", f"{node_id} applies entry {index} of term {term}, which only {holders} hold")
+                self.broken(
+                    "not_held", f"{node_id} applied entry {index} of term {term}, which is durable only on {holders}"
+                )
 
     def counted(self, leader_id: str, index: int, term: int, led_term: int) -> None:
-        """Check that a leader commits only by an entry of its own term.
+        """Check that a leader advances its commit index only to an entry of its own term.
 
-        Replication does not make older entries safe.
+        An entry of an older term is not safe just because a majority stores it (section 5.4.2 of the Raft paper).
         """
         if term != led_term:
-            self.broken("older_term", f"{leader_id} leads term {led_term} and commits by entry {index} of term {term}")
+            self.broken(
+                "older_term",
+                f"{leader_id}, leader of term {led_term}, directly committed entry {index} of older term {term}",
+            )
 
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
         """Check a node's state after it has applied an entry."""
@@ -299,14 +315,19 @@ class Monitors:
         if index % DIGEST_EVERY == 0:
             digest = machine.digest()
             if self._digests.setdefault(index, digest) != digest:
-                self.broken("other_state", f"{node_id} has another state than others after entry {index}")
+                self.broken("other_state", f"the state of {node_id} differs from other nodes' after entry {index}")
         if self._rng.random() * CHECK_STATE_EVERY < 1:
             self.check_state(node_id, machine)
 
     def read(self, node_id: str, index: int, applied: int) -> None:
-        """Check that a linearizable read at ``index`` includes ``applied``, the frontier when it was requested."""
+        """Check that a linearizable read at ``index`` covers ``applied``, the highest applied index when it was
+        requested.
+        """
         if index < applied:
-            self.broken("stale_read", f"{node_id} reads as of entry {index} what was asked after {applied} was applied")
+            self.broken(
+                "stale_read",
+                f"{node_id} served a read at index {index}, but entry {applied} was applied before the request",
+            )
 
     def restored(self, node_id: str, machine: StateMachine) -> None:
         """Check a node's state after it has restored a snapshot."""
@@ -314,7 +335,10 @@ class Monitors:
         self._generations[node_id] = machine.epoch.generation
         digest = machine.digest()
         if self._digests.setdefault(machine.index, digest) != digest:
-            self.broken("other_state", f"{node_id} restored another state than others had after entry {machine.index}")
+            self.broken(
+                "other_state",
+                f"{node_id} restored a snapshot that differs from other nodes' state at index {machine.index}",
+            )
 
     def check_state(self, node_id: str, machine: StateMachine) -> None:
         try:
@@ -327,16 +351,16 @@ class Monitors:
     def failed(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
         """Check that a fault explains a node's fatal error."""
         if not is_explained:
-            self.broken("unexplained_failure", f"{node_id} stopped without a fault that explains it: {error!r}")
+            self.broken("unexplained_failure", f"{node_id} stopped with an error that no fault explains: {error!r}")
 
     def refused(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
         """Check that a fault explains a node's refusal to start."""
         if not is_explained:
-            self.broken("unexplained_refusal", f"{node_id} does not start, and its disk was not harmed: {error!r}")
+            self.broken("unexplained_refusal", f"{node_id} refused to start, although its disk is intact: {error!r}")
 
 
 class VoteWatch:
-    """Notifies the monitors when a vote has become durable."""
+    """Notifies the monitors when a vote or a lease grant has become durable, or a snapshot has been stored."""
 
     def __init__(self, monitors: Monitors, disks: dict[str, SimDisk]) -> None:
         self._monitors = monitors

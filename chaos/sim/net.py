@@ -25,7 +25,7 @@ from ringraft.consensus.transport.peers import LinkListener
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
 PING_OUT_S = (1.0, 3.0)
-"""The range of time after which a silent connection breaks."""
+"""The range of the ping time-out, after which a silent connection breaks."""
 SYN_AGAIN_S = (0.2, 1.0)
 """The range of time after which an unanswered connection attempt is retried."""
 RESEND_S = (0.02, 0.4)
@@ -33,7 +33,7 @@ RESEND_S = (0.02, 0.4)
 DUPLICATE_LATE = 0.5
 """The probability that the duplicate of an Append arrives much later."""
 APPEND = encode(Append(0, 0, 0, 0, ()))[1]
-"""The second byte of a frame is its message type."""
+"""The message type of Append, which is the second byte of its frame."""
 SHOWN = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(PolicyMessage(b""))[1])
 """The message types that the monitors inspect when they are sent."""
 READ_MAX = 512
@@ -70,7 +70,7 @@ class Connection:
 
 
 class Network:
-    """All connections and cut directions."""
+    """The network of one simulation: its connections, and the directions in which traffic is blocked."""
 
     def __init__(self, queue: EventQueue, rng: random.Random, weather: LinkConditions) -> None:
         self.queue = queue
@@ -350,7 +350,7 @@ class SimLinks:
     # Callbacks from the network
 
     def accept(self, connection: Connection) -> None:
-        # A dialler that has died since has closed its end.
+        # If the connecting process has died in the meantime, its end is closed.
         if self.is_closed or connection.source.is_closed or connection.broken_s is not None:
             return
         peer = connection.source.node_id

@@ -52,13 +52,13 @@ ENTRIES_READ_MAX = 4096
 """The size of the cache of decoded log entries."""
 
 
-setattr(wal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
+setattr(wal, "Lock", HelperLock)  # noqa: B010 - makes the loop wait for the WAL's lock in virtual time
 # Entries are immutable, so each is decoded once for all nodes and restarts.
 setattr(node, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
 
 
 class NodeContext(Protocol):
-    """What a simulated machine uses of the world, and reports to it."""
+    """The part of the simulation that a machine uses and reports its events to."""
 
     plan: Plan
     queue: EventQueue
@@ -98,7 +98,7 @@ class StrictMachine(StateMachine):
 
 
 class WatchedNode(node.RaftNode):
-    """Reports each entry before it is applied."""
+    """A Raft node that reports each entry to the monitors before it is applied."""
 
     watcher: Callable[[int, int, bytes], None]
 
@@ -108,7 +108,7 @@ class WatchedNode(node.RaftNode):
 
 
 class WatchedConsensus(RaftConsensus):
-    """Opens a watched node, and reports the index of each linearizable read."""
+    """A consensus that runs a ``WatchedNode``, and reports the index of each linearizable read to the monitors."""
 
     monitors: Monitors
     watcher: Callable[[int, int, bytes], None]
@@ -178,7 +178,7 @@ class FinalItemStore:
         """Do nothing: another replica has applied the entries that this one skips."""
 
     async def wait_stored(self, index: int) -> None:
-        """Items are stored as they become final."""
+        """Return at once: items are stored as soon as they become final."""
 
     def _is_first(self, index: int) -> bool:
         through, holder = self._world.shelved
@@ -236,7 +236,10 @@ class Machine:
         self.disk.sync_ms = plan.sync_ms
         self.disk.kept = plan.kept
         self.splits = plan.splits
-        """The plan's value, unless a fault overrides it."""
+        """The share of executor jobs that pause at their fsyncs.
+
+        It is the plan's value, unless a fault overrides it.
+        """
         self.rate = plan.clock_rates[number] if plan.clock_rates else 1.0
         self.began_s = plan.clock_begins_s[number] if plan.clock_begins_s else 1000.0
         self.wall_ahead_ms = plan.wall_ahead_ms[number] if plan.wall_ahead_ms else 0
@@ -244,25 +247,27 @@ class Machine:
         self.data_id = f"{rng.getrandbits(64):016x}"
         """The id of the data directory. A wipe changes it."""
         self.is_replaced = False
-        """The disk was lost. Peers that have not reconnected since may still count its earlier acknowledgements."""
+        """True after a wipe, while peers that have not reconnected may still count the node's earlier acknowledgements.
+        """
         self.damaged_tail: Inode | None = None
-        """The segment whose last batch was damaged, until the node holds again what it had acknowledged."""
+        """The WAL segment whose last batch was corrupted, until the node has recovered every entry it had acknowledged.
+        """
         self.has_sat = False
-        """The node has had voting rights. A late bootstrap member has none until it is admitted."""
+        """True once the node has had voting rights. A node that missed the bootstrap has none until it is admitted."""
         self.joins = False
-        """The node joins an existing cluster and does not bootstrap one."""
+        """True if the node joins an existing cluster instead of bootstrapping one."""
         self.process: Process | None = None
         self.down = 0
         """The number of faults that keep the machine down."""
         self.refusal: str | None = None
         """The error with which the node refused to start on its disk."""
         self.deadly: tuple[str, int, str] | None = None
-        """The crash point of the next process, as in ``DiskHandle``. ``dead_for_s`` is the downtime after it."""
+        """The planned crash of the next process (see ``DiskHandle``). ``dead_for_s`` is the downtime after it."""
         self.dead_for_s = 0.0
 
     @property
     def is_harmed(self) -> bool:
-        """True if the node cannot vote, or will be unable to after its next start."""
+        """True if the node may have lost data or cannot vote, now or after its next start."""
         has_lost_entries = self.is_replaced or self.damaged_tail is not None
         return has_lost_entries or not self.has_sat or self.refusal is not None or self.disk.is_damaged
 
@@ -306,7 +311,7 @@ class Machine:
 
     def wipe(self) -> None:
         """Replace the disk with an empty one, which gives the node a new identity."""
-        assert self.process is None, "a disk is changed while nothing runs"
+        assert self.process is None, "the disk can only be replaced while no process is running"
         self.disk.wipe()
         self.data_id = f"{self.rng.getrandbits(64):016x}"
         self.incarnation = 0
@@ -456,7 +461,7 @@ class Process:
         return index <= log.durable_index() and log.entries(index, 1)[0][2] == term
 
     def has_vote_floor(self) -> bool:
-        """Return whether the node is running and may lack entries that it has acknowledged."""
+        """Return whether the node is running with a vote floor, because it may have lost acknowledged entries."""
         return self.is_ready and self.consensus.node.log.vote_floor() is not None
 
     def counts_all(self) -> bool:

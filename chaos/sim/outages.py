@@ -13,9 +13,9 @@ from chaos.sim.node import Process
 from chaos.sim.plan import APART
 
 RESENT_S = 2.0
-"""Allows for several packet losses in a row."""
+"""Extra time for an election that allows for several packet losses in a row."""
 ELECTIONS_MAX = 6
-"""The number of maximum election time-outs allowed, since votes may split repeatedly."""
+"""The time allowed for an election, in maximum election time-outs. Votes may split repeatedly."""
 
 
 class Outages:
@@ -26,10 +26,10 @@ class Outages:
         self._since_s: dict[object, float] = {}
 
     def look(self, well: list[Process]) -> None:
-        """Called several times a second. Raises Broken."""
+        """Raise ``Broken`` if a healthy majority has been without a leader for too long. Called at every step."""
         world = self._world
         now_s, before, self._since_s = world.queue.now_s, self._since_s, {}
-        # During its removal, a leader is asked to transfer leadership four times a second.
+        # A leader that is being removed is asked to transfer leadership four times a second, which causes elections.
         if world.replacements.under_way or world.faults.is_stormy:
             return
         for majority in self._leaderless(well):
@@ -38,7 +38,7 @@ class Outages:
                 since_s = self._since_s[majority, links] = before.get((majority, links), now_s)
                 if now_s - since_s > self._limit_s(majority):
                     names = ", ".join(process.node_id for process in majority)
-                    told = f"{names} are well and linked, and have had no leader for {now_s - since_s:.1f} s"
+                    told = f"{names} are healthy and connected, but have had no leader for {now_s - since_s:.1f} s"
                     world.monitors.broken("no_leader", told)
 
     def _leaderless(self, well: list[Process]) -> Iterator[tuple[Process, ...]]:
@@ -64,6 +64,6 @@ class Outages:
     def _limit_s(self, majority: tuple[Process, ...]) -> float:
         plan = self._world.plan
         limit_s = RESENT_S + ELECTIONS_MAX * plan.election_max_ms / 1000
-        # A newly admitted voter grants nothing for one lease duration.
+        # A newly admitted voter grants no leader lease for one lease duration.
         is_by_lease = any(process.consensus.mode == "bully" for process in majority)
         return limit_s + (plan.leader_lease_ms / 1000 if is_by_lease else 0.0)

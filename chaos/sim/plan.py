@@ -17,11 +17,11 @@ from ringraft.consensus.storage.failpoints import LOG_STEPS
 WARM_UP_S = 2.0
 """The time without faults at the start, for the first election."""
 FAULT_EVERY_S = (1.5, 6.0)
-"""The mean time between faults is drawn from here."""
+"""The range from which a seed's mean time between faults is drawn."""
 
 
 LEADER = -1
-"""Targets the node that is the leader when the fault starts."""
+"""The node number that stands for whichever node is the leader when the fault starts."""
 
 
 APART = (0.9, 1.1)
@@ -90,7 +90,7 @@ class Plan:
     submitters: int = 3
     workers: int = 4
     holders: int = 2
-    """Clients that take named locks."""
+    """The number of clients that acquire named locks."""
     lease_ms: tuple[int, int] = (800, 4000)
     retention_ms: int = 20_000
     payload_bytes: int = 64
@@ -114,11 +114,11 @@ class Plan:
             values: Any = {name: tuple(value) if isinstance(value, list) else value for name, value in raw.items()}
             return cls(**values, faults=faults)
         except (TypeError, KeyError, AttributeError) as error:
-            raise ValueError(f"not a plan: {error}") from error
+            raise ValueError(f"not a valid simulation plan: {error}") from error
 
     @property
     def clocks_agree(self) -> bool:
-        """No clock ever drifts beyond the bound."""
+        """True if no clock ever drifts beyond the bound that the leader lease assumes."""
         return not any(fault.kind == "clock_rate" for fault in self.faults)
 
     def with_faults(self, faults: tuple[Fault, ...]) -> Plan:
@@ -133,7 +133,7 @@ def _one(rng: random.Random, voters: int) -> tuple[int, ...]:
 
 
 def _some(rng: random.Random, voters: int) -> tuple[int, ...]:
-    """One, a minority, a majority, or all."""
+    """Pick random nodes: one, a minority, a majority, or all."""
     minority = max(1, (voters - 1) // 2)
     count = rng.choice((1, 1, 1, minority, min(voters, minority + 1), voters))
     return tuple(sorted(rng.sample(range(voters), count)))
@@ -334,7 +334,7 @@ def _switch_mode(rng: random.Random, _voters: int) -> dict[str, Any]:
 
 
 SWITCH_MODE = "switch_mode"
-"""In dense plans only."""
+"""A fault kind that only dense plans use."""
 OLD_WORDS, REJECT = "old_words", "reject"
 OLD_EVERY_S = 5.0
 """The mean time between the faults that concern deposed leaders."""
@@ -349,7 +349,7 @@ RESIZING = 0.3
 RESIZE_EVERY_S = 4.0
 DAMAGED_TAIL = "damaged_tail"
 DAMAGING = 0.4
-"""The share of seeds in which last batches are damaged."""
+"""The share of seeds in which the last batch of a WAL is corrupted."""
 DAMAGE_EVERY_S = 8.0
 KINDS: dict[str, Draw] = {
     "kill": _kill,
@@ -454,7 +454,7 @@ def draw(
 
 
 def _delay_ms(seed: int, plan: Plan) -> tuple[float, float]:
-    """Puts the voters of some seeds half a heartbeat interval apart, so that the leader pipelines entries."""
+    """Return the one-way delay. Some seeds get a round trip of half a heartbeat, so that leaders pipeline entries."""
     if random.Random(f"distance {seed}").random() >= DISTANT:
         return plan.delay_ms
     return (round(plan.heartbeat_ms * 0.2, 1), round(plan.heartbeat_ms * 0.3, 1))

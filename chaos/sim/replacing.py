@@ -1,7 +1,7 @@
-"""Replaces voters through membership changes: removes a voter, wipes it, and lets it join again.
+"""Replaces voters through membership changes: removes a voter, wipes its disk, and lets it join again.
 
-Like an operator, it repeats each request to the current leader until it succeeds. A leader transfers leadership before
-its own removal. Replacements continue after healing until the cluster has its original size.
+Like an operator, the simulator repeats each request to the current leader until it succeeds. A leader transfers
+leadership before its own removal. Replacements continue after healing until the cluster has its original size.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Replacements:
         self.under_way: dict[Machine, Replacement] = {}
 
     def replace(self, machine: Machine, fault: Fault) -> None:
-        """Replace one voter, if at most a minority then has lost acknowledged data."""
+        """Replace one voter, unless that would leave more than a minority without their acknowledged data."""
         if not self.under_way and self._world.may_harm(machine):
             self._struck = 0.0
             self._begin(machine, fault.args["away_s"], lingers_s=0.0)
@@ -42,7 +42,7 @@ class Replacements:
     def resize(self, machines: list[Machine], fault: Fault) -> None:
         """Remove several voters at once and add them again, so that the quorum size changes.
 
-        All disks must be intact.
+        Does nothing unless all disks are intact.
         """
         everybody = self._world.machines.values()
         if self.under_way or any(one.is_harmed for one in everybody):
@@ -60,9 +60,9 @@ class Replacements:
         return machine in self.under_way and not self.under_way[machine].is_out
 
     def voters_changed(self, by: str) -> None:
-        """Inject a fault in the milliseconds in which nodes disagree on the voter set.
+        """Sometimes inject a fault right after a membership change, while the nodes disagree on the voter set.
 
-        Random timing rarely hits them.
+        That window lasts milliseconds, so randomly timed faults rarely hit it.
         """
         world, rng = self._world, self._rng
         if rng.random() < self._struck:

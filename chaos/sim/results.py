@@ -15,7 +15,7 @@ Row = Mapping[str, Any]
 
 RESULTS = Path(__file__).parent.parent / "results" / "sim.jsonl"
 FULL_S = 120.0
-"""The simulated seconds of faults that a seed needs to count towards the goal."""
+"""The simulated seconds of faults that a seed needs to count towards ``SEEDS_GOAL``."""
 SEEDS_GOAL = 10_000
 
 
@@ -49,6 +49,6 @@ def clean_seeds(rows: Iterable[Row]) -> set[int]:
 
 
 def seeds_left(rows: list[Row], goal: int) -> range:
-    """Return enough new seeds to reach ``goal`` clean ones."""
+    """Return the next range of unused seeds that would bring the number of passing seeds to ``goal``."""
     first = max((row["from"] + row["seeds"] for row in rows), default=0)
     return range(first, first + goal - len(clean_seeds(rows)))

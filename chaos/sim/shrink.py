@@ -14,13 +14,13 @@ from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import World
 
 AFTER_S = 1.0
-"""The fault phase ends at most this long after the violation."""
+"""A shrunk plan's fault phase ends at most this long after the violation."""
 SHORTEST_S = 0.01
 
 
 @dataclass(slots=True)
 class Shrunk:
-    """The smallest plan found."""
+    """The smallest failing plan that the search has found, its violation, and the number of runs so far."""
 
     plan: Plan
     rule: str

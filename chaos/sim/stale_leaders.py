@@ -39,7 +39,7 @@ def _speak(process: Process) -> None:
     generation, number = replicated.epoch
     entry = Entry(replicated.log_ms + 1, process.clock.wall_ms(), Epoch(generation, number - 1), (Command(Tick()),))
     encoded = node.entries._encoded(entry)
-    assert isinstance(encoded, bytes), "an entry of one command fits"
+    assert isinstance(encoded, bytes), "an entry with one command must be within the size limit"
     node.log.append(encoded)
     index, term = node.log.last_index(), node.log.term()
     for peer_id in sorted(process.links.incoming):

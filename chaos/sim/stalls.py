@@ -10,7 +10,10 @@ from chaos.sim.context import WorldContext
 from chaos.sim.node import Process
 
 STALL_S = 3.0
-"""Longer than several packet losses in a row, and shorter than the time-outs that restart a transfer."""
+"""The longest time allowed without progress.
+
+It exceeds several packet losses in a row, and is below the time-outs that restart a snapshot transfer.
+"""
 
 
 class Stalls:
@@ -21,7 +24,7 @@ class Stalls:
         self._since_s: dict[object, float] = {}
 
     def look(self, well: list[Process]) -> None:
-        """Called several times a second. Raises Broken."""
+        """Raise ``Broken`` if a healthy follower has made no progress for too long. Called at every step."""
         now_s, before, self._since_s = self._world.queue.now_s, self._since_s, {}
         for leader in (process for process in well if process.consensus.node.log.is_leader()):
             for follower in well:
@@ -30,7 +33,9 @@ class Stalls:
                     continue
                 self._since_s[lag] = before.get(lag, now_s)
                 if now_s - self._since_s[lag] > STALL_S:
-                    told = f"{follower.node_id} lacks entries and has got nothing of {leader.node_id} for {STALL_S:g} s"
+                    told = (
+                        f"{follower.node_id} is behind leader {leader.node_id} and made no progress for {STALL_S:g} s"
+                    )
                     self._world.monitors.broken("stalled", told)
 
     def _lag(self, leader: Process, follower: Process) -> object:

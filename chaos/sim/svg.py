@@ -130,7 +130,7 @@ def _throughput(parts: list[str], result: Result, x: object, y: int) -> int:
     most = max([1, *done.values(), *lost.values()])
     height = 60
     parts.append(f'<text x="10" y="{y + 12}">ops/s</text>')
-    parts.append(f'<text class="small" x="10" y="{y + 26}">to {most}</text>')
+    parts.append(f'<text class="small" x="10" y="{y + 26}">max {most}</text>')
     for second in range(int(result.simulated_s) + 1):
         left, right = x(second), x(min(second + 1, result.simulated_s))
         for counts, colour, share in ((done, "#4a86c5", 0.6), (lost, "#d98080", 0.4)):

@@ -1,4 +1,4 @@
-"""Summarise a file of recorded simulator runs."""
+"""Summarizes recorded simulator runs as Markdown tables."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from chaos.sim.results import Row, clean_seeds
 
 ALL = "all"
 HEAD = """\
-| commit | seeds | clean ones of 120 s | simulated hours | hours per CPU minute \
-| histories judged | undecided | violations: their seeds |
+| commit | seeds | passing seeds of 120 s | simulated hours | hours per CPU minute \
+| histories checked | undecided | violations: failing seeds |
 |---|--:|--:|--:|--:|--:|--:|---|"""
 KINDS_HEAD = """\
-| run with | clean seeds of 120 s | operations a seed | terms with a leader a seed |
+| options | passing seeds of 120 s | operations per seed | terms with a leader per seed |
 |---|--:|--:|--:|"""
 SHAPING = re.compile(r"--dense|--(?:ops|nodes|mode|without)[ =]\S+")
-"""The options of a command that change what a seed of full length does."""
+"""Matches the command-line options that change the load or the faults of a full-length seed."""
 
 
 def render(rows: list[Row]) -> str:
-    """A line for each commit, its runs added up, and one for all of them."""
+    """Return a table with the totals of each commit, and a last row with the totals of all commits."""
     commits: dict[str, list[Row]] = {}
     for row in rows:
         commits.setdefault(row["commit"], []).append(row)
@@ -29,7 +29,10 @@ def render(rows: list[Row]) -> str:
 
 
 def render_kinds(rows: list[Row]) -> str:
-    """What the clean seeds are made of: a light one shows less than a heavy one. Each counts as it ran last."""
+    """Return a table of the passing seeds by command-line options, because a light load proves less than a heavy one.
+
+    Each seed is counted under the options of its latest run.
+    """
     kinds: dict[str, list[Row]] = {}
     newest: dict[int, str] = {}
     for row in rows:

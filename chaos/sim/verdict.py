@@ -14,7 +14,7 @@ from chaos.sim.context import WorldContext
 from chaos.sim.plan import Plan
 
 ROUNDING = 1.01
-"""Allows for rounding: leases are whole milliseconds and last at least a few hundred."""
+"""A safety factor on clock rates for rounding: leases are whole milliseconds and last at least a few hundred."""
 
 
 def fastest_clock(plan: Plan) -> float:

@@ -9,7 +9,7 @@ from ringraft.state.model import Event
 
 
 class VoterTracker:
-    """The history of voter sets."""
+    """The voter set at every log index."""
 
     def __init__(self, founders: Iterable[str]) -> None:
         self._since = [0]

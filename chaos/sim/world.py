@@ -130,7 +130,7 @@ class World:
             self.network.powered[node_id] = True
         self.graveyard: list[Process] = []
         self.known: list[str] = []
-        """Ids of items that clients have seen."""
+        """The ids of items that clients have seen."""
         self.final_items: dict[str, dict[str, Any]] = {}
         """Every item that became final, as it was at that time, including retired items."""
         self.shelved: tuple[int, Process | None] = (0, None)
@@ -149,7 +149,7 @@ class World:
 
     def _make_clients(self) -> list[Client]:
         plan = self.plan
-        # Workers make about half of all calls, as a consequence of the adds.
+        # Submitters send about half of all requests. Workers send the rest, to process the added items.
         rate = plan.ops_per_s / 2 / plan.submitters
         work_s = max(0.05, plan.workers / plan.ops_per_s)
         submitters = [Submitter(self, f"s{n}", self._rng(f"s{n}"), rate) for n in range(plan.submitters)]
@@ -212,12 +212,14 @@ class World:
                 give_order(leader, partial(_lift, LiftQuarantine(fault.work_type, fault.class_key)))
 
     def may_harm(self, machine: Machine) -> bool:
-        """Return whether the nodes that have lost data, or are about to, remain a minority with this one."""
+        """Return whether ``machine`` may lose data: the nodes that lost data or are being replaced must stay a
+        minority.
+        """
         harmed = {one for one in self.machines.values() if one.is_harmed}
         return len({*harmed, *self.replacements.under_way, machine}) <= (self.plan.voters - 1) // 2
 
     def _note_repairs(self) -> None:
-        """Mark replaced disks as repaired once all voters count each other again. Another disk may then be lost."""
+        """Mark wiped disks as repaired once all voters count each other again. Another disk may then be wiped."""
         for process in self._standing():
             if process.is_ready and process.consensus.node.voter_set.status.formation_id:
                 process.machine.has_sat |= process.consensus.node.voter_set.may_vote()
@@ -246,7 +248,7 @@ class World:
         end_s = self.queue.now_s + rest_s
         while (unrest := self._unrest()) is not None:
             if self.queue.now_s >= end_s:
-                self.monitors.broken("no_rest", f"{rest_s:g} s after healing: {unrest}")
+                self.monitors.broken("no_rest", f"the cluster is not quiescent {rest_s:g} s after healing: {unrest}")
             for machine in self.machines.values():
                 self._replace_disk(machine)
             if not self._run_until(self.queue.now_s + STEP_S):
@@ -264,7 +266,10 @@ class World:
                 return
         elections = self.monitors.ledger.elected - elected
         if elections > ELECTIONS_AFTER_HEALING_MAX:
-            self.monitors.broken("elections", f"{elections} elections after everything was healed")
+            self.monitors.broken(
+                "elections",
+                f"{elections} elections took place after healing; the limit is {ELECTIONS_AFTER_HEALING_MAX}",
+            )
         for machine in self.machines.values():
             if machine.process is not None:
                 self.monitors.check_state(machine.node_id, machine.process.replica.machine)
@@ -323,7 +328,7 @@ class World:
     def _unrest(self) -> str | None:
         """Return the reason that the cluster is not quiescent, or None."""
         if not all(client.has_ended for client in self._clients if isinstance(client, Submitter)):
-            return "a submitter still waits for an answer"
+            return "a submitter is still waiting for a response"
         missing = [
             machine.node_id
             for machine in self.machines.values()
@@ -336,9 +341,9 @@ class World:
         if self.replacements.under_way:
             return "a voter is being replaced"
         if doubters := self._not_counting():
-            return f"not every voter counts for {', '.join(doubters)}"
+            return f"on {', '.join(doubters)}, not every node is counted as a voter"
         if floored := [process.node_id for process in self._standing() if process.has_vote_floor()]:
-            return f"{', '.join(floored)} still have a vote floor"
+            return f"{', '.join(floored)} may still lack acknowledged entries (the vote floor is still set)"
         state: StateMachine = self._standing()[0].replica.machine
         live = [item for item in state.tables.items.values() if not item.is_final]
         if live:
@@ -350,16 +355,17 @@ class World:
         """Return the reason that the running nodes disagree, or None."""
         standing = self._standing()
         if not any(process.consensus.status().role is Role.LEADER for process in standing):
-            return "nobody leads"
+            return "no node is the leader"
         indexes = {process.node_id: process.consensus.applied_index for process in standing}
         if len(set(indexes.values())) > 1:
-            return f"applied up to {indexes}"
+            return f"the nodes have different applied indexes: {indexes}"
         if min(indexes.values()) < self.monitors.frontier:
             self.monitors.broken(
-                "lost", f"entry {self.monitors.frontier} was applied, and all nodes stand at {min(indexes.values())}"
+                "lost",
+                f"entry {self.monitors.frontier} was applied, but all nodes are now at index {min(indexes.values())}",
             )
         if len({process.replica.machine.digest() for process in standing}) > 1:
-            return "equal indexes and different states"
+            return "the nodes have the same applied index but different states"
         return None
 
     # Callbacks from the components
@@ -411,7 +417,7 @@ class World:
         """Handle a process that exits because its node was removed from the cluster."""
         self.tell(machine.node_id, "expelled", "the cluster has removed it")
         if not self.replacements.is_to_go(machine):
-            self.monitors.broken("removed", f"{machine.node_id} was removed, and nobody asked for it")
+            self.monitors.broken("removed", f"{machine.node_id} was removed from the cluster without a request")
         self.after(0.0, self._end_life, machine, machine.process)
 
     def _end_life(self, machine: Machine, process: Process) -> None:
@@ -419,7 +425,7 @@ class World:
             machine.kill()
 
     def _replace_disk(self, machine: Machine) -> None:
-        """Give an empty disk to a node that refuses to start on its own."""
+        """Wipe and restart a node that has refused to start on its disk."""
         if machine.process is None and machine.refusal is not None:
             machine.wipe()
             machine.start()

@@ -61,7 +61,7 @@ def test_the_long_run_takes_the_options_of_a_run_but_no_short_seeds(
     words = ["more", "--goal", "1", "--jobs", "1", "--record", str(path), "--dense", "--nodes", "1"]
     monkeypatch.setattr("sys.argv", ["sim", *words])
     monkeypatch.setattr(batch, "run_one", lambda asked: ran.append(asked) or run_one(replace(asked, seconds=1.0)))
-    assert "a seed counts from 120 on" in CliRunner().invoke(main, [*words, "--seconds", "5"]).output
+    assert "only seeds of at least 120 s count" in CliRunner().invoke(main, [*words, "--seconds", "5"]).output
     CliRunner().invoke(main, words, catch_exceptions=False)
     assert ran == [Asked(0, 120.0, 1, is_dense=True)]
     assert recorded(path)[0]["command"].endswith("--record sim.jsonl --dense --nodes 1")

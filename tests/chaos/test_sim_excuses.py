@@ -90,7 +90,7 @@ def test_an_error_that_somebody_waits_for_is_theirs() -> None:
 
 def test_a_voter_that_is_never_admitted_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CatchUp, "has_caught_up", lambda *_: False)
-    assert "not every voter counts" in str(played(wipe(2.0, 0)).violation)
+    assert "not every node is counted as a voter" in str(played(wipe(2.0, 0)).violation)
 
 
 def test_every_voter_may_lose_its_disk_once_the_one_before_is_repaired() -> None:

@@ -73,7 +73,7 @@ def test_a_key_that_makes_other_items_while_one_is_held_is_found() -> None:
     books.cancel(2, first, 0)
     books.apply(3 + 2 * RETENTION_MS, ops.Tick())
     entry, forgotten = books.apply(4 + 2 * RETENTION_MS, BATCH)
-    with pytest.raises(Broken, match="key_twice: the key k of anybody made"):
+    with pytest.raises(Broken, match="key_twice: idempotency key k of anybody added"):
         books.account(replace(entry, commands=(Command(BATCH, KEY),)), replace(forgotten, events=()))
 
 
@@ -82,5 +82,5 @@ def test_a_key_that_outlives_its_items_is_found() -> None:
     entry, first = books.add(1)
     books.cancel(2, first, 0, 1)
     books.apply(3 + 2 * RETENTION_MS, ops.Tick())
-    with pytest.raises(Broken, match="key_outlived: the key k of anybody still answers named"):
+    with pytest.raises(Broken, match="key_outlived: idempotency key k of anybody still returns named"):
         books.account(entry, replace(first, events=()))
