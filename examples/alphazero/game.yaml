@@ -7,11 +7,11 @@ params:
   simulations: 48        # for each move of self-play
   match_simulations: 16  # few, so that a match compares the networks more than the search
   epochs: 2
-  channels: 32           # the size of a new network; a model keeps its own
+  channels: 32           # channels and blocks size a new network; a trained model keeps its size
   blocks: 2
 
-# A stage that asks for no GPU sees none. To use GPUs, uncomment the three "requirements" lines;
-# the items then wait for a worker that has one. A count of 0.25 lets four items share a card.
+# A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines;
+# the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.
 selfplay:
   command: [sh, python.sh, worker.py, selfplay]
   warm: true  # stays running and reads one line for each item, so PyTorch is imported once

@@ -9,11 +9,14 @@ from board import Board
 from search import load_evaluator, search
 
 OPENING_MOVES = 4
-"""Random, or two networks would play the same game every time. Each opening is played from both sides."""
+"""Random moves at the start of a game.
+
+Without them, two networks would play the same game every time. Each opening is played from both sides.
+"""
 
 
 def load_player(name: str, simulations: int, rng: random.Random) -> Callable[[list[Board]], list[int]]:
-    """A function that chooses a move in each position."""
+    """Return a function that chooses a move in each of a list of positions."""
     if name == "random":
         return lambda boards: [rng.choice(board.moves()) for board in boards]
     evaluate = load_evaluator("" if name == "rollouts" else name, rng)

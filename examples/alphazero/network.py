@@ -13,7 +13,7 @@ CELL_BITS = torch.tensor([[column * STRIDE + row for column in range(COLUMNS)] f
 
 
 def encode(boards: Sequence[Board]) -> Tensor:
-    """Three planes for each position: the mover's stones, the other's stones, and the cells that can be played."""
+    """Encode each position as three planes: the mover's stones, the opponent's stones, and the playable cells."""
     stones = (torch.tensor(boards, device=DEVICE)[:, :, None, None] >> CELL_BITS & 1).float()
     taken = stones.sum(1, keepdim=True)
     supported = torch.cat([torch.ones_like(taken[:, :, :1]), taken[:, :, :-1]], 2)
@@ -38,7 +38,7 @@ class Network(nn.Module):
         self.to(DEVICE)
 
     def forward(self, planes: Tensor) -> tuple[Tensor, Tensor]:
-        """The logits of the columns, and the value for the player to move."""
+        """Return the logits of the columns, and the value for the player to move."""
         features = self.stem(planes).relu()
         for block in self.blocks:
             features = (features + block(features)).relu()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from board import COLUMNS, Board
 
 Evaluator = Callable[[Sequence[Board]], Sequence[tuple[Sequence[float], float]]]
-"""For each position, a prior for each column and the value for the player to move."""
+"""Maps each position to a prior for each column and the value for the player to move."""
 
 C_PUCT = 1.5
 NOISE_ALPHA, NOISE_SHARE = 1.0, 0.25
@@ -29,7 +29,7 @@ class Node:
         return self.total / self.visits if self.visits else 0.0
 
     def select(self) -> int:
-        """The move with the highest upper bound. An untried move is taken to be as good as this position."""
+        """Return the move with the highest PUCT score. An untried move gets the value of this position."""
         scale, untried = C_PUCT * math.sqrt(self.visits), -self.value()
         best_move, best_bound = -1, -math.inf
         for move, child in self.children.items():
@@ -48,7 +48,7 @@ class Node:
 def search(
     boards: Sequence[Board], evaluate: Evaluator, simulations: int, noise: random.Random | None = None
 ) -> list[Node]:
-    """The searched root of each unfinished position. ``noise`` adds Dirichlet noise to the roots' priors."""
+    """Search each position and return the roots of the trees. ``noise`` adds Dirichlet noise to the roots' priors."""
     roots = [Node(1.0) for _ in boards]
     for simulation in range(simulations + 1):
         leaves: list[tuple[list[Node], Board]] = []
@@ -101,7 +101,7 @@ def rollouts(rng: random.Random) -> Evaluator:
 
 
 def load_evaluator(model: str, rng: random.Random) -> Evaluator:
-    """The network in the file ``model``, or random rollouts if that is empty."""
+    """Return an evaluator for the network in the file ``model``, or random rollouts if ``model`` is empty."""
     if not model:
         return rollouts(rng)
     return load_network(model)

@@ -13,9 +13,12 @@ from torch.nn import functional
 BATCH_SIZE = 128
 LEARNING_RATE = 3e-3
 METRICS_STEPS = 5
-"""The loss is reported every so many steps, because reading it makes the CPU wait for the GPU."""
+"""Training steps between two loss reports. Reading the loss makes the CPU wait for the GPU."""
 OUTCOME_SHARE = 0.5
-"""Of the value target. The rest is the search's own value, which is less noisy when there are few games."""
+"""Weight of the game's outcome in the value target.
+
+The rest is the search's value estimate, which is less noisy when there are few games.
+"""
 
 
 def read_positions(paths: list[str]) -> tuple[Tensor, Tensor, Tensor]:

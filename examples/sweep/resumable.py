@@ -1,4 +1,4 @@
-"""A training that goes on where it stopped. It needs two variables of ringraft and no import."""
+"""A training run that resumes from its checkpoint. It uses two environment variables and does not import ringraft."""
 
 import argparse
 import json

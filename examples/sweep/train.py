@@ -1,4 +1,4 @@
-"""Fits a small network to a sine wave. It knows nothing of ringraft: it takes arguments, writes a file and prints."""
+"""Fits a small network to a sine wave. An ordinary script: it takes arguments, writes a file and prints a result."""
 
 import argparse
 import json

@@ -10,5 +10,5 @@ match:
   command: [sh, python.sh, match.py, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
             --nodes, "{params.nodes}", --pgn, "{out}/games.pgn"]
 
-# The first one anchors the ratings.
+# The first agent has the fixed rating that the other ratings are relative to.
 agents: [stockfish-skill0, stockfish-skill20]

@@ -1,1 +1,1 @@
-"""Users' own games: the file game.yaml, and running the commands that it names."""
+"""Support for users' own games: parses game.yaml and runs the commands that it names."""

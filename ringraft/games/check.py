@@ -1,4 +1,4 @@
-"""A trial of a game on this machine: packs it, runs its setup and its stages as a worker would, and reports."""
+"""``ringraft game check``: packs a game, and runs its setup and stages on this machine as a worker would."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, Ru
 from ringraft.worker.task import CHECKPOINT_DIRECTORY, ArgumentError, Task, artifact
 
 GAMES: Final = 4
-"""Games of each run: enough for both seats twice."""
+"""Games per stage run, so that each of two players moves first twice."""
 GUESSED_WEIGHTS: Final = (0.0,) * 8
 """The weights that ``tune`` is checked with when game.yaml gives no weights."""
 _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
 _USES: Final = (
     ("selfplay", {"seed"}, "items may all play the same games"),
-    ("selfplay", {"num_games"}, "each item counts as its num_games unless the result has games"),
+    ("selfplay", {"num_games"}, "each item is counted as num_games games unless its result reports 'games'"),
     ("train", {"files", "files_dir"}, "it cannot read the games"),
-    ("match", {"candidate", "agents"}, "it does not know who plays"),
-    ("match", {"opponent", "agents"}, "it does not know whom the candidate plays"),
-    ("match", {"num_games", "agents"}, "it plays as many games as it likes"),
-    ("tune", {"weights"}, "it does not know what to score"),
+    ("match", {"candidate", "agents"}, "it does not know which player is the candidate"),
+    ("match", {"opponent", "agents"}, "it does not know which player is the opponent"),
+    ("match", {"num_games", "agents"}, "it does not know how many games to play"),
+    ("tune", {"weights"}, "it does not know which weights to score"),
 )
-"""A stage should use one of these placeholders, and what follows if it does not."""
+"""Each entry: a stage, the placeholders of which its command should use one, and the consequence if it uses none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class Options:
 
 
 def check(source: Path, options: Options) -> Report:
-    """Try the game in ``source``, which is not written to."""
+    """Check the game in the directory ``source`` without modifying that directory."""
     report = Report()
     with tempfile.TemporaryDirectory(prefix="game-", ignore_cleanup_errors=True) as temporary:
         root = Path(temporary)
@@ -110,11 +110,12 @@ def check(source: Path, options: Options) -> Report:
 def _unused_placeholders(game: Manifest) -> Iterator[str]:
     uses = list(_USES)
     if "train" in game.stages:
-        uses.append(("selfplay", {"model"}, "no trained model ever plays"))
+        uses.append(("selfplay", {"model"}, "self-play never uses a trained model"))
     if max(game.players) > 2:
         uses.append(("match", {"agents"}, "tournaments of more than two players fail"))
     if len(game.players) > 1:
-        uses += [(name, {"num_players", "agents"}, "it does not know how many play") for name in ("selfplay", "match")]
+        effect = "it does not know the number of players"
+        uses += [(name, {"num_players", "agents"}, effect) for name in ("selfplay", "match")]
     for name, wanted, effect in uses:
         if name in game.stages and not wanted & game.stages[name].placeholders:
             names = " or ".join(f"{{{each}}}" for each in manifest.PLACEHOLDERS[name] if each in wanted)
@@ -130,11 +131,11 @@ class _Trial:
         self._shared: tuple[str, ...] = ()
         self._inputs: dict[str, Path] = {}
         self._latest: list[str] = []
-        """The SHA-256 of each file that the last run has left."""
+        """The SHA-256 of each output file of the last run."""
         self._players = game.players[0]
 
     def setup(self) -> bool:
-        """Run the setup command, if there is one; whether the stages can run."""
+        """Run the setup command, if there is one. Return False if it failed."""
         setup = stage.setup_of(self._bundle)
         if setup is None:
             return True
@@ -182,14 +183,14 @@ class _Trial:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
 
     def _selfplay(self, name: str, config: Mapping[str, Any]) -> list[str]:
-        """The SHA-256 of each file that the run has written."""
+        """Run the selfplay stage and return the SHA-256 of each file that it wrote."""
         return self._latest if self._run(name, "selfplay", config) else []
 
     def _named(self, name: str) -> str:
         return f"{name} ({self._players} players)" if len(self._game.players) > 1 else name
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
-        """Run one item and record its step; its result, or None when it has failed."""
+        """Run one item and add a step to the report. Return the item's result, or None if it failed."""
         name, context, stage_name = self._named(name), self._context(), STAGE_NAMES[work_type]
         declared, work, out = self._game.stages[stage_name], context.scratch, context.output
         workdir.populate(work, self._bundle, self._shared)
@@ -218,13 +219,13 @@ class _Trial:
         return step.result
 
     def _keep(self, name: str, stored: Found) -> None:
-        """Make the artifacts of a run read-only inputs."""
+        """Copy a run's artifacts to read-only files that later runs can use as inputs."""
         self._report.warnings += [f"{name}: {note}" for note in stored.notes]
         self._latest = []
         for each in stored.artifacts:
             assert each.path is not None
             if each.size_bytes == 0 and each.entry.get("packed") is None:
-                self._report.warnings.append(f"{name} left the empty file {each.entry['name']}")
+                self._report.warnings.append(f"{name} wrote the empty file {each.entry['name']}")
             sha256 = artifact(each.path)["sha256"]
             self._latest.append(sha256)
             if sha256 not in self._inputs:
@@ -233,7 +234,7 @@ class _Trial:
                 workdir.copy_file(each.path, path, 0o444)
 
     def _context(self) -> RunContext:
-        """New directories for the next step."""
+        """Create the directories for the next step."""
         run = self._root / str(len(self._report.steps))
         context = RunContext(run, run / COLLECTED_DIRECTORY, self._root)
         for directory in (
@@ -247,7 +248,9 @@ class _Trial:
         return context
 
     def _host(self, context: RunContext, declared: manifest.Stage | None) -> Host:
-        """With the variables that a worker would give the stage, or the setup for None."""
+        """Return a ``Host`` with the environment that a worker would give the stage, or the setup if ``declared`` is
+        None.
+        """
         needs = (declared.requirements if declared else None) or {}
         gpus = given_gpus() if declared is None or "gpu" in needs else ()
         variables = environment(Executor("check"), context, gpus, cpus=needs.get("cpus"))
@@ -255,7 +258,7 @@ class _Trial:
         return Host(variables, write, write, is_supervised=False, timeout_s=declared.timeout_s if declared else None)
 
     def _explained(self, error: Exception, command: tuple[str, ...]) -> str:
-        """The message, and the files that it or the command names which the bundle has left out."""
+        """Return the error's message, with a hint if it or the command names files that the bundle lacks."""
         text = re.sub(rf"{re.escape(str(self._root))}/(bundle|\d+/work)/", "", str(error))
         words = {word.rstrip(".") for word in _PATH_LIKE.findall(" ".join((text, *command)))}
         names = {name for word in words for name in (word, f"{word}.py") if ".." not in name}
@@ -266,7 +269,7 @@ class _Trial:
             return text
         return (
             f"{text}. The bundle leaves out {', '.join(left_out)}: "
-            "bring an ignored file back with a line !NAME in .ringraftignore, or have setup make it"
+            "add a line !NAME to .ringraftignore to include an ignored file, or create the file in setup"
         )
 
 

@@ -1,4 +1,4 @@
-"""Runs one command of a game as a child process, passes its output on, and finds its result."""
+"""Runs one command of a game as a child process, forwards its output, and finds its JSON result."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ringraft.config import environment_with
 from ringraft.worker.launch import SIGNAL_FILE, bind_to_worker
 
 LINE_BYTES_MAX: Final = 1_000_000
-"""A longer line of output is passed on, but not parsed."""
+"""A longer line of output is forwarded, but not parsed."""
 LAST_LINE_CHARS_MAX: Final = 1000
 READ_BYTES: Final = 1 << 16
 POLL_S: Final = 0.1
@@ -48,7 +48,10 @@ class Host:
     stdout: Callable[[bytes], None] = field(default=partial(_write, "stdout"))
     stderr: Callable[[bytes], None] = field(default=partial(_write, "stderr"))
     is_supervised: bool = True
-    """A worker signals this process's whole group. If False, the command gets its own, which ends with it."""
+    """True if a worker signals this process's whole process group.
+
+    If False, the command runs in its own process group, which is killed when the command exits.
+    """
     timeout_s: float | None = None
 
 
@@ -62,7 +65,7 @@ class Lines:
         self._rest = b""
 
     def feed(self, data: bytes) -> None:
-        """Take more output. An empty ``data`` ends the stream."""
+        """Process more output. An empty ``data`` marks the end of the stream."""
         *lines, rest = _LINE_END.split(self._rest + (data or b"\n"))
         self._rest = rest[: LINE_BYTES_MAX + 1]
         for line in lines:
@@ -82,7 +85,7 @@ class Lines:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """The end of what a command has printed."""
+    """The last lines that a command printed."""
 
     stdout: Lines
     last_line: str
@@ -90,20 +93,20 @@ class Output:
 
 
 def parse_json(data: bytes) -> Any:
-    """The JSON value in ``data``; NaN and Infinity, which Python prints, become strings. Raises ValueError."""
+    """Parse ``data`` as JSON. NaN and Infinity, which Python prints, become strings. Raises ValueError."""
     try:
         return json.loads(data.decode("utf-8-sig", "replace"), parse_constant=str)
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the JSON is nested too deeply") from None
 
 
 def run(name: str, command: Sequence[str], directory: Path, variables: Mapping[str, str], host: Host) -> Output:
-    """Run ``command`` in ``directory`` to its end. ``name`` starts each error message. Raises ProgramFailed."""
+    """Run ``command`` in ``directory`` until it exits. ``name`` starts each error message. Raises ProgramFailed."""
     with deferred_sigterm(host.is_supervised) as signals:
         process = start(name, command, directory, {**host.environment, **variables}, host, subprocess.DEVNULL)
         with process:
             try:
-                if signals:  # It came before there was a child to get it.
+                if signals:  # SIGTERM arrived before the child started.
                     process.terminate()
                 output = _follow(name, process, host, signals)
             finally:
@@ -139,7 +142,7 @@ def check_exit(name: str, code: int, signals: Sequence[int], last_line: str, hos
     """Raise ProgramFailed unless a command has exited with 0 and was not stopped."""
     number = -code if code < 0 else code - 128
     if host.is_supervised and 0 < number < signal.NSIG and (error_file := host.environment.get("RINGRAFT_ERROR_FILE")):
-        # The worker stores no checkpoint that a signal may have cut off.
+        # Tell the worker about the signal, so that it does not store a checkpoint that may be incomplete.
         Path(error_file).with_name(SIGNAL_FILE).write_text(str(number))
     if signals:
         # Also after exit code 0: a program that stops early has not played all its games.
@@ -155,10 +158,10 @@ def check_exit(name: str, code: int, signals: Sequence[int], last_line: str, hos
 
 @contextlib.contextmanager
 def deferred_sigterm(is_active: bool) -> Iterator[list[int]]:
-    """Outlive SIGTERM, so that the child has its grace period, and record it.
+    """Record SIGTERM instead of exiting, so that the child gets its grace period.
 
-    The child is in the process group that the worker signals. Forwarding the signal would deliver it twice, which
-    many programs take as the order to quit without saving.
+    The child is in the process group that the worker signals. Forwarding the signal would deliver it twice, and many
+    programs quit without saving on a second SIGTERM.
     """
     signals: list[int] = []
     if not is_active:
@@ -172,7 +175,7 @@ def deferred_sigterm(is_active: bool) -> Iterator[list[int]]:
 
 
 def _follow(name: str, process: subprocess.Popen[bytes], host: Host, signals: Sequence[int]) -> Output:
-    """Pass the output on until the process has exited."""
+    """Forward the process's output until it has exited."""
     assert process.stdout is not None and process.stderr is not None
     stdout, stderr = Lines(), Lines()
     latest = stdout
@@ -185,7 +188,7 @@ def _follow(name: str, process: subprocess.Popen[bytes], host: Host, signals: Se
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(POLL_S)
             if signals and process.poll() in (-signal.SIGTERM, 128 + signal.SIGTERM):
-                pass  # A shell has died of the signal. Its child may still print while it saves, until SIGKILL.
+                pass  # SIGTERM killed a wrapper shell. Its child may still save and print until SIGKILL.
             elif process.poll() is not None:
                 end_at = min(end_at, time.monotonic() + OUTPUT_END_S)
             elif time.monotonic() > timeout_at:

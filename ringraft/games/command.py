@@ -17,7 +17,10 @@ _ASSIGNMENT: Final = re.compile(r"[A-Za-z_]\w*=")
 
 
 def split(text: str) -> list[str]:
-    """The arguments that a shell would make of ``text``. Raises ValueError for what only a shell can do."""
+    """Split ``text`` into arguments as a shell would.
+
+    Raises ValueError for syntax that needs a shell, such as pipes.
+    """
     text = _QUOTED_OR_COMMENT.sub(lambda found: "" if found[0].startswith(("#", "\\\n")) else found[0], text).strip()
     try:
         arguments = shlex.split(text)
@@ -35,7 +38,7 @@ def split(text: str) -> list[str]:
 
 
 def placeholders(argument: str) -> list[str]:
-    """The names of the placeholders in one argument. Raises ValueError for a brace that opens none."""
+    """Return the names of the placeholders in one argument. Raises ValueError for an unmatched ``{``."""
     matches = list(_BRACES.finditer(argument))
     if any(found[0] == "{" for found in matches):
         raise ValueError(f"{shown(argument)} has a {{ that opens no placeholder; write {{{{ and }}}} for braces")
@@ -43,9 +46,9 @@ def placeholders(argument: str) -> list[str]:
 
 
 def fill(command: Iterable[str], values: Mapping[str, str | Sequence[str]]) -> list[str]:
-    """``command`` with its placeholders filled. A sequence of values becomes one argument each.
+    """Return ``command`` with its placeholders filled. Each element of a sequence becomes one argument.
 
-    A value is inserted as it is: braces and spaces in it mean nothing.
+    Values are inserted literally: braces and spaces in them are not interpreted.
     """
     filled: list[str] = []
     for argument in command:

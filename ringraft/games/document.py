@@ -1,7 +1,7 @@
-"""The YAML of game.yaml as people save it, read into lists, maps and scalars that keep their spelling.
+"""Parses the YAML of game.yaml into lists, maps and strings, and tolerates common encodings and editor artifacts.
 
-YAML's own typing would turn the argument ``010`` into 8, ``1.10`` into 1.1 and ``no`` into false. Here a scalar stays
-text, and the field that it is in decides what it means.
+YAML's own typing would turn the argument ``010`` into 8, ``1.10`` into 1.1 and ``no`` into false. Here every scalar
+stays a string, and the field that contains it determines its type.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ import yaml
 from ringraft.games.command import PLACEHOLDER
 
 VALUES_MAX: Final = 50_000
-"""Values in one document, with aliases expanded."""
+"""Maximum number of values in one document, with aliases expanded."""
 DEPTH_MAX: Final = 16
-"""Levels of nesting; also what ends an alias that contains itself."""
+"""Maximum nesting depth. It also stops the expansion of a recursive alias."""
 
 _OPEN, _CLOSE = "\ufdd0", "\ufdd1"
-"""Unicode noncharacters that stand for a placeholder's braces during parsing, so that it needs no quotes."""
+"""Unicode noncharacters that replace a placeholder's braces during parsing, so that placeholders need no quotes."""
 _BRACES: Final = str.maketrans({_OPEN: "{", _CLOSE: "}"})
 _LINE_START: Final = re.compile(r"^[ \xa0-]*([\w.][\w.-]*:[ \xa0]*)?")
-"""The indentation and the key, where text that was copied from a web page often has no-break spaces."""
+"""Matches a line's indentation and key, where text copied from a web page often has no-break spaces."""
 
 
 class Plain(str):
@@ -41,7 +41,7 @@ def is_null(value: Value | None) -> bool:
 
 
 def read(data: bytes) -> Value:
-    """The one document in ``data``. Raises ValueError, which says what is wrong and in which line."""
+    """Parse the single YAML document in ``data``. Raises ValueError, which names the problem and its line."""
     text = PLACEHOLDER.sub(rf"{_OPEN}\1{_CLOSE}", _decode(data))
     try:
         roots = [node for node in yaml.compose_all(text, _Loader) if node.value != ""]
@@ -58,7 +58,7 @@ def read(data: bytes) -> Value:
 
 
 class _Loader(yaml.SafeLoader):
-    """Stops at deep brackets, on which PyYAML's scanner takes quadratic time."""
+    """A loader that rejects deeply nested brackets, on which PyYAML's scanner takes quadratic time."""
 
     def fetch_flow_collection_start(self, TokenClass: type[yaml.Token]) -> None:
         if self.flow_level > DEPTH_MAX:
@@ -75,7 +75,7 @@ def _decode(data: bytes) -> str:
         encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     else:
         encoding = "utf-8"
-    # Bytes of an older encoding do no harm in a comment; _Tree refuses them in a value.
+    # Invalid bytes are harmless in a comment. _Tree rejects them in a value.
     text = data.decode(encoding, "replace").lstrip("\ufeff").rstrip("\x1a")
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return "\n".join(_LINE_START.sub(lambda found: found[0].replace("\xa0", " "), line).rstrip("\t ") for line in lines)
@@ -93,7 +93,7 @@ def _syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:
 
 
 class _Tree:
-    """Turns YAML nodes into values, and counts them."""
+    """Converts YAML nodes to values, and enforces the limits on depth and count."""
 
     def __init__(self) -> None:
         self._count = 0

@@ -1,4 +1,4 @@
-"""game.yaml: a game's name and players, and the commands that play, train and judge it. See docs/games.md."""
+"""Parses and validates game.yaml: a game's name, its players, and the commands of its stages. See docs/games.md."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from ringraft.games.document import Plain, Value, is_null
 
 FILE_NAME: Final = "game.yaml"
 BYTES_MAX: Final = 65_536
-"""The file travels in a request and is parsed by the node that takes it."""
+"""Maximum size of game.yaml, which is sent in a request and parsed by the receiving node."""
 NAME_CHARS_MAX: Final = 48
 PLAYERS_MIN, PLAYERS_MAX = 2, 8
 AGENTS_MAX: Final = 64
 AGENT_CHARS_MAX: Final = 80
 GRACE_S_MAX: Final = 3600
 FAULTS_MAX: Final = 50
-"""Faults in one error; more would only repeat them."""
+"""Maximum number of validation errors that are reported together."""
 
-# The limits of a work item, which a stage's settings become part of.
+# A stage's settings are copied into its work items, so the limits of a work item apply.
 TIMEOUT_S_MAX: Final = 366 * 86_400
 ATTEMPTS_MAX: Final = 1000
 GPUS_MAX: Final = 64
@@ -51,14 +51,14 @@ PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
 LISTS: Final = ("files", "agents")
 """Placeholders that become several arguments."""
 PER_ITEM: Final = ("seed", "out", "files", "files_dir", "weights")
-"""Placeholders that would restart a warm command for every item."""
+"""Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
 
 _KEYS: Final = ("name", "players", "setup", "env", "params", "agents", *PLACEHOLDERS)
 _STAGE_KEYS: Final = ("command", "env", "requirements", "timeout_s", "grace_s", "max_attempts", "warm")
 
 
 class ManifestError(Exception):
-    """game.yaml cannot be used. ``faults`` has one sentence for each thing that is wrong."""
+    """game.yaml is missing or invalid. ``faults`` has one message for each problem."""
 
     def __init__(self, faults: Sequence[str]) -> None:
         super().__init__("\n".join(faults))
@@ -67,11 +67,11 @@ class ManifestError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One command of a game, and what its work items ask of the scheduler."""
+    """One command of a game, with the requirements and limits of its work items."""
 
     command: tuple[str, ...]
     env: Mapping[str, str]
-    """The stage's own variables; they win over the game's."""
+    """The stage's environment variables, which override the game's."""
     requirements: dict[str, Any] | None
     timeout_s: float | None
     grace_s: float | None
@@ -81,27 +81,33 @@ class Stage:
     weights: tuple[float, ...] | None = None
     """For ``tune``: the vector that the search starts from."""
     warm: bool = False
-    """The command stays running and reads its items as lines. ``placeholders`` then has the fields of a line too."""
+    """If True, the command stays running and reads one JSON line per item.
+
+    ``placeholders`` then includes the fields of that line.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A checked game.yaml."""
+    """A validated game.yaml."""
 
     name: str
     players: tuple[int, ...]
-    """The first is the default."""
+    """The supported numbers of players. The first is the default."""
     setup: tuple[str, ...] | None
     env: Mapping[str, str]
     params: Mapping[str, Any]
-    """JSON values. A number that JSON would spell differently (``1e-3``, ``0.10``) stays text."""
+    """Default parameters as JSON values.
+
+    A number that JSON would spell differently (``1e-3``, ``0.10``) is a string.
+    """
     agents: tuple[str, ...]
-    """Never empty; the first anchors the ratings."""
+    """Named opponents that are not models. Never empty. The first has the fixed rating that anchors the scale."""
     stages: Mapping[str, Stage]
 
 
 def load(directory: Path) -> Manifest:
-    """The game.yaml at the top of ``directory``. Raises ManifestError."""
+    """Read the game.yaml at the top of ``directory``. Raises ManifestError."""
     path = directory / FILE_NAME
     if not path.is_file():
         raise ManifestError([_why_absent(directory)])
@@ -113,7 +119,7 @@ def load(directory: Path) -> Manifest:
 
 
 def parse(data: bytes) -> Manifest:
-    """The manifest in the bytes of a game.yaml. Raises ManifestError with every fault."""
+    """Parse the content of a game.yaml. Raises ManifestError, which lists every problem."""
     if len(data) > BYTES_MAX:
         raise ManifestError([f"{FILE_NAME}: is larger than {BYTES_MAX} bytes; keep large data in a file of its own"])
     try:
@@ -140,14 +146,14 @@ def _why_absent(directory: Path) -> str:
 
 
 def _number(text: str) -> int | float | None:
-    """The finite number that ``text`` spells; an int when it is whole."""
+    """Parse a finite number, or return None. A whole number becomes an int."""
     if not NUMBER.fullmatch(text.strip()) or not math.isfinite(value := float(text)):
         return None
     return int(value) if value.is_integer() and abs(value) <= schema.INTEGER_MAX else value
 
 
 def _parameter(value: Value, *, is_nested: bool = False) -> Any:
-    """A parameter as a JSON value that gives back the typed text when it fills a placeholder."""
+    """Convert a parameter to a JSON value that reproduces the user's spelling when it fills a placeholder."""
     if isinstance(value, list):
         return [_parameter(each, is_nested=True) for each in value]
     if isinstance(value, dict):
@@ -167,7 +173,7 @@ def _parameter(value: Value, *, is_nested: bool = False) -> Any:
 
 
 class _Reader:
-    """Reads the fields. After a fault it goes on with a harmless value, so that all faults are found in one pass."""
+    """Validates the fields. After an error it continues with a default value, so that one pass finds all errors."""
 
     def __init__(self) -> None:
         self.faults: list[str] = []
@@ -193,7 +199,7 @@ class _Reader:
         agents = self.agents(fields.get("agents", "random"))
         stages = {stage: self.stage(stage, fields[stage], params, players) for stage in PLACEHOLDERS if stage in fields}
         if not stages:
-            self.fault("stages", f"there is none; add one of {', '.join(PLACEHOLDERS)} with a command under it")
+            self.fault("stages", f"no stage is defined; add one of {', '.join(PLACEHOLDERS)} with a command under it")
         return Manifest(str(name), players, setup, env, params, agents, stages)
 
     def map(self, field: str, value: Value | None) -> dict[str, Value]:
@@ -204,7 +210,7 @@ class _Reader:
         return {}
 
     def fields(self, field: str, value: Value | None, known: Collection[str]) -> dict[str, Value]:
-        """The members of a map that are known and not null."""
+        """Return a map's known, non-null fields, and report its unknown keys."""
         found = self.map(field, value)
         for key in found:
             if key not in known and len(self.faults) < FAULTS_MAX:
@@ -256,7 +262,7 @@ class _Reader:
         found = self.map(field, value)
         for key, text in found.items():
             if not isinstance(text, str):
-                self.fault(f"{field}.{key[:64]}", f"is {shown(text)}; write one text, in quotes")
+                self.fault(f"{field}.{key[:64]}", f"is {shown(text)}; write a single string, in quotes")
         return {key: str(text) for key, text in found.items() if isinstance(text, str)}
 
     def env(self, field: str, value: Value | None) -> dict[str, str]:
@@ -349,7 +355,7 @@ class _Reader:
 
     def gpu(self, field: str, value: Value) -> str | dict[str, Any]:
         if isinstance(value, str):
-            # Taken as a name, "gpu: 1" would wait for ever for a card that is called 1.
+            # Read as a name, "gpu: 1" would wait forever for a GPU model called "1".
             count = _number(value)
             if (count is not None and count <= GPUS_MAX) or value.lower() in ("true", "false", "yes", "no"):
                 self.fault(field, f"{shown(value)} is not a GPU's name; write gpu: {{count: {count or 1}}}, or no gpu")
@@ -374,14 +380,14 @@ class _Reader:
 
 
 def _listed(value: Value) -> list[Value]:
-    """A list, also where one value or several with commas were written without brackets."""
+    """Return ``value`` as a list. A single value or comma-separated values without brackets are accepted too."""
     if isinstance(value, str):
         return [each.strip() for each in value.split(",")]
     return value if isinstance(value, list) else [value]
 
 
 def _argument(value: Value) -> str:
-    """One element of a command. Raises ValueError."""
+    """Convert one element of a command list to a string. Raises ValueError."""
     if isinstance(value, str):
         return str(value)
     # Formatters rewrite an unquoted {model} as { model } or {model: null}.

@@ -20,7 +20,7 @@ from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult, artifact
 
 GAMES_MAX: Final = 1_000_000_000
-"""As many as the ratings take from one result."""
+"""Maximum games in one result. The ratings have the same limit."""
 NAMES_SHOWN: Final = 5
 COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
@@ -36,18 +36,18 @@ class Run:
 
     stage: str
     directory: Path
-    """Its working directory."""
+    """The command's working directory."""
     out: Path
     result_file: Path
     output: Output
 
     def optional(self) -> dict[str, Any]:
-        """The result of a command that need not give one; empty when there is none."""
+        """Return the result of a command whose result is optional, or an empty dict."""
         from_file = self._from_file() if self.result_file.is_file() else None
         return (self.output.stdout.json_object if from_file is None else from_file) or {}
 
     def selfplay(self, num_games: int) -> dict[str, Any]:
-        """The result with ``games``."""
+        """Validate a selfplay run, and return its result with the ``games`` count."""
         expected = "one or more files of games in {out}"
         result = self._result(expected) or {}
         if not self._files():
@@ -55,11 +55,11 @@ class Run:
         games = num_games if result.get("games") is None else _count(result["games"])
         if not games:
             raise self._wrong(f"reported games = {shown(result['games'])}", "a whole number above 0, or no such key")
-        # To the planners, sha256 names the only file to train on.
+        # Drop sha256, because planners would take it as the only file to train on.
         return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
 
     def model(self) -> dict[str, Any]:
-        """The result with ``model`` as a SHA-256, and ``model_name``."""
+        """Validate a train run, and return its result with ``model`` (the file's SHA-256) and ``model_name``."""
         expected = 'the model as the only file in {out}, or a result such as {"model": "best.pt"} that names one there'
         result, files = self._result(expected) or {}, self._files()
         named = result.get("model")
@@ -74,7 +74,10 @@ class Run:
         return result | {"model": artifact(self.out / name)["sha256"], "model_name": name}
 
     def counts(self, num_games: int | None) -> dict[str, Any]:
-        """The result with ``wins``, ``draws``, ``losses`` and ``games``, which must be any given ``num_games``."""
+        """Validate a match run, and return its result with ``wins``, ``draws``, ``losses`` and ``games``.
+
+        The counts must add up to ``num_games`` unless that is None.
+        """
         expected = 'the candidate\'s games as whole numbers, such as {"wins": 3, "draws": 0, "losses": 1}'
         result = self._required(COUNTS, expected)
         counts: dict[str, int] = {}
@@ -89,7 +92,7 @@ class Run:
         return result | counts | {"games": games}
 
     def points(self, seats: int) -> dict[str, Any]:
-        """The result with ``points``: 1 for the best seat, shared when several are best."""
+        """Validate one game's ``points``, and normalise them: the best seat gets 1, and tied seats share it."""
         expected = (
             f"one number for each of the {seats} seats, such as {json.dumps({'points': [1] + [0] * (seats - 1)})}"
         )
@@ -100,7 +103,7 @@ class Run:
         return result | {"points": winners_share(points)}
 
     def fitness(self) -> dict[str, Any]:
-        """The result with ``fitness``."""
+        """Validate a tune run, and return its result with ``fitness`` as a float."""
         expected = 'a finite number, such as {"fitness": 0.5}'
         result = self._required(("fitness",), expected)
         if not _is_number(result["fitness"]):
@@ -122,7 +125,7 @@ class Run:
         return result
 
     def _result(self, expected: str) -> dict[str, Any] | None:
-        """The object in the result file, or else the last one on standard output."""
+        """Return the result from the result file, or else the last JSON object on standard output."""
         if self.result_file.is_file() and (result := self._from_file()) is not None:
             return result
         if self.output.stdout.is_object_too_long:
@@ -144,15 +147,18 @@ class Run:
         for each in listed if isinstance(listed, list) else [listed]:
             path = each.get("path") if isinstance(each, Mapping) else each
             if self._name_in_out(path) is None:
-                raise self._wrong(f"listed the artifact {shown(path)}", "it in {out}, whose files are all stored")
+                raise self._wrong(f"listed the artifact {shown(path)}", "a file in {out}; all files there are stored")
         return result
 
     def _files(self) -> list[str]:
-        """The files in ``out`` and below, by their relative names. A link to one of them is not another file."""
+        """Return the relative names of all files under ``out``. A link to one of them is not listed again."""
         return sorted({name for path in self.out.rglob("*") if (name := self._name_in_out(str(path))) is not None})
 
     def _name_in_out(self, path: object) -> str | None:
-        """The name in ``out`` of a file whose path is absolute, or relative to ``out`` or to the working directory."""
+        """Return a file's name relative to ``out``, or None if it is not there.
+
+        ``path`` is absolute, or relative to ``out`` or to the working directory.
+        """
         if not isinstance(path, str):
             return None
         out = self.out.resolve()
@@ -166,9 +172,9 @@ class Run:
 
 
 def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
-    """The keys of ``result`` that the cluster can store, the smallest first as far as there is room.
+    """Return the part of ``result`` that the cluster can store: the contract's keys, then the smallest others that fit.
 
-    A program's last line may be a whole game record or hold a 64-bit seed, which must not fail finished work.
+    A program's last line may contain a whole game record or a 64-bit seed. That must not fail finished work.
     """
     sizes: dict[str, int] = {}
     values: dict[str, Any] = {}
@@ -184,7 +190,7 @@ def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def winners_share(scores: list[float]) -> list[float]:
-    """One point, divided among the seats with the highest score."""
+    """Divide one point among the seats with the highest score."""
     best = max(scores)
     return [(score == best) / scores.count(best) for score in scores]
 

@@ -22,8 +22,8 @@ from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.games import child, command, manifest
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
-from ringraft.games.resident import Resident
 from ringraft.games.results import COUNTS, Run, storable_keys, winners_share
+from ringraft.games.warm import WarmCommand
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Setup
 from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Outcome, Task
@@ -35,14 +35,17 @@ NUMERIC: Final = ("num_games", "seed", "weights")
 MISSING_SHOWN: Final = 100
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
 
-_resident = Resident()
-"""The command of a warm stage. On a worker this process is then warm too, and runs only that stage."""
-atexit.register(_resident.close)
+_warm_command = WarmCommand()
+"""The running command of a warm stage.
+
+On a worker, this process is then a warm process too, and runs only that stage.
+"""
+atexit.register(_warm_command.close)
 
 
 @functools.lru_cache(maxsize=256)
 def is_warm(work_type: str, directory: Path) -> bool:
-    """Whether the game in a worker's cache at ``directory`` has a warm stage for ``work_type``."""
+    """Return True if the game unpacked in ``directory`` has a warm stage for ``work_type``."""
     try:
         stage = manifest.load(directory).stages.get(STAGE_NAMES[work_type])
     except ManifestError:
@@ -57,7 +60,7 @@ def setup_of(directory: Path) -> Setup | None:
 
 
 def run(task: Task, host: Host | None = None) -> Outcome:
-    """Run the item's stage. Its executor has checked and completed the config (``training/executors.py``).
+    """Run the item's stage. The config was already validated and completed; see ``training/executors.py``.
 
     Raises ArgumentError if no attempt can succeed, otherwise FileMissing or ProgramFailed.
     """
@@ -78,9 +81,9 @@ def run(task: Task, host: Host | None = None) -> Outcome:
         raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
     with (
         tempfile.TemporaryDirectory(dir=task.run_dir or task.directory, ignore_cleanup_errors=True) as scratch,
-        contextlib.nullcontext(_resident) if host is None else contextlib.closing(Resident()) as resident,
+        contextlib.nullcontext(_warm_command) if host is None else contextlib.closing(WarmCommand()) as warm_command,
     ):
-        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host(), resident)
+        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host(), warm_command)
         for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
             item.host.stderr(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored\n".encode())
         result = _RUNNERS[task.work_type](item)
@@ -93,7 +96,7 @@ def run(task: Task, host: Host | None = None) -> Outcome:
 
 @dataclass(frozen=True, slots=True)
 class _Item:
-    """One attempt, with its checked config."""
+    """One attempt at a work item, with its validated config."""
 
     task: Task
     directory: Path
@@ -103,7 +106,7 @@ class _Item:
     players: int
     scratch: Path
     host: Host
-    resident: Resident
+    warm_command: WarmCommand
 
     @property
     def stage(self) -> Stage:
@@ -115,7 +118,7 @@ class _Item:
 
     @property
     def seed(self) -> int:
-        """The items of one match or tournament share their config's seed, so each derives its own from it."""
+        """The command's seed. The items of a match or tournament share one config seed, so each derives its own."""
         seed: int | None = self.config.get("seed")
         if seed is None:
             return _derived(self.task.work_id)
@@ -129,7 +132,7 @@ class _Item:
         """The path of an input file. Raises FileMissing."""
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
-        return str(self.resident.model(sha256.lower(), path) if self.stage.warm else path)
+        return str(self.warm_command.model(sha256.lower(), path) if self.stage.warm else path)
 
     def model(self) -> str:
         return self.file(self.config["model"]) if "model" in self.config else ""
@@ -145,7 +148,7 @@ class _Item:
         return name
 
     def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Run:
-        """Run the stage's command once. ``values`` fill the placeholders, over those that every stage has."""
+        """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
         params = {**self.game.params, **self.config.get("params", {})}
         common = {"num_games": self.num_games, "num_players": self.players, "seed": self.seed, "out": str(out)}
@@ -153,7 +156,9 @@ class _Item:
         common |= {f"params.{name}": value for name, value in params.items()}
         arguments = command.fill(self.stage.command, {**{key: _text(each) for key, each in common.items()}, **values})
         if any("\0" in argument for argument in arguments):
-            raise ArgumentError("/config/params: a value has a NUL character, which no argument can hold")
+            raise ArgumentError(
+                "/config/params: a value has a NUL character, which a command-line argument cannot contain"
+            )
         result_file = self.scratch / "result.json"
         result_file.unlink(missing_ok=True)
         variables = {**self.game.env, **self.stage.env}
@@ -161,14 +166,14 @@ class _Item:
             request = {key: value for key, value in common.items() if "." not in key}
             request |= {key: json.loads(str(each)) if key in NUMERIC else each for key, each in values.items()}
             request |= {"work_id": self.task.work_id, "params": params}
-            output = self.resident.call(self.name, arguments, self.directory, variables, self.host, request)
+            output = self.warm_command.call(self.name, arguments, self.directory, variables, self.host, request)
             return Run(self.name, self.directory, out, result_file, output)
         variables |= {"RINGRAFT_RESULT_FILE": str(result_file), "RINGRAFT_OUTPUT_DIR": str(out)}
         output = child.run(self.name, arguments, self.directory, variables, self.host)
         return Run(self.name, self.directory, out, result_file, output)
 
     def match(self, candidate: str, opponent: str, games: int) -> dict[str, Any]:
-        """Run a command that seats the two players itself."""
+        """Run a match command that takes a candidate and an opponent, and assigns their seats itself."""
         run = self.call({"candidate": candidate, "opponent": opponent, "num_games": str(games)})
         return run.counts(games if "num_games" in self.stage.placeholders else None)
 
@@ -213,7 +218,7 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> dict[str, Any]:
     for number in range(first, first + item.num_games):
         own_seat = number % item.players
         seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
-        out = item.task.output_dir / f"game-{number}"  # Or each game would overwrite the files of the one before.
+        out = item.task.output_dir / f"game-{number}"  # So that games do not overwrite each other's files.
         out.mkdir()
         result = item.game_of(seats, own_seat, (item.seed + number - first) % SEED_LIMIT, out)
         share = result.pop("points")[own_seat]
@@ -254,7 +259,7 @@ _RUNNERS: Final[Mapping[str, Callable[[_Item], dict[str, Any]]]] = {
 
 
 def _text(value: Any) -> str:
-    """A value as an argument: text as it is, null as an empty argument, anything else as JSON."""
+    """Format a value as an argument: a string unchanged, None as an empty string, anything else as JSON."""
     if isinstance(value, str):
         return value
     return "" if value is None else json.dumps(value, separators=(",", ":"), ensure_ascii=False)
@@ -265,7 +270,7 @@ def _derived(*parts: object) -> int:
 
 
 def _unpacked(path: Path, scratch: Path) -> Iterator[Path]:
-    """The file itself, or the files in it if it is the archive that a worker makes of too many artifacts."""
+    """Yield ``path``, or its extracted files if it is the tar archive into which a worker packs excess artifacts."""
     if path.name != OVERFLOW_NAME:
         yield path
         return

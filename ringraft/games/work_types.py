@@ -9,4 +9,4 @@ STAGE_NAMES: Final = {
 }  # fmt: skip
 """The stage of a game that runs each work type."""
 DEFAULT_GAMES: Final = {"selfplay": 100, "evaluation": 20, "cmaes": 40}
-"""The games of an item that names no number."""
+"""The default ``num_games`` of each work type."""

@@ -22,12 +22,12 @@ NOISE_ALPHA: Final = 0.5
 
 
 def load_game(board: Board) -> Any:
-    """Load the OpenSpiel game. Raises ArgumentError if OpenSpiel refuses its parameters."""
+    """Load the OpenSpiel game. Raises ArgumentError if OpenSpiel rejects its parameters."""
     try:
         game = pyspiel.load_game(board.game)
         game.new_initial_state()
     except pyspiel.SpielError as error:
-        raise ArgumentError(f"OpenSpiel refuses {board.game}: {str(error)[:500]}") from None
+        raise ArgumentError(f"OpenSpiel cannot load {board.game}: {str(error)[:500]}") from None
     return game
 
 
@@ -66,41 +66,41 @@ class NetworkEvaluator:
 
     def __init__(self, network: Network, scale: float = 1.0) -> None:
         self._scale = scale
-        self._look_at = FastPredictor(network)
-        self._known: dict[tuple[int, ...], tuple[list[tuple[int, float]], Any]] = {}
+        self._predictor = FastPredictor(network)
+        self._cache: dict[tuple[int, ...], tuple[list[tuple[int, float]], Any]] = {}
 
     def evaluate(self, state: Any) -> Any:
         """Return each player's expected return. The search never calls this at a chance node."""
-        return self._look(state)[1]
+        return self._predict(state)[1]
 
     def prior(self, state: Any) -> list[tuple[int, float]]:
         """Return the legal actions with their probabilities."""
         if state.is_chance_node():
             outcomes: list[tuple[int, float]] = state.chance_outcomes()
             return outcomes
-        return self._look(state)[0]
+        return self._predict(state)[0]
 
-    def _look(self, state: Any) -> tuple[list[tuple[int, float]], Any]:
+    def _predict(self, state: Any) -> tuple[list[tuple[int, float]], Any]:
         key = tuple(state.history())
-        known = self._known.get(key)
-        if known is not None:
-            return known
+        cached = self._cache.get(key)
+        if cached is not None:
+            return cached
         mover, actions = state.current_player(), state.legal_actions()
-        odds, returns = self._look_at(state.observation_tensor(mover), mover, actions)
+        probabilities, returns = self._predictor(state.observation_tensor(mover), mover, actions)
         returns *= self._scale
-        shares = list(zip(actions, odds.tolist(), strict=True))
-        if len(self._known) >= CACHED_POSITIONS:
-            self._known.clear()
-        self._known[key] = (shares, returns)
-        return shares, returns
+        priors = list(zip(actions, probabilities.tolist(), strict=True))
+        if len(self._cache) >= CACHED_POSITIONS:
+            self._cache.clear()
+        self._cache[key] = (priors, returns)
+        return priors, returns
 
 
 class RandomPlayer:
     """Chooses uniformly among the legal actions."""
 
     def __init__(self, seed: int) -> None:
-        self._draws = random.Random(seed)
+        self._rng = random.Random(seed)
 
     def step(self, state: Any) -> int:
         actions: Sequence[int] = state.legal_actions()
-        return actions[int(self._draws.random() * len(actions))]
+        return actions[int(self._rng.random() * len(actions))]

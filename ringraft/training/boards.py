@@ -1,4 +1,4 @@
-"""The built-in games, the arguments of their items, and the config key of a game's ratings and models."""
+"""The built-in games, the config schemas of their items, and the config key that identifies a game (``hex8_2p``)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Board:
 
     @property
     def config(self) -> str:
-        """The key of its scheduling class, ratings, files and models, such as ``hex8_2p``."""
+        """The config key, such as ``hex8_2p``. It identifies the game's scheduling class, ratings, files and models."""
         return f"{self.variant}_{self.players}p"
 
 
@@ -75,13 +75,15 @@ FILES_MAX: Final = 512
 """Maximum files in one training set, so that their hashes fit in a config."""
 PARAMS_MAX: Final = 256
 VARIANT_CHARS_MAX: Final = 60
-"""A longer name with its parameters is shortened by a hash."""
+"""A game's name with its parameters may be this long. In a longer name, a hash replaces the parameters."""
 BOARD: Final = Field(
     ID, "A built-in or a registered game; `GET /games` lists them.", required=True, refers=True,
     always_valid=Choice(tuple(dict.fromkeys((*BOARDS, *openspiel.playable())))),
 )  # fmt: skip
-PLAYERS: Final = Field(Integer(2, openspiel.PLAYERS_MAX), "Must fit the game; its default when left out.", refers=True)
-PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Parameters of the game, in place of its defaults.", refers=True)
+PLAYERS: Final = Field(
+    Integer(2, openspiel.PLAYERS_MAX), "The number of players; the game's default when left out.", refers=True
+)
+PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Overrides of the game's default parameters.", refers=True)
 CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `ringraft data put FILE` prints it")
 """A file, by the SHA-256 of its content."""
 AGENT: Final = String(80, 1, "^(random|mcts-[1-9][0-9]{0,5}|[0-9a-f]{64}(@[1-9][0-9]{0,5})?)$")
@@ -96,7 +98,7 @@ ARGUMENTS: Final = Object(
         "params": PARAMS,
         "model": Field(Nullable(CONTENT), "the network that guides the search; without one, random rollouts"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play"),
-        "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "tree search simulations per move"),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "temperature_moves": Field(Integer(0, 10_000), "opening moves sampled by visit count; later ones are greedy"),
@@ -104,9 +106,9 @@ ARGUMENTS: Final = Object(
 )
 """The config of a ``selfplay`` item."""
 
-JUDGEMENT: Final[Mapping[str, Field]] = {
+SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(Integer(1, GAMES_MAX), "Maximum games against one opponent; 400 when left out."),
-    "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent between two tests; 40 when left out."),
+    "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent in each round; 40 when left out."),
     "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
     "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."),
     "elo0": Field(Number(-1000, 1000), "Elo difference of the null hypothesis; 0 when left out.", refers=True),
@@ -121,18 +123,19 @@ TRAINING: Final = Object(
         "board_type": BOARD,
         "num_players": PLAYERS,
         "params": PARAMS,
-        "files": Field(Array(CONTENT, FILES_MAX, 1), "the games to learn from; the newest when left out"),
+        "files": Field(Array(CONTENT, FILES_MAX, 1), "the self-play files to train on; the newest when left out"),
         "model": Field(Nullable(CONTENT), "the model to continue from; without one, a new network"),
         "epochs": Field(Integer(1, 1000), "passes over the training set"),
         "batch": Field(Integer(1, 65_536), "batch size"),
         "learning_rate": Field(Number(0, 1, above=True), "Adam's learning rate"),
-        "engine": Field(Choice(("auto", "numpy")), "auto: PyTorch on a worker that has it; numpy: never"),
+        "engine": Field(Choice(("auto", "numpy")), "auto: PyTorch on a worker that has it; numpy: always NumPy"),
         "hidden": Field(Array(Integer(1, 4096), 2, 2), "sizes of a new network's two hidden layers"),
         "positions_max": Field(Integer(1, 10_000_000), "use at most this many positions, from the last files"),
-        "seed": Field(Integer(0, INTEGER_MAX), "the same seed and files give the same model; derived from the work_id"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the training; derived from the work_id when left out"),
         "judge": Field(
-            Nullable(Object(JUDGEMENT)),
-            "judge the model against the best one, promote it when it passes; null: no; left out: in campaigns only",
+            Nullable(Object(SPRT_FIELDS)),
+            "test the new model against the best one, and promote it if it passes; "
+            "null disables the test; when left out, only a campaign's models are tested",
         ),
     }
 )
@@ -144,13 +147,13 @@ EVALUATION: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "candidate": Field(AGENT, "the agent to evaluate; the newest model when left out"),
-        "opponent": Field(AGENT, "its opponent; the best model when left out"),
+        "opponent": Field(AGENT, "the candidate's opponent; the best model when left out"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
         "first_game": Field(Integer(0, INTEGER_MAX), "number of the first game, if a match is split over items"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
-        "opening_moves": Field(Integer(0, 100), "moves drawn at random first, so that games differ"),
-        "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
+        "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
     }
 )
 """The config of an ``evaluation`` item: one candidate against one opponent."""
@@ -166,15 +169,15 @@ MATCH: Final = Object(
         "match": Field(Integer(0, INTEGER_MAX), "number of the match, which seeds its randomness"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
-        "opening_moves": Field(Integer(0, 100), "moves drawn at random first, so that games differ"),
-        "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
+        "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the game; derived from the work_id when left out"),
     }
 )
 """The config of a ``tournament`` item: one match."""
 
 
 def is_built_in(name: str) -> bool:
-    """Whether a worker with the extra ``selfplay`` plays a game of this name."""
+    """Return True if ``name`` is a built-in game, which any worker with the ``selfplay`` extra can play."""
     return name in BOARDS or isinstance(openspiel.catalog().get(name), openspiel.Playable)
 
 
@@ -212,7 +215,7 @@ def board(board_type: str, num_players: int | None, params: Mapping[str, Any] | 
         return known
     game = openspiel.catalog().get(board_type)
     if game is None and known is not None:
-        return f"params: board_type {board_type} has none; use board_type {known.game.partition('(')[0]}"
+        return f"params: board_type {board_type} has no parameters; use board_type {known.game.partition('(')[0]}"
     if game is None:
         near = nearest(board_type.lower(), [*BOARDS, *openspiel.playable()])
         return f"board_type {shown(board_type)} is not a built-in game" + (f"; did you mean {near!r}?" if near else "")
@@ -234,7 +237,7 @@ def _param_fault(board_type: str, game: openspiel.Playable, name: str, value: An
     if type(value) is not type(default) and (type(default), type(value)) != (float, int):
         return f"params.{name} is {shown(value)}; give a value of the type of its default, {default!r}"
     if isinstance(value, str) and not set(value).isdisjoint("(),="):
-        return f"params.{name} is {shown(value)}; OpenSpiel takes none of ( ) , = in a parameter"
+        return f"params.{name} is {shown(value)}; OpenSpiel does not allow ( ) , or = in a parameter"
     return None
 
 
@@ -252,7 +255,7 @@ def _variant(board_type: str, game: openspiel.Playable, players: int, params: Ma
 
 
 def board_of(config: Mapping[str, Any]) -> Board:
-    """The built-in game of an item's checked config. Raises ArgumentError."""
+    """Return the built-in game that an item's validated config names. Raises ArgumentError."""
     found = board(config["board_type"], config.get("num_players"), config.get("params"))
     if isinstance(found, str):
         raise ArgumentError(found)

@@ -1,9 +1,9 @@
 """The CMA-ES planner. Each generation is a set of evaluation items and a plan item that waits for them.
 
-The weights are those of a game's ``tune`` stage or, without a game, of the built-in linear evaluation of Connect Four.
+It tunes the weights of a game's ``tune`` stage or, by default, of the built-in linear evaluation of Connect Four.
 
-The optimiser's whole state passes from plan to plan as an artifact. Each step is a pure function of that state and the
-generation's results, so any worker can compute it.
+The optimiser's whole state passes from one plan item to the next as an artifact. Each step is a pure function of that
+state and the generation's results, so any worker can compute it.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from ringraft.training.boards import FEATURES, PARAMS, PLAYERS
 from ringraft.training.game import Game
 from ringraft.training.seeds import derived_seed
 from ringraft.training.statistics import Tally, wilson
-from ringraft.training.steps import CARRIED, FinishedItem, Step, plan_item
+from ringraft.training.steps import OPTIMISER_FIELD, FinishedItem, Step, plan_item
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
 DIMENSIONS: Final = len(FEATURES)
 BUILT_IN_GAME: Final = "connect_four"
 DIMENSIONS_MAX: Final = 512
-"""The optimiser's matrices grow quadratically, and are stored in one file."""
+"""Maximum number of weights. The optimiser's matrices grow quadratically, and are stored in one file."""
 IN_CONFIG_MAX: Final = 1024
-"""Maximum weights of a generation in a plan's config. More are stored in the optimiser's file."""
+"""A generation's candidates are stored in the plan's config up to this many weights, else in the optimiser's file."""
 POPULATION_MAX: Final = 64
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
@@ -46,7 +46,7 @@ BODY: Final = Object(
         "params": PARAMS,
         "dimensions": Field(Integer(1, DIMENSIONS_MAX), "The number of weights, if `mean` is left out.", refers=True),
         "population": Field(Integer(4, POPULATION_MAX), "Candidates per generation; 10 when left out."),
-        "generations": Field(Integer(1, GENERATIONS_MAX), "10 when left out."),
+        "generations": Field(Integer(1, GENERATIONS_MAX), "Maximum number of generations; 10 when left out."),
         "num_games": Field(Integer(2, 2000), "Games of one candidate against the baseline; 40 when left out."),
         "sigma": Field(Number(0.001, 1e6), "The initial step size; 1 when left out."),
         "mean": Field(
@@ -55,7 +55,7 @@ BODY: Final = Object(
             refers=True,
             always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same candidates; from the id when left out."),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the search; derived from the id when left out."),
     }
 )
 """The body of ``/cmaes/start``."""
@@ -63,13 +63,13 @@ BODY: Final = Object(
 ARGUMENTS: Final = Object(
     {
         "board_type": Field(Choice((BUILT_IN_GAME,)), "the game"),
-        "num_players": Field(Integer(2, 2), "must fit the game"),
+        "num_players": Field(Integer(2, 2), "the number of players"),
         "weights": Field(
-            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "one per feature, in order", required=True
+            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "one weight per feature", required=True
         ),
         "num_games": Field(Integer(1, 2000), "games against the baseline; seats alternate"),
-        "candidate": Field(Integer(0, POPULATION_MAX), "its index in the generation"),
-        "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
+        "candidate": Field(Integer(0, POPULATION_MAX), "the candidate's index in its generation"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
     }
 )
 """The config of a ``cmaes`` item: one candidate of one generation."""
@@ -89,19 +89,20 @@ class Search:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
-        """Build it from a validated body. ``name`` provides the default seed. Raises ArgumentError."""
+        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
         game = Game.of(config, BUILT_IN_GAME)
         dimensions = config.get("dimensions", DIMENSIONS if game.is_built_in else 0)
         mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
         if not mean:
-            raise ArgumentError(f"say how many weights {game.board_type} has: give mean=[…] or dimensions=N")
+            raise ArgumentError(f"the number of weights of {game.board_type} is unknown: give mean=[…] or dimensions=N")
         if len(mean) > DIMENSIONS_MAX:
             raise ArgumentError(f"{game.board_type} has {len(mean)} weights; CMA-ES tunes at most {DIMENSIONS_MAX}")
         if "dimensions" in config and dimensions != len(mean):
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
         if game.is_built_in and (game.board_type != BUILT_IN_GAME or game.params):
             raise ArgumentError(
-                f"board_type {game.board_type} has no tune stage: of the built-in games only plain {BUILT_IN_GAME} has"
+                f"board_type {game.board_type} has no tune stage: "
+                f"the only built-in game that can be tuned is {BUILT_IN_GAME} without params"
             )
         if game.is_built_in and (len(mean) != DIMENSIONS or max(map(abs, mean)) > WEIGHT_MAX):
             raise ArgumentError(f"mean: the built-in evaluation has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
@@ -119,13 +120,13 @@ class Search:
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Update the optimiser with the generation's scores, and create the next generation's items."""
     if absent := missing_extra("selfplay", "numpy", "cmaes"):
-        # No ArgumentError: the next attempt may go to a worker that has the extra.
+        # Not an ArgumentError, because the next attempt may run on a worker that has the extra.
         raise RuntimeError(f"a worker that plans CMA-ES needs {absent}")
     # The promoted model is irrelevant here, and later steps must not inherit a stale value.
     config = {name: value for name, value in config.items() if name != "promoted"}
     name = str(config.get("search", work_id))
     search, generation = Search.of(config, name), int(config.get("generation", 0))
-    state = config.get(CARRIED)
+    state = config.get(OPTIMISER_FIELD)
     candidates = config.get("candidates") or (state or {}).get("candidates")
     scores, failed = _scores(search, config, done, name)
     tries = int(config.get("tries", 0))
@@ -135,17 +136,24 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         then = plan_item(f"{name}.{generation}.{tries + 1}", name, following)
         return Step(report(work_id, following, {}) | {"next": then["work_id"]}, spawn, then)
     if failed and len(failed) == len(scores):
-        why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "none has ended")
+        why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "no evaluation has finished")
         return Step(report(work_id, config, {}) | {"state": "failed", "why": f"no candidate has a score: {why}"})
-    shown = list(config.get("shown", ()))
+    history = list(config.get("shown", ()))
     if candidates:
         worst = 0.0 if search.game.is_built_in else min(score for score in scores if score is not None)
-        told = [worst if score is None else score for score in scores]
+        filled_scores = [worst if score is None else score for score in scores]
         best = scores.index(max(score for score in scores if score is not None))
-        state = tell(config[CARRIED], candidates, told)
-        shown.append([_shown(told[best]), _shown(sum(told) / len(told)), round(state["_sigma"], 5), candidates[best]])
+        state = tell(config[OPTIMISER_FIELD], candidates, filled_scores)
+        history.append(
+            [
+                _rounded(filled_scores[best]),
+                _rounded(sum(filled_scores) / len(filled_scores)),
+                round(state["_sigma"], 5),
+                candidates[best],
+            ]
+        )
     if generation >= search.generations or (state is not None and should_stop(state)):
-        return Step(_report(search, shown, _place(state), generation, len(failed)) | {"state": "done"})
+        return Step(_report(search, history, _position(state), generation, len(failed)) | {"state": "done"})
     if state is None:
         state = begin(search)
     candidates = ask(state, search, generation)
@@ -154,28 +162,28 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     following = {name_: value for name_, value in config.items() if name_ not in ("scores", "tries")} | {
         "search": name,
         "generation": generation + 1,
-        "place": _place(state),
-        "shown": _shortened(shown),
-        **({CARRIED: state, **asked} if is_small else {CARRIED: {**state, **asked}}),
+        "place": _position(state),
+        "shown": _trimmed_history(history),
+        **({OPTIMISER_FIELD: state, **asked} if is_small else {OPTIMISER_FIELD: {**state, **asked}}),
     }
     spawn = tuple(_item(search, name, generation + 1, candidates, place, 0) for place in range(len(candidates)))
     then = plan_item(f"{name}.{generation + 1}.0", name, following)
     return Step(
-        _report(search, shown, _place(state), generation, 0) | {"state": "running", "next": then["work_id"]},
+        _report(search, history, _position(state), generation, 0) | {"state": "running", "next": then["work_id"]},
         spawn,
         then,
     )
 
 
-def _shown(score: float) -> float:
-    """Four decimals; a fitness near zero keeps four digits."""
+def _rounded(score: float) -> float:
+    """Round a score for display: to four decimals, or to four significant digits near zero."""
     return round(score, 4) if abs(score) >= 0.1 else float(f"{score:.4g}")
 
 
-def _shortened(shown: list[Any]) -> list[Any]:
-    """The newest generations and the best one. Only the best keeps its weights."""
-    best = max(shown, key=lambda each: each[0], default=None)
-    newest = shown[-GENERATIONS_SHOWN:]
+def _trimmed_history(history: list[Any]) -> list[Any]:
+    """Trim the history to the newest generations and the best one. Only the best keeps its weights."""
+    best = max(history, key=lambda each: each[0], default=None)
+    newest = history[-GENERATIONS_SHOWN:]
     kept = newest if best is None or best in newest else [best, *newest[1:]]
     return [each if each is best else [*each[:3], None] for each in kept]
 
@@ -185,15 +193,15 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedI
     name = str(config.get("search", work_id))
     search = Search.of(config, name)
     scores, _ = _scores(search, config, done, name)
-    shown, place = list(config.get("shown", ())), config.get("place")
-    found = _report(search, shown, place, max(0, int(config.get("generation", 0)) - 1), 0)
+    history, place = list(config.get("shown", ())), config.get("place")
+    found = _report(search, history, place, max(0, int(config.get("generation", 0)) - 1), 0)
     return found | {"state": "running", "evaluated": sum(score is not None for score in scores)}
 
 
 def _report(
-    search: Search, shown: list[Any], place: Mapping[str, Any] | None, generation: int, failed: int
+    search: Search, history: list[Any], place: Mapping[str, Any] | None, generation: int, failed: int
 ) -> dict[str, Any]:
-    best = max(shown, key=lambda each: each[0]) if shown else None
+    best = max(history, key=lambda each: each[0]) if history else None
     return {
         "board_type": search.game.board_type,
         "features": list(FEATURES) if search.game.is_built_in else [],
@@ -202,12 +210,12 @@ def _report(
         "population": search.population,
         "best": None if best is None else {"score": best[0], "weights": best[3]},
         **(place or {"mean_weights": list(search.mean), "sigma": None}),
-        "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in shown],
+        "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
         "failed": failed,
     }
 
 
-def _place(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
+def _position(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
     """Return the optimiser's mean and step size, for display."""
     if state is None:
         return None
@@ -251,24 +259,24 @@ def begin(search: Search) -> dict[str, Any]:
     from cmaes import CMA
 
     bounds = np.asarray([(-WEIGHT_MAX, WEIGHT_MAX)] * DIMENSIONS) if search.game.is_built_in else None
-    made = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
-    return _plain(made.__getstate__())
+    optimiser = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
+    return _to_json(optimiser.__getstate__())
 
 
 def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[float]]:
-    """The candidates of ``generation``."""
+    """Sample the candidates of ``generation``."""
     optimiser = _optimiser(state)
     optimiser.reseed_rng(derived_seed(search.seed, "ask", generation))
     return [[float(value) for value in optimiser.ask()] for _ in range(search.population)]
 
 
 def tell(state: Mapping[str, Any], candidates: list[list[float]], scores: list[float]) -> dict[str, Any]:
-    """Return the state after these scores. A higher score is better."""
+    """Update the optimiser with the candidates' scores, and return its new state. A higher score is better."""
     import numpy as np
 
     optimiser = _optimiser(state)
     optimiser.tell([(np.asarray(each), -score) for each, score in zip(candidates, scores, strict=True)])
-    return _plain(optimiser.__getstate__())
+    return _to_json(optimiser.__getstate__())
 
 
 def should_stop(state: Mapping[str, Any]) -> bool:
@@ -280,15 +288,15 @@ def _optimiser(state: Mapping[str, Any]) -> Any:
     import numpy as np
     from cmaes import CMA
 
-    made = CMA.__new__(CMA)
+    optimiser = CMA.__new__(CMA)
     state = {name: value for name, value in state.items() if name != "candidates"}
     # JSON may have turned whole floats into integers.
     arrays = {name: np.asarray(value, np.float64) for name, value in state.items() if isinstance(value, list)}
-    made.__setstate__({**state, **arrays})
-    return made
+    optimiser.__setstate__({**state, **arrays})
+    return optimiser
 
 
-def _plain(state: Mapping[str, Any]) -> dict[str, Any]:
+def _to_json(state: Mapping[str, Any]) -> dict[str, Any]:
     """Convert arrays to lists for JSON, without losing precision."""
     return {name: value.tolist() if hasattr(value, "tolist") else value for name, value in sorted(state.items())}
 
@@ -309,11 +317,11 @@ def run(task: Task) -> Outcome:
     game, tally = pyspiel.load_game(BOARD), Tally()
     games = task.config.get("num_games", GAMES)
     for number in range(games):
-        drawn = derived_seed(seed, number // 2)
+        game_seed = derived_seed(seed, number // 2)
         own = number % 2
-        players = [LinearPlayer(BASELINE, derived_seed(drawn, seat)) for seat in range(2)]
-        players[own] = LinearPlayer(task.config["weights"], derived_seed(drawn, "own"))
-        returns, _ = finish(game, players, random.Random(drawn), opening_moves=2)
+        players = [LinearPlayer(BASELINE, derived_seed(game_seed, seat)) for seat in range(2)]
+        players[own] = LinearPlayer(task.config["weights"], derived_seed(game_seed, "own"))
+        returns, _ = finish(game, players, random.Random(game_seed), opening_moves=2)
         tally += Tally(returns[own] > 0, returns[own] == 0, returns[own] < 0)
     interval = wilson(tally)
     return Outcome(

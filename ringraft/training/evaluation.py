@@ -19,7 +19,7 @@ from ringraft.training.boards import SIMULATIONS, Board, board_of
 from ringraft.training.network import Network, load_for
 from ringraft.training.pairing import points_of
 from ringraft.training.seeds import derived_seed
-from ringraft.training.selfplay import drawn, winner
+from ringraft.training.selfplay import sample_action, winner
 from ringraft.training.statistics import Tally
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
@@ -27,8 +27,8 @@ GAMES: Final = DEFAULT_GAMES["evaluation"]
 UCT_C: Final = 1.4
 OPENING_MOVES: Final = 2
 PROGRESS_EVERY_S: Final = 0.5
-WORDS: Final = {1: "won", 0: "drawn", -1: "lost"}
-"""The outcome of a game in the output, from the candidate's side."""
+OUTCOME_NAMES: Final = {1: "won", 0: "drawn", -1: "lost"}
+"""The word that is printed for a game's outcome, from the candidate's side."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """Build it from a validated config. Raises ArgumentError."""
+        """Parse an item's validated config. Raises ArgumentError."""
         found = board_of(config)
         simulations = config.get("simulations", SIMULATIONS)
         return cls(
@@ -95,7 +95,7 @@ def run(task: Task) -> Outcome:
             errors.append(f"game {number}: {fault}")
             print(errors[-1])
             continue
-        print(f"game {index + 1} of {plan.games}: {WORDS[won]} after {length} moves")
+        print(f"game {index + 1} of {plan.games}: {OUTCOME_NAMES[won]} after {length} moves")
         tally += Tally(won > 0, won == 0, won < 0)
         lengths.append(length)
         if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
@@ -107,7 +107,10 @@ def run(task: Task) -> Outcome:
 
 
 def play(game: Any, plan: Plan, number: int, networks: Mapping[str, Network]) -> tuple[int, int]:
-    """Play game ``number``: 1 when the candidate wins, -1 when it loses, 0 for a draw; and its length."""
+    """Play game ``number``.
+
+    Return the candidate's outcome (1 for a win, 0 for a draw, -1 for a loss) and the length.
+    """
     seed = derived_seed(plan.seed, number)
     own_seat = number % plan.board.players
     bots = [
@@ -132,7 +135,7 @@ class MatchPlan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> MatchPlan:
-        """Build it from a validated config. Raises ArgumentError."""
+        """Parse an item's validated config. Raises ArgumentError."""
         found = board_of(config)
         if len(config["seats"]) != found.players:
             raise ArgumentError(
@@ -150,7 +153,7 @@ class MatchPlan:
 
 
 def run_match(task: Task) -> Outcome:
-    """The executor of ``tournament``: one game, its points by seat."""
+    """The executor of ``tournament``: plays one game and reports each seat's points."""
     plan = MatchPlan.of(task.work_id, task.config)
     game = load_game(plan.board)
     networks = load_networks(plan.board, plan.seats, task)
@@ -172,19 +175,19 @@ def run_match(task: Task) -> Outcome:
 
 
 def load_networks(of: Board, agents: Iterable[Agent], task: Task) -> dict[str, Network]:
-    """The models of ``agents``, each once. Raises FileMissing, FileDamaged."""
+    """Load each distinct model of ``agents``. Raises FileMissing, FileDamaged."""
     models = {agent.model for agent in agents if agent.model is not None}
     return {model: load_for(of, task.file(model)) for model in sorted(models)}
 
 
 def finish(game: Any, bots: Sequence[Any], draws: random.Random, opening_moves: int) -> tuple[list[float], int]:
-    """Play a game to its end: the returns by seat, and the number of moves."""
+    """Play a whole game. Return each seat's return, and the number of moves."""
     state = game.new_initial_state()
     moves = 0
     while not state.is_terminal():
         if state.is_chance_node():
             outcomes = state.chance_outcomes()
-            state.apply_action(drawn(draws, [a for a, _ in outcomes], [p for _, p in outcomes]))
+            state.apply_action(sample_action(draws, [a for a, _ in outcomes], [p for _, p in outcomes]))
             continue
         if moves < opening_moves:
             actions = state.legal_actions()
@@ -197,7 +200,7 @@ def finish(game: Any, bots: Sequence[Any], draws: random.Random, opening_moves: 
 
 
 def bot(game: Any, agent: Agent, uct_c: float, seed: int, networks: Mapping[str, Network]) -> Any:
-    """The player of one seat in one game."""
+    """Create the player for one seat in one game."""
     if agent.kind == "random":
         return RandomPlayer(seed)
     if agent.model is None:

@@ -1,4 +1,4 @@
-"""The executors of games and plans, which a node hands to its worker."""
+"""Builds the executors for games and plans, which a node passes to its worker."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ringraft.training import openspiel, resolve
 from ringraft.training.boards import BOARDS
 from ringraft.training.cmaes import BUILT_IN_GAME
 from ringraft.training.stages import STAGES
-from ringraft.training.steps import CARRIED, WORK_TYPE
+from ringraft.training.steps import OPTIMISER_FIELD, WORK_TYPE
 from ringraft.worker.executors import Executor, Executors, Resolved
 from ringraft.worker.reports import Cluster
 
@@ -33,11 +33,15 @@ RESOLVERS: Final[Mapping[str, Resolver]] = {
 
 
 def built_in_executors(approved_dir: Path | None = None) -> Executors:
-    """Return the executors that need no declaration. With ``approved_dir``, only the bundles approved there run."""
+    """Return the built-in executors. With ``approved_dir``, only game bundles that are approved there may run."""
     absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
     games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
     plan = Executor(
-        WORK_TYPE, entry_point="ringraft.training.planning:run", inputs=(CARRIED,), resolve=resolve.plan, warm=True
+        WORK_TYPE,
+        entry_point="ringraft.training.planning:run",
+        inputs=(OPTIMISER_FIELD,),
+        resolve=resolve.plan,
+        warm=True,
     )
     offered, missing, bundled = {WORK_TYPE: plan}, {}, {}
     for work_type, stage in STAGES.items():
@@ -50,7 +54,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
             resolve=RESOLVERS.get(work_type),
             games=(BUILT_IN_GAME,) if work_type == "cmaes" else games,
             isolates_gpus=True,
-            warm=work_type != "training",  # A training is long, and its memory is better returned at once.
+            warm=work_type != "training",  # Training runs long, and should free its memory when it ends.
             borrows_gpu=work_type == "training" and importlib.util.find_spec("torch") is not None,
         )
         if absent is None:

@@ -1,4 +1,4 @@
-"""A game as planners see it. Built-in games, registered games and games of declared executors look alike here."""
+"""The planners' common view of built-in games, registered games, and games that declared executors run."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from ringraft.training.boards import BOARDS, board, class_key, is_built_in, play
 from ringraft.worker.task import ArgumentError
 
 BUNDLE, EXECUTOR = "bundle", "executor"
-"""``source`` in a plan's config: the game is registered, or workers declare executors for it. Absent: built in."""
+"""Values of ``source`` in a plan's config: a registered game, or one that workers declare executors for.
+
+A built-in game has no ``source``.
+"""
 GAME_KEYS: Final = ("board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements")
-"""The members of a plan's config that describe its game."""
+"""The fields of a plan's config that describe its game."""
 BASELINES: Final = ("random", "mcts-16", "mcts-64")
-"""The usual opponents in a built-in game."""
+"""The default opponents in a built-in game."""
 PRIORITY: Final = 60
-"""Of a plan's items: ahead of the usual 50, since the next step waits for them."""
+"""Priority of the items that a plan adds. It is above the default of 50, because the next step waits for them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Game:
-    """The description of a game that every item of a plan gets."""
+    """The settings of a game that a plan copies into each item that it adds."""
 
     board_type: str
     players: int
@@ -30,17 +33,19 @@ class Game:
     is_built_in: bool
     is_registered: bool
     baselines: tuple[str, ...]
-    """Opponents that are not models. The first anchors the ratings."""
+    """Opponents that are not models. The first has the fixed rating that anchors the scale."""
     requirements: Mapping[str, Any]
     stage_requirements: Mapping[str, Mapping[str, Any]]
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
-        """From a plan's config. Raises ArgumentError."""
+        """Read the game from a plan's config. Raises ArgumentError."""
         name, source = config.get("board_type", default), config.get("source")
         key = class_key({**config, "board_type": name}, is_registered=source == BUNDLE)
         if not key:
-            raise ArgumentError(f"board_type {name!r} with num_players {config.get('num_players')!r} names no game")
+            raise ArgumentError(
+                f"board_type {name!r} with num_players {config.get('num_players')!r} is not a valid game"
+            )
         if name in BOARDS and isinstance(why := board(name, config.get("num_players"), config.get("params")), str):
             raise ArgumentError(why)
         built_in = source is None and is_built_in(name)
@@ -56,12 +61,16 @@ class Game:
         )
 
     def option(self, config: Mapping[str, Any], name: str, default: int) -> int | None:
-        """An option of the built-in search or trainer. Declared executors get it only on request; bundles never."""
+        """Return an option of the built-in search or trainer, or None if the game's items do not get it.
+
+        The default applies only to built-in games. Declared executors get the option if the config sets it. Registered
+        games never get it.
+        """
         value: int | None = config.get(name, default if self.is_built_in else None)
         return None if self.is_registered else value
 
     def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
-        """An item of one of the game's stages. Members of ``config`` that are None are left out."""
+        """Build a work item for one of the game's stages. Fields of ``config`` that are None are left out."""
         fields = {"board_type": self.board_type, "num_players": self.players, "params": self.params or None, **config}
         item = {
             "work_id": work_id,

@@ -1,11 +1,12 @@
 """The gauntlet planner: plays one candidate against several opponents in rounds, until a sequential test decides.
 
 Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
-passes when the test finds it better than each opponent, and fails as soon as it finds it not better than one. Broken
-games and games of failed items count as errors, not as games.
+passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
+them. Games that raised an error and the games of failed items count as errors, not as games.
 
-A promoting gauntlet includes the best model among the opponents. If another model becomes the best meanwhile, the
-candidate must beat that one too. No more games are played against a former best that is the only opponent.
+With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
+must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
+once.
 """
 
 from __future__ import annotations
@@ -16,29 +17,29 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
-from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, JUDGEMENT, PARAMS, PLAYERS, SIMULATIONS
+from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, PARAMS, PLAYERS, SIMULATIONS, SPRT_FIELDS
 from ringraft.training.game import Game
 from ringraft.training.statistics import Decision, Interval, Sprt, Tally, elo, wilson
 from ringraft.training.steps import TALLY, FinishedItem, Step, check_step, plan_item
 from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
-GAMES_OF_ITEM: Final = 20
-GAMES_OF_ROUND: Final = 40
-GAMES_OF_OPPONENT: Final = 400
+GAMES_PER_ITEM: Final = 20
+GAMES_PER_ROUND: Final = 40
+GAMES_PER_OPPONENT: Final = 400
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
-BARREN_ROUNDS_MAX: Final = 3
+EMPTY_ROUNDS_MAX: Final = 3
 """The gauntlet fails after this many rounds without a finished game."""
 ERROR_CHARS_MAX: Final = 1000
 MATCH_ID: Final = re.compile(r"\.o(\d+)\.(\d+)\Z")
 """The suffix of an evaluation's id: the opponent's index, and the number of the first game."""
-AGAIN: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
-"""The name of a restarted gauntlet, with its restart count, so that names do not grow."""
+RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
+"""Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
 ROUND_STATE: Final = frozenset(
     {"gauntlet", "round", "asked", "tallies", "errors", "first_error", "opponents", "over", "promoted"}
 )
-"""The fields of a plan's config that are state and not parameters."""
+"""The fields of a plan's config that hold the gauntlet's progress and not its parameters."""
 
 BODY: Final = Object(
     {
@@ -50,12 +51,14 @@ BODY: Final = Object(
         ),
         "opponents": Field(
             Array(ANY_AGENT, OPPONENTS_MAX, 1, unique=True),
-            "The opponents that it must beat; the game's agents and the best model if left out.",
+            "The opponents that the candidate must beat; the game's agents and the best model if left out.",
             refers=True,
         ),
-        **JUDGEMENT,
-        "promote": Field(Boolean(), "Make it the best model if it passes; false when left out.", refers=True),
-        "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
+        **SPRT_FIELDS,
+        "promote": Field(
+            Boolean(), "Promote the candidate to best model if it passes; false when left out.", refers=True
+        ),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
     }
 )
 """The body of ``/gauntlet/start``."""
@@ -77,7 +80,7 @@ class Gauntlet:
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
-        """Build it from a validated body. Raises ArgumentError if the fields contradict each other."""
+        """Parse a validated request body. Raises ArgumentError if the fields contradict each other."""
         game = Game.of(config)
         opponents = _opponents(config, game)
         if config["candidate"] in opponents:
@@ -94,26 +97,26 @@ class Gauntlet:
             )
         except ValueError as fault:
             raise ArgumentError(str(fault)) from fault
-        made = cls(
+        gauntlet = cls(
             game,
             config["candidate"],
             opponents,
-            config.get("num_games", GAMES_OF_OPPONENT),
-            config.get("games_per_round", GAMES_OF_ROUND),
-            config.get("games_per_item", GAMES_OF_ITEM),
+            config.get("num_games", GAMES_PER_OPPONENT),
+            config.get("games_per_round", GAMES_PER_ROUND),
+            config.get("games_per_item", GAMES_PER_ITEM),
             game.option(config, "simulations", SIMULATIONS),
             test,
             config.get("seed"),
         )
-        check_step(len(opponents), min(made.games_per_round, made.games_max), made.games_per_item)
-        return made
+        check_step(len(opponents), min(gauntlet.games_per_round, gauntlet.games_max), gauntlet.games_per_item)
+        return gauntlet
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Count the results, then decide or play another round against the undecided opponents."""
     gauntlet, round_number = Gauntlet.of(config), int(config.get("round", 0))
     name = str(config.get("gauntlet", work_id))
-    found = counted(gauntlet, config, done)
+    found = count_results(gauntlet, config, done)
     report = verdict(gauntlet, found)
     best = config.get("promoted")
     if config.get("promote") and best == model_name(gauntlet.candidate):
@@ -122,18 +125,18 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         )
     asked = int(config.get("asked", 0))
     rest = min(gauntlet.games_per_round, gauntlet.games_max - asked)
-    if not report["games"] and round_number and (rest <= 0 or round_number >= BARREN_ROUNDS_MAX):
+    if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
         why = f"no game finished: {found.first_error}"
         return Step(report | {"rounds": round_number, "state": "failed", "why": why})
     if report["decision"] != Decision.UNDECIDED or rest <= 0:
         report |= {"rounds": round_number, "state": "done"}
         return _promote(gauntlet, name, config, report) if report["passed"] and config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
-        return _against(best, name, config, report)
+        return _restart_against(best, name, config, report)
     spawn: list[dict[str, Any]] = []
-    for place, opponent in enumerate(gauntlet.opponents):
+    for index, opponent in enumerate(gauntlet.opponents):
         if gauntlet.test.decide(found.tallies[opponent]) is Decision.UNDECIDED:
-            spawn += _games(gauntlet, name, place, asked, rest)
+            spawn += _games(gauntlet, name, index, asked, rest)
     following = dict(config) | {
         "gauntlet": name,
         "opponents": list(gauntlet.opponents),
@@ -159,7 +162,7 @@ def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
 
 
 def model_name(agent: str) -> str:
-    """An agent without its simulations: a model's SHA-256."""
+    """Return an agent's name without its ``@SIMULATIONS`` suffix. For a model, that is its SHA-256."""
     return agent.partition("@")[0]
 
 
@@ -168,13 +171,13 @@ def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: M
     best = config.get("promoted")
     if best is None or best in map(model_name, gauntlet.opponents):
         return Step({**report, "promote": {"model": model_name(gauntlet.candidate), "over": best}})
-    return _against(best, name, config, report)
+    return _restart_against(best, name, config, report)
 
 
-def _against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+def _restart_against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
     """Restart the gauntlet with the best model as the only opponent."""
     again = {key: value for key, value in config.items() if key not in ROUND_STATE} | {"opponents": [best]}
-    before = AGAIN.match(name)
+    before = RESTARTED_NAME.match(name)
     following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{name}.r1"
     then = plan_item(following, name, again)
     return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
@@ -183,38 +186,38 @@ def _against(best: str, name: str, config: Mapping[str, Any], report: Mapping[st
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
     """Report the results so far, for a plan that is still waiting."""
     gauntlet = Gauntlet.of(config)
-    return verdict(gauntlet, counted(gauntlet, config, done)) | {
+    return verdict(gauntlet, count_results(gauntlet, config, done)) | {
         "rounds": int(config.get("round", 0)),
         "state": "running",
     }
 
 
-def _games(gauntlet: Gauntlet, name: str, place: int, first: int, count: int) -> Iterable[dict[str, Any]]:
-    """Evaluation items for ``count`` games against one opponent, from game ``first`` on."""
+def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) -> Iterable[dict[str, Any]]:
+    """Yield evaluation items for ``count`` games against one opponent, starting at game number ``first``."""
     for start in range(first, first + count, gauntlet.games_per_item):
         config = {
             "candidate": gauntlet.candidate,
-            "opponent": gauntlet.opponents[place],
+            "opponent": gauntlet.opponents[index],
             "num_games": min(gauntlet.games_per_item, first + count - start),
             "first_game": start,
             "simulations": gauntlet.simulations,
             "seed": gauntlet.seed,
         }
-        yield gauntlet.game.item(f"{name}.o{place}.{start}", name, "evaluation", config)
+        yield gauntlet.game.item(f"{name}.o{index}.{start}", name, "evaluation", config)
 
 
 @dataclass(slots=True)
 class Count:
-    """The results so far."""
+    """A gauntlet's results so far."""
 
     tallies: dict[str, Tally]
-    """By opponent."""
+    """The candidate's wins, draws and losses against each opponent."""
     errors: int
     """Games that did not finish."""
     first_error: str | None
 
 
-def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
+def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
     """Add the results in ``done`` to those of earlier rounds, which are in the plan's ``config``."""
     before = config.get("tallies") or {}
     tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
@@ -225,12 +228,15 @@ def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, Fi
             continue
         if each.tally is not None:
             tallies[gauntlet.opponents[int(match[1])]] += each.tally
-            broken, error = each.reported.get("errors"), str(each.reported.get("first_error") or "a game broke")
-            broken = broken if type(broken) is int else 0
+            errors, error = (
+                each.reported.get("errors"),
+                str(each.reported.get("first_error") or "a game ended with an error"),
+            )
+            errors = errors if type(errors) is int else 0
         else:
-            broken, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
-        count.errors += broken
-        if broken and count.first_error is None:
+            errors, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
+        count.errors += errors
+        if errors and count.first_error is None:
             count.first_error = error[:ERROR_CHARS_MAX]
     return count
 
@@ -240,18 +246,18 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     tallies = count.tallies
     decisions = {opponent: gauntlet.test.decide(tally) for opponent, tally in tallies.items()}
     if Decision.NOT_BETTER in decisions.values():
-        together = Decision.NOT_BETTER
+        overall = Decision.NOT_BETTER
     elif set(decisions.values()) == {Decision.BETTER}:
-        together = Decision.BETTER
+        overall = Decision.BETTER
     else:
-        together = Decision.UNDECIDED
+        overall = Decision.UNDECIDED
     total = sum(tallies.values(), Tally())
     return {
         "board_type": gauntlet.game.board_type,
         "num_players": gauntlet.game.players,
         "candidate": gauntlet.candidate,
-        "decision": str(together),
-        "passed": together is Decision.BETTER,
+        "decision": str(overall),
+        "passed": overall is Decision.BETTER,
         "games": total.games,
         "wins": total.wins,
         "draws": total.draws,
@@ -268,7 +274,7 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
                 "score": _interval(wilson(tally)),
                 "elo": _interval(elo(tally, gauntlet.game.players)),
                 "decision": str(decisions[opponent]),
-                "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # no games give -0.0
+                "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.
                 "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
             }
             for opponent, tally in tallies.items()

@@ -1,7 +1,7 @@
 """Ratings for games of more than two players, where a result is a ranking.
 
-openskill's Plackett-Luce model is folded over all matches of a config in finish order, so the ratings are a function of
-the results. They are on the Elo scale: 400 points give odds of ten to one of finishing ahead.
+openskill's Plackett-Luce model is updated with all matches of a game in the order in which they finished, so the
+ratings are a function of the results. They are on the Elo scale: 400 points give odds of ten to one of finishing ahead.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from ringraft.training.statistics import ELO_SCALE, Z_95
 SIGMA: Final = 350.0
 """Standard deviation of a new agent's rating, as in Glicko."""
 SIGMA_PINNED: Final = 1e-6
-"""An anchor's rating is certain, but the model needs a sigma above zero."""
+"""Standard deviation of an agent with a fixed rating. openskill needs a value above zero."""
 
 
 class Ladder:
-    """The ratings of all agents of one config, updated match by match."""
+    """The ratings of all agents in one game (one config key), updated match by match."""
 
     def __init__(self, config: str, players: int, anchors: Mapping[str, float] = ANCHORS) -> None:
         self._config = config
@@ -39,8 +39,8 @@ class Ladder:
     def take(self, matches: Iterable[GameResult]) -> None:
         """Process matches in (finish time, key) order. All must come after ``last``."""
         for match in matches:
-            assert match.points is not None, f"{match.key} has no places"
-            assert (match.at_wall_ms, match.key) > self.last, f"{match.key} comes too late"
+            assert match.points is not None, f"{match.key} has no points per seat"
+            assert (match.at_wall_ms, match.key) > self.last, f"{match.key} is out of order"
             self._play(match.agents, match.points)
             self.folded += 1
             self.last = match.at_wall_ms, match.key

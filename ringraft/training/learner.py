@@ -14,11 +14,11 @@ class Learner(Protocol):
 
     @property
     def name(self) -> str:
-        """``numpy``, ``torch-cpu`` or ``torch-cuda``, for the item's result."""
+        """The backend's name for the item's result: ``numpy``, ``torch-cpu`` or ``torch-cuda``."""
         ...
 
     def epoch(self, batches: Iterable[Batch]) -> None:
-        """One step for each batch."""
+        """Take one optimiser step per batch."""
         ...
 
 
@@ -32,20 +32,20 @@ class NumpyLearner:
         self._adam = adam
 
     def epoch(self, batches: Iterable[Batch]) -> None:
-        """One step for each batch."""
+        """Take one optimiser step per batch."""
         for batch in batches:
             _, gradients = self._network.gradients(*batch)
             self._adam.step(gradients)
 
 
 def has_torch() -> bool:
-    """PyTorch is installed here."""
+    """Return True if PyTorch is installed."""
     return importlib.util.find_spec("torch") is not None
 
 
-def learner_for(network: Network, adam: Adam, *, is_plain: bool) -> Learner:
-    """Return the PyTorch learner if PyTorch is installed and ``is_plain`` is False, otherwise NumPy's."""
-    if is_plain or not has_torch():
+def learner_for(network: Network, adam: Adam, *, force_numpy: bool) -> Learner:
+    """Return the PyTorch learner if PyTorch is installed and ``force_numpy`` is False, otherwise NumPy's."""
+    if force_numpy or not has_torch():
         return NumpyLearner(network, adam)
     # Imported late, because PyTorch costs seconds and hundreds of MiB.
     from ringraft.training.torchnet import TorchLearner

@@ -60,13 +60,13 @@ class LinearPlayer:
         if len(weights) != len(FEATURES):
             raise ValueError(f"{len(weights)} weights for {len(FEATURES)} features: {', '.join(FEATURES)}")
         self._weights = np.asarray(weights, dtype=np.float64)
-        self._draws = random.Random(seed)
+        self._rng = random.Random(seed)
 
     def step(self, state: Any) -> int:
-        """The move in ``state``."""
+        """Choose a move in ``state``."""
         mover = state.current_player()
         values = [
-            (self._value(state.child(action), mover), self._draws.random(), action) for action in state.legal_actions()
+            (self._value(state.child(action), mover), self._rng.random(), action) for action in state.legal_actions()
         ]
         return int(max(values)[2])
 

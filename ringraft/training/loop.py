@@ -1,12 +1,12 @@
-"""The training loop planner: self-play, training, evaluation and promotion, generation after generation.
+"""The training loop planner: repeats self-play, training, evaluation and promotion for each generation.
 
 The next generation's games are played with the current best model while a model is trained, so workers stay busy.
 
-All state passes through the plan's config in the log, so the loop continues after any crash. A training's files are
-fixed in its item. A candidate replaces the current model only by beating it.
+All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training item lists its
+files. A candidate replaces the current model only by beating it.
 
-The loop's best model is promoted to the best of its config. If the config has another best model, from a campaign or an
-earlier loop, the loop's last model must first beat it in a gauntlet.
+The loop promotes its best model to be the game's best model. If the game already has another best model, from a
+campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from ringraft.training.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_
 
 GENERATIONS_MAX: Final = 200
 GENERATIONS_SHOWN: Final = 100
-"""Generations kept in the history. It is stored in the plan's config, which is bounded."""
+"""Maximum generations in the history, which is stored in the plan's config and so must stay small."""
 WINDOW: Final = 60
 WINDOW_MAX: Final = 256
 TRIES_MAX: Final = 3
-"""Attempts at a training before the loop fails."""
+"""Maximum training items for one generation before the loop fails."""
 
 BODY: Final = Object(
     {
@@ -38,20 +38,26 @@ BODY: Final = Object(
         "params": PARAMS,
         "model": Field(
             Nullable(CONTENT),
-            "The model to start from; null: none. Left out: none in a built-in game, the best model in your own.",
+            "The model to start from, or null for none. "
+            "When left out, a built-in game starts without a model, and your own game starts from its best model.",
             refers=True,
         ),
-        "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of play, training and judgement; 3 if left out."),
+        "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
         "num_games": Field(Integer(1, GAMES_MAX), "Self-play games per generation; 200 when left out."),
         "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
         "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
         "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
-        "window": Field(Integer(1, WINDOW_MAX), "Newest files used for training; 60, or one generation's if more."),
-        "judge_games": Field(Integer(2, GAMES_MAX), "Games of a candidate against the best; 40 when left out."),
+        "window": Field(
+            Integer(1, WINDOW_MAX),
+            "Train on this many of the newest files; by default 60, or all files of a generation if more.",
+        ),
+        "judge_games": Field(Integer(2, GAMES_MAX), "Games of a candidate against the best model; 40 when left out."),
         "final_games": Field(Integer(2, GAMES_MAX), "Games of the last model against the first; 200 when left out."),
-        "threshold": Field(Number(0.5, 1), "The two-player score that promotes a candidate; 0.55 if left out."),
-        "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
+        "threshold": Field(
+            Number(0.5, 1), "The score that a candidate needs for promotion, on a two-player scale; 0.55 if left out."
+        ),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
     }
 )
 """The body of ``/loop/start``."""
@@ -76,9 +82,9 @@ class Loop:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
-        """Build it from a validated body. ``name`` provides the default seed. Raises ArgumentError."""
+        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
         game = Game.of(config)
-        made = cls(
+        loop = cls(
             game,
             config.get("generations", 3),
             config.get("num_games", 200),
@@ -93,8 +99,8 @@ class Loop:
             config.get("seed", derived_seed(name, "loop")),
         )
         # A training is added in the same step as a generation's games.
-        check_step(1, max(made.games + made.games_per_item, made.judge_games, made.final_games), made.games_per_item)
-        return made
+        check_step(1, max(loop.games + loop.games_per_item, loop.judge_games, loop.final_games), loop.games_per_item)
+        return loop
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -149,7 +155,7 @@ def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fini
 
 
 def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dict[str, Any]]:
-    """The games of a generation, played with the best model there is."""
+    """Create a generation's self-play items, which use the best model if there is one."""
     items = []
     for first in range(0, loop.games, loop.games_per_item):
         fields = {
@@ -162,24 +168,27 @@ def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dic
 
 
 def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str, Any]:
-    """An item of a registered game that names no model would take its config's best one, so it says null."""
+    """Set the item's model. A registered game needs an explicit null, because it defaults to the best model."""
     if model is not None or loop.game.is_registered:
         item["config"]["model"] = model
     return item
 
 
 def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Fix the training set and start the first training."""
-    gathered = _gathered(loop, config, _of_part(done, name, "g0.play"))
-    if isinstance(gathered, str):
-        return _failed(loop, config, gathered)
-    return _begin_training(loop, name, config | gathered[0] | {"played": gathered[1], "tries": 0})
+    """Select the training files and start the first training."""
+    window = _updated_window(loop, config, _of_part(done, name, "g0.play"))
+    if isinstance(window, str):
+        return _failed(loop, config, window)
+    return _begin_training(loop, name, config | window[0] | {"played": window[1], "tries": 0})
 
 
-def _gathered(
+def _updated_window(
     loop: Loop, config: Mapping[str, Any], played: Mapping[str, FinishedItem]
 ) -> tuple[dict[str, Any], int] | str:
-    """Return the training window with these items' files, and their game count. Return an error if none has a file."""
+    """Add the self-play items' files to the training window.
+
+    Return the config's new fields and the number of games, or an error message if no item has a file.
+    """
     files: list[str] = []
     games = 0
     for work_id in sorted(played):
@@ -218,16 +227,16 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Play the new model against the best one. The first model is promoted without a match."""
     generation = config.get("generation", 0)
-    gathered = _gathered(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
-    if isinstance(gathered, str):
-        return _failed(loop, config, gathered)
-    config |= gathered[0] | {"ahead": config.get("ahead", 0) + gathered[1]}
+    window = _updated_window(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
+    if isinstance(window, str):
+        return _failed(loop, config, window)
+    config |= window[0] | {"ahead": config.get("ahead", 0) + window[1]}
     training = f"{name}.g{generation}.train.{config['tries']}"
     ended = done.get(training) or FinishedItem("gone")
     model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
     if model is None:
         if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:
-            fault = ended.fault("a model: leave one artifact, or name the model in the result")
+            fault = ended.fault("a model: write exactly one artifact, or name the model in the result")
             return _failed(loop, config, f"the training failed: {training}: {fault}")
         return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
     losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
@@ -257,7 +266,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
         "model": candidate,
         "against": best,
         "score": round(tally.score, 4) if tally.games else None,
-        "elo": _bars(loop, tally) if tally.games else None,
+        "elo": _elo_interval(loop, tally) if tally.games else None,
         "errors": errors,
         "promoted": is_better,
         "games": config.get("played", 0),
@@ -268,7 +277,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
     known["best"] = candidate if is_better else best
     known["first"] = config.get("first") or candidate
-    # The first model plays the anchor of the ratings; every later one is rated through it.
+    # The first model plays the agent with the fixed rating. Later models are rated through the first.
     rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games) if best is None else []
     promotes = is_better and config.get("promoted") in (None, best)
     step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
@@ -316,12 +325,12 @@ def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> 
         "losses": tally.losses,
         "errors": errors,
         "score": {"value": round(score.value, 4), "low": round(score.low, 4), "high": round(score.high, 4)},
-        "elo": _bars(loop, tally),
+        "elo": _elo_interval(loop, tally),
     }
 
 
 def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
-    """Evaluation items for a match of so many games."""
+    """Create the evaluation items for a match of ``games`` games."""
     fields = {
         "candidate": candidate,
         "opponent": opponent,
@@ -347,8 +356,8 @@ def _no_match(done: Mapping[str, FinishedItem]) -> str:
     return f"no game of the match finished: {min(done)}: {done[min(done)].fault(TALLY)}"
 
 
-def _bars(loop: Loop, tally: Tally) -> dict[str, float]:
-    """The Elo difference with its bounds."""
+def _elo_interval(loop: Loop, tally: Tally) -> dict[str, float]:
+    """Return the Elo difference with its 95 % confidence interval."""
     found = elo(tally, loop.game.players)
     return {"value": round(found.value, 1), "low": round(found.low, 1), "high": round(found.high, 1)}
 

@@ -27,13 +27,13 @@ Batch = tuple[Array, Array, npt.NDArray[np.bool_], Array]
 
 HIDDEN: Final = (128, 64)
 LEARNING_RATE: Final = 1e-3
-MOMENTUM: Final = 0.9
-SQUARES: Final = 0.999
+BETA1: Final = 0.9
+BETA2: Final = 0.999
 EPSILON: Final = 1e-8
 WEIGHT_DECAY: Final = 1e-4
 HIDDEN_MAX: Final = 4096
 ARRAYS_BYTES_MAX: Final = 4 << 30
-"""Maximum unpacked size of one file's arrays, against zip bombs."""
+"""Maximum unpacked size of one file's arrays, as a protection against zip bombs."""
 FORMAT: Final = 1
 
 
@@ -45,8 +45,8 @@ class FileDamaged(ArgumentError):
 class Shape:
     """A network's input and output sizes. Networks of the same shape are interchangeable.
 
-    The input has one slot per player: the observation goes in the mover's slot, and the others are zero. Each player so
-    has its own first layer, which is needed because observations do not say who moves.
+    The input has one slot per player: the observation goes in the slot of the player to move, and the other slots are
+    zero. This gives each player its own first layer, which is needed because observations do not show whose turn it is.
     """
 
     board: str
@@ -88,17 +88,17 @@ class Network:
     @classmethod
     def fresh(cls, shape: Shape, seed: int) -> Network:
         """Initialise a network from ``seed``. The heads start at zero, which gives a uniform policy."""
-        chance = np.random.default_rng(seed)
+        rng = np.random.default_rng(seed)
         weights: dict[str, Array] = {}
         for name, size in shape.layers().items():
             if name in ("w1", "w2"):
-                weights[name] = (chance.standard_normal(size) * np.sqrt(2 / size[0])).astype(np.float32)
+                weights[name] = (rng.standard_normal(size) * np.sqrt(2 / size[0])).astype(np.float32)
             else:
                 weights[name] = np.zeros(size, dtype=np.float32)
         return cls(shape, weights)
 
     def predict(self, observations: Array) -> tuple[Array, Array]:
-        """For each row: the logits of all actions, and each player's value in [-1, 1]."""
+        """Return the logits of all actions and each player's value in [-1, 1], for each row."""
         w = self.weights
         first = np.maximum(observations @ w["w1"] + w["b1"], 0)
         second = np.maximum(first @ w["w2"] + w["b2"], 0)
@@ -107,8 +107,8 @@ class Network:
     def loss(self, observations: Array, policies: Array, legal: npt.NDArray[np.bool_], values: Array) -> Loss:
         """Return the loss on a batch."""
         logits, found = self.predict(observations)
-        shares = softmax(logits, legal)
-        policy = -np.sum(policies * np.log(shares + 1e-9), axis=1).mean()
+        probabilities = softmax(logits, legal)
+        policy = -np.sum(policies * np.log(probabilities + 1e-9), axis=1).mean()
         return Loss(float(policy), float(np.mean((found - values) ** 2)))
 
     def gradients(
@@ -120,29 +120,30 @@ class Network:
         first = np.maximum(hidden1, 0)
         hidden2 = first @ w["w2"] + w["b2"]
         second = np.maximum(hidden2, 0)
-        shares = softmax(second @ w["wp"] + w["bp"], legal)
+        probabilities = softmax(second @ w["wp"] + w["bp"], legal)
         found = np.tanh(second @ w["wv"] + w["bv"])
         loss = Loss(
-            float(-np.sum(policies * np.log(shares + 1e-9), axis=1).mean()), float(np.mean((found - values) ** 2))
+            float(-np.sum(policies * np.log(probabilities + 1e-9), axis=1).mean()),
+            float(np.mean((found - values) ** 2)),
         )
-        at_policy = (shares - policies) / rows
-        at_value = 2 * (found - values) * (1 - found**2) / found.size
-        at_second = (at_policy @ w["wp"].T + at_value @ w["wv"].T) * (hidden2 > 0)
-        at_first = (at_second @ w["w2"].T) * (hidden1 > 0)
+        grad_policy = (probabilities - policies) / rows
+        grad_value = 2 * (found - values) * (1 - found**2) / found.size
+        grad_second = (grad_policy @ w["wp"].T + grad_value @ w["wv"].T) * (hidden2 > 0)
+        grad_first = (grad_second @ w["w2"].T) * (hidden1 > 0)
         return loss, {
-            "w1": observations.T @ at_first,
-            "b1": at_first.sum(axis=0),
-            "w2": first.T @ at_second,
-            "b2": at_second.sum(axis=0),
-            "wp": second.T @ at_policy,
-            "bp": at_policy.sum(axis=0),
-            "wv": second.T @ at_value,
-            "bv": at_value.sum(axis=0),
+            "w1": observations.T @ grad_first,
+            "b1": grad_first.sum(axis=0),
+            "w2": first.T @ grad_second,
+            "b2": grad_second.sum(axis=0),
+            "wp": second.T @ grad_policy,
+            "bp": grad_policy.sum(axis=0),
+            "wv": second.T @ grad_value,
+            "bv": grad_value.sum(axis=0),
         }
 
     def to_bytes(self) -> bytes:
-        """The model file."""
-        about = {
+        """Return the content of the model file."""
+        metadata = {
             "format": FORMAT,
             "board": self.shape.board,
             "players": self.shape.players,
@@ -150,28 +151,30 @@ class Network:
             "actions": self.shape.actions,
             "hidden": list(self.shape.hidden),
         }
-        return pack(about, self.weights)
+        return pack(metadata, self.weights)
 
     @classmethod
     def load(cls, path: Path) -> Network:
         """Read a model file. Raises FileDamaged."""
-        about, arrays = unpack(path)
+        metadata, arrays = unpack(path)
         try:
             shape = Shape(
-                str(about["board"]),
-                int(about["players"]),
-                int(about["inputs"]),
-                int(about["actions"]),
-                (int(about["hidden"][0]), int(about["hidden"][1])),
+                str(metadata["board"]),
+                int(metadata["players"]),
+                int(metadata["inputs"]),
+                int(metadata["actions"]),
+                (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
             )
             weights = {name: arrays[name] for name in shape.layers()}
         except (KeyError, TypeError, ValueError, IndexError) as fault:
             raise FileDamaged(f"{path.name} is not a model of format {FORMAT}: {fault!r}") from fault
         for name, size in shape.layers().items():
             if weights[name].shape != size or weights[name].dtype != np.float32:
-                raise FileDamaged(f"{path.name}: {name} is {weights[name].shape}, not {size}")
+                raise FileDamaged(
+                    f"{path.name}: array {name} has shape {weights[name].shape}; expected float32 of shape {size}"
+                )
             if not np.isfinite(weights[name]).all():
-                raise FileDamaged(f"{path.name}: {name} holds numbers that are not finite")
+                raise FileDamaged(f"{path.name}: array {name} holds numbers that are not finite")
         return cls(shape, weights)
 
 
@@ -182,7 +185,7 @@ class FastPredictor:
     """
 
     def __init__(self, network: Network) -> None:
-        """The weights may not change while it is used."""
+        """The network's weights must not change while the predictor is in use."""
         w, players = network.weights, network.shape.players
         self._first = [np.ascontiguousarray(part) for part in np.split(w["w1"], players)]
         self._b1, self._w2, self._b2 = w["b1"], w["w2"], w["b2"]
@@ -198,12 +201,12 @@ class FastPredictor:
         first += self._b1
         second = np.maximum(first, 0, out=first) @ self._w2
         second += self._b2
-        said = np.maximum(second, 0, out=second) @ self._heads
-        said += self._bias
-        logits = said[legal]
-        odds: Array = np.exp(logits - logits.max())
-        odds /= odds.sum()
-        return odds, np.tanh(said[self._actions :]).astype(np.float64)
+        outputs = np.maximum(second, 0, out=second) @ self._heads
+        outputs += self._bias
+        logits = outputs[legal]
+        probabilities: Array = np.exp(logits - logits.max())
+        probabilities /= probabilities.sum()
+        return probabilities, np.tanh(outputs[self._actions :]).astype(np.float64)
 
 
 class Adam:
@@ -219,11 +222,11 @@ class Adam:
     def step(self, gradients: Mapping[str, Array]) -> None:
         """Update the network's weights."""
         self.steps += 1
-        scale = np.float32(self.learning_rate * np.sqrt(1 - SQUARES**self.steps) / (1 - MOMENTUM**self.steps))
-        for name, slope in gradients.items():
+        scale = np.float32(self.learning_rate * np.sqrt(1 - BETA2**self.steps) / (1 - BETA1**self.steps))
+        for name, gradient in gradients.items():
             mean, square, weight = self.mean[name], self.square[name], self._network.weights[name]
-            mean += np.float32(1 - MOMENTUM) * (slope - mean)
-            square += np.float32(1 - SQUARES) * (slope * slope - square)
+            mean += np.float32(1 - BETA1) * (gradient - mean)
+            square += np.float32(1 - BETA2) * (gradient * gradient - square)
             weight -= scale * mean / (np.sqrt(square) + np.float32(EPSILON))
             if weight.ndim > 1:
                 weight -= np.float32(self.learning_rate * WEIGHT_DECAY) * weight
@@ -233,7 +236,7 @@ def load_for(board: Board, path: Path) -> Network:
     """Load a model. Raises FileDamaged, also if the model is for another game."""
     network = Network.load(path)
     if (network.shape.board, network.shape.players) != (board.variant, board.players):
-        raise FileDamaged(f"{path.name} plays {network.shape.board}, not {board.variant}")
+        raise FileDamaged(f"{path.name} is a model for {network.shape.board}, not {board.variant}")
     return network
 
 
@@ -241,13 +244,13 @@ def softmax(logits: Array, legal: npt.NDArray[np.bool_]) -> Array:
     """Return the softmax over each row's legal actions."""
     masked = np.where(legal, logits, np.float32(-np.inf))
     powers = np.exp(masked - masked.max(axis=-1, keepdims=True))
-    shares: Array = powers / powers.sum(axis=-1, keepdims=True)
-    return shares
+    probabilities: Array = powers / powers.sum(axis=-1, keepdims=True)
+    return probabilities
 
 
-def pack(about: Mapping[str, Any], arrays: Mapping[str, npt.NDArray[Any]]) -> bytes:
-    """An NPZ archive of ``arrays`` with a description; equal contents give equal bytes."""
-    text = json.dumps(dict(about), sort_keys=True, separators=(",", ":")).encode()
+def pack(metadata: Mapping[str, Any], arrays: Mapping[str, npt.NDArray[Any]]) -> bytes:
+    """Return an NPZ archive of ``arrays`` with JSON metadata. Equal contents give equal bytes."""
+    text = json.dumps(dict(metadata), sort_keys=True, separators=(",", ":")).encode()
     buffer = io.BytesIO()
     np.savez(buffer, allow_pickle=False, about=np.frombuffer(text, dtype=np.uint8), **arrays)
     return buffer.getvalue()
@@ -257,12 +260,12 @@ def unpack(path: Path) -> tuple[dict[str, Any], dict[str, npt.NDArray[Any]]]:
     """Read a file that ``pack`` wrote. Raises FileDamaged."""
     arrays = read_arrays(path)
     try:
-        about = json.loads(arrays.pop("about").tobytes())
+        metadata = json.loads(arrays.pop("about").tobytes())
     except (ValueError, KeyError) as fault:
-        raise FileDamaged(f"{path.name} has no description: {fault!r}") from fault
-    if not isinstance(about, dict):
-        raise FileDamaged(f"{path.name}: its description is not an object")
-    return about, arrays
+        raise FileDamaged(f"{path.name} has no valid metadata (array 'about'): {fault!r}") from fault
+    if not isinstance(metadata, dict):
+        raise FileDamaged(f"{path.name}: its metadata (array 'about') is not a JSON object")
+    return metadata, arrays
 
 
 def read_arrays(path: Path) -> dict[str, npt.NDArray[Any]]:

@@ -1,7 +1,7 @@
-"""OpenSpiel's games: which of them the built-in search can play, and with which players and parameters.
+"""The catalog of OpenSpiel's games: which ones the built-in search can play, and with which players and parameters.
 
-Voters check requests without having OpenSpiel installed, so the facts are kept in ``openspiel.json``.
-``python -m ringraft.training.openspiel`` writes that file anew from the installed OpenSpiel.
+Voters validate requests without having OpenSpiel installed, so the catalog is stored in ``openspiel.json``. ``python -m
+ringraft.training.openspiel`` regenerates that file from the installed OpenSpiel.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 CATALOG: Final = Path(__file__).with_suffix(".json")
 PLAYERS_MAX: Final = 8
-"""The most players that ratings know."""
+"""The maximum number of players that the ratings support."""
 PLAYERS_PARAMETER: Final = "players"
 
 
@@ -24,7 +24,7 @@ class Playable:
     """A game that the built-in search can play."""
 
     players: tuple[int, ...]
-    """The first is the default."""
+    """The supported numbers of players. The first is the default."""
     params: Mapping[str, bool | int | float | str]
     """OpenSpiel's parameters with their defaults, without the number of players."""
     takes_players: bool
@@ -32,10 +32,12 @@ class Playable:
 
 @cache
 def catalog() -> Mapping[str, Playable | str]:
-    """Every game by its name; a text says why the built-in search cannot play it."""
+    """Return every game by name. For a game that the built-in search cannot play, the value is the reason."""
     return {
-        name: said if isinstance(said, str) else Playable(tuple(said["players"]), said["params"], said["takes_players"])
-        for name, said in json.loads(CATALOG.read_text("utf-8")).items()
+        name: entry
+        if isinstance(entry, str)
+        else Playable(tuple(entry["players"]), entry["params"], entry["takes_players"])
+        for name, entry in json.loads(CATALOG.read_text("utf-8")).items()
     }
 
 
@@ -44,16 +46,16 @@ def playable() -> dict[str, Playable]:
     return {name: game for name, game in catalog().items() if isinstance(game, Playable)}
 
 
-def survey() -> dict[str, Any]:
-    """The content of the catalog, read from the installed OpenSpiel."""
+def build_catalog() -> dict[str, Any]:
+    """Build the catalog from the installed OpenSpiel."""
     import pyspiel
 
     games = sorted(pyspiel.registered_games(), key=lambda game: game.short_name)
-    return {game.short_name: _obstacle(pyspiel.GameType, game) or _facts(pyspiel, game) for game in games}
+    return {game.short_name: _why_unplayable(pyspiel.GameType, game) or _catalog_entry(pyspiel, game) for game in games}
 
 
-def _obstacle(kinds: Any, game: Any) -> str | None:
-    obstacles = (
+def _why_unplayable(kinds: Any, game: Any) -> str | None:
+    reasons = (
         (not game.default_loadable, "it needs another game or a file to load"),
         (game.max_num_players < 2, "it is for one player"),
         (game.dynamics != kinds.Dynamics.SEQUENTIAL, "its players do not move in turns"),
@@ -62,10 +64,10 @@ def _obstacle(kinds: Any, game: Any) -> str | None:
         (game.chance_mode == kinds.ChanceMode.SAMPLED_STOCHASTIC, "it does not list its chance outcomes"),
         (not game.provides_observation_tensor, "it has no observation tensor for a network"),
     )
-    return next((why for applies, why in obstacles if applies), None)
+    return next((why for applies, why in reasons if applies), None)
 
 
-def _facts(pyspiel: Any, game: Any) -> dict[str, Any]:
+def _catalog_entry(pyspiel: Any, game: Any) -> dict[str, Any]:
     params = dict(sorted(game.parameter_specification.items()))
     takes_players = params.pop(PLAYERS_PARAMETER, None) is not None
     default = pyspiel.load_game(game.short_name).num_players()
@@ -83,5 +85,5 @@ def _loads(pyspiel: Any, name: str, players: int) -> bool:
 
 
 if __name__ == "__main__":
-    rows = (f"  {json.dumps(name)}: {json.dumps(said)}" for name, said in survey().items())
+    rows = (f"  {json.dumps(name)}: {json.dumps(entry)}" for name, entry in build_catalog().items())
     CATALOG.write_text("{\n" + ",\n".join(rows) + "\n}\n", "utf-8")

@@ -42,16 +42,16 @@ class Standing:
 
 
 def points_of(returns: Sequence[float]) -> tuple[float, ...]:
-    """A point for the best seat, shared when several are best."""
+    """Give one point to the seat with the highest return. Tied seats share it."""
     best = max(returns)
     winners = sum(value == best for value in returns)
     return tuple(1 / winners if value == best else 0.0 for value in returns)
 
 
 def round_robin(agents: Sequence[str], players: int = 2, cycles: int = 1) -> list[Match]:
-    """Every group of ``players`` agents meets ``players`` times a cycle, each agent once in each seat.
+    """Schedule ``players`` matches per cycle for every group of ``players`` agents, with each agent once in each seat.
 
-    Two players: rounds in which every agent plays at most once in each order. Raises ValueError.
+    With two players, an agent plays at most once per round. Raises ValueError.
     """
     check(agents, players)
     matches: list[Match] = []
@@ -151,16 +151,16 @@ def standings(agents: Sequence[str], played: Iterable[Played]) -> list[Standing]
             opponents[agent] += [other for other in each.match.seats if other != agent]
     buchholz = {agent: sum(points[other] for other in opponents[agent]) for agent in agents}
 
-    def worth(agent: str) -> tuple[float, float, int]:
+    def ranking_key(agent: str) -> tuple[float, float, int]:
         # Round, so that floating-point error in sums of thirds breaks no tie.
         return round(points[agent], 9), round(buchholz[agent], 9), won[agent]
 
-    order = sorted(agents, key=lambda agent: (*(-value for value in worth(agent)), agent))
+    order = sorted(agents, key=lambda agent: (*(-value for value in ranking_key(agent)), agent))
     found: list[Standing] = []
     for place, agent in enumerate(order):
-        is_tied = place > 0 and worth(agent) == worth(order[place - 1])
+        is_tied = place > 0 and ranking_key(agent) == ranking_key(order[place - 1])
         rank = found[-1].rank if is_tied else place + 1
-        found.append(Standing(rank, agent, *worth(agent)[:2], count[agent], won[agent]))
+        found.append(Standing(rank, agent, *ranking_key(agent)[:2], count[agent], won[agent]))
     return found
 
 
@@ -168,11 +168,11 @@ def check(agents: Sequence[str], players: int) -> None:
     """Raise ValueError with every reason why these agents cannot play a tournament."""
     faults = []
     if players not in SEATS:
-        faults.append(f"players {players} must be from {SEATS[0]} to {SEATS[-1]}")
+        faults.append(f"the number of players is {players}, but must be from {SEATS[0]} to {SEATS[-1]}")
     elif len(agents) < players:
         faults.append(f"{len(agents)} agents are too few for {players} players")
     if len(agents) > AGENTS_MAX:
-        faults.append(f"{len(agents)} agents are more than {AGENTS_MAX}")
+        faults.append(f"{len(agents)} agents are too many; the limit is {AGENTS_MAX}")
     twice = sorted({agent for agent in agents if agents.count(agent) > 1})
     if twice:
         faults.append(f"agents are named twice: {', '.join(twice)}")

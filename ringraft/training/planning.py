@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.training import cmaes, gauntlet, loop, tournament
-from ringraft.training.steps import CARRIED, CARRIED_BYTES_MAX, STEPS_MAX, FinishedItem, Planner, Reporter
+from ringraft.training.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD, STEPS_MAX, FinishedItem, Planner, Reporter
 from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
 PLANNERS: Final[Mapping[str, Planner]] = {
@@ -30,7 +30,7 @@ REPORTERS: Final[Mapping[str, Reporter]] = {
 
 
 def run(task: Task) -> Outcome:
-    """The executor of ``plan``."""
+    """The executor of ``plan``: runs the named planner on the results of the item's dependencies."""
     name = task.config.get("planner")
     planner = PLANNERS.get(name) if isinstance(name, str) else None
     if planner is None:
@@ -40,36 +40,36 @@ def run(task: Task) -> Outcome:
     try:
         step = planner(task.work_id, config, done)
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as fault:
-        # A planner is a pure function, so another attempt would end the same.
+        # A planner is a pure function, so a retry would fail in the same way.
         traceback.print_exc()
-        raise ArgumentError(f"the {name} cannot continue with its config and results: {fault!r}") from fault
+        raise ArgumentError(f"the {name} planner cannot continue with its config and results: {fault!r}") from fault
     if len(step.spawn) > STEPS_MAX:
         raise ArgumentError(f"the plan adds {len(step.spawn)} items at once, the limit is {STEPS_MAX}")
     return _packed(task, Outcome(step.result, spawn=step.spawn, then=step.then))
 
 
 def _unpacked(task: Task) -> Mapping[str, Any]:
-    """Return the plan's config with the carried file loaded. Raises ArgumentError, FileMissing."""
-    name = task.config.get(CARRIED)
+    """Return the plan's config with the optimiser state loaded from its file. Raises ArgumentError, FileMissing."""
+    name = task.config.get(OPTIMISER_FIELD)
     if not isinstance(name, str):
         return task.config
     path = task.file(name)
-    if path.stat().st_size > CARRIED_BYTES_MAX:
-        raise ArgumentError(f"/config/{CARRIED}: file {name} has more than {CARRIED_BYTES_MAX} bytes")
+    if path.stat().st_size > OPTIMISER_BYTES_MAX:
+        raise ArgumentError(f"/config/{OPTIMISER_FIELD}: file {name} has more than {OPTIMISER_BYTES_MAX} bytes")
     try:
-        return {**task.config, CARRIED: json.loads(path.read_bytes())}
+        return {**task.config, OPTIMISER_FIELD: json.loads(path.read_bytes())}
     except ValueError as fault:
-        raise ArgumentError(f"/config/{CARRIED}: file {name} was not written by a plan: {fault}") from fault
+        raise ArgumentError(f"/config/{OPTIMISER_FIELD}: file {name} was not written by a plan: {fault}") from fault
 
 
 def _packed(task: Task, outcome: Outcome) -> Outcome:
-    """Store the next step's carried state as an artifact, which is replicated before this plan completes."""
+    """Store the next step's optimiser state as an artifact, which is replicated before this plan completes."""
     then = outcome.then
-    if then is None or not isinstance(then["config"].get(CARRIED), Mapping):
+    if then is None or not isinstance(then["config"].get(OPTIMISER_FIELD), Mapping):
         return outcome
-    path = task.output_dir / f"{task.work_id}.{CARRIED}.json"
+    path = task.output_dir / f"{task.work_id}.{OPTIMISER_FIELD}.json"
     # Sorted keys make the file reproducible, so a repeated step stores the same file.
-    write_durably(path, json.dumps(then["config"][CARRIED], sort_keys=True).encode())
+    write_durably(path, json.dumps(then["config"][OPTIMISER_FIELD], sort_keys=True).encode())
     made = artifact(path)
-    named = {**then, "config": {**then["config"], CARRIED: made["sha256"]}}
+    named = {**then, "config": {**then["config"], OPTIMISER_FIELD: made["sha256"]}}
     return replace(outcome, artifacts=(made,), then=named)

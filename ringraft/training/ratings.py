@@ -20,13 +20,13 @@ ANCHORS: Final[Mapping[str, float]] = {"random": 400.0}
 """Fixed ratings, which keep the scale comparable over time."""
 PRIOR_DRAWS: Final = 1.0
 """Virtual draws of each model against a rating of ``BASE``. They keep an unbeaten model's rating finite."""
-ROUNDS_MAX: Final = 200
+NEWTON_ITERATIONS_MAX: Final = 200
 """Maximum Newton iterations. Ten are typical."""
-SOLVING_ROUNDS_MAX: Final = 2000
-SOLVED_SHARE: Final = 1e-20
+CG_ITERATIONS_MAX: Final = 2000
+RESIDUAL_TOLERANCE: Final = 1e-20
 """Conjugate gradients stop at this relative squared residual."""
 _NATURAL: Final = math.log(10) / ELO_SCALE
-SETTLED_ELO: Final = 1e-7
+CONVERGED_ELO: Final = 1e-7
 SHOWN_DIGITS: Final = 2
 """Ratings are rounded to this many digits, far above any floating-point differences between nodes."""
 
@@ -50,12 +50,12 @@ class Result:
         if self.first == self.second:
             raise ValueError(f"result {self.key}: {self.first} cannot play against itself for a rating")
         if min(self.wins, self.draws, self.losses) < 0 or not self.wins + self.draws + self.losses:
-            raise ValueError(f"result {self.key}: a result has at least one game and no negative counts")
+            raise ValueError(f"result {self.key}: a result must have at least one game and no negative counts")
 
 
 @dataclass(frozen=True, slots=True)
 class Rating:
-    """One model's strength in one configuration; ``error`` is half of its 95 % interval, 0 when pinned."""
+    """One model's rating in one game. ``error`` is half the width of the 95 % interval, or 0 for a fixed rating."""
 
     config: str
     model: str
@@ -69,7 +69,7 @@ class Rating:
 
 
 class _Pair:
-    """All games of two models."""
+    """The total of all games between two models."""
 
     __slots__ = ("games", "points")
 
@@ -80,7 +80,7 @@ class _Pair:
 
 
 def ratings(results: Iterable[Result], anchors: Mapping[str, float] = ANCHORS) -> list[Rating]:
-    """Every model's rating, the strongest of each configuration first."""
+    """Return every model's rating, grouped by config key and strongest first."""
     by_config: dict[str, dict[str, Result]] = defaultdict(dict)
     for result in results:
         known = by_config[result.config].setdefault(result.key, result)
@@ -142,13 +142,13 @@ def _strengths(
     is_free = [model not in anchors for model in models]
     elos = [anchors.get(model, BASE) for model in models]
     likelihood = _log_likelihood(games, is_free, elos)
-    for _ in range(ROUNDS_MAX):
-        slope, weights, priors = _derivatives(games, is_free, elos)
-        step = _newton_step(games, weights, priors, slope, is_free)
+    for _ in range(NEWTON_ITERATIONS_MAX):
+        gradient, weights, priors = _derivatives(games, is_free, elos)
+        step = _newton_step(games, weights, priors, gradient, is_free)
         longest = max(map(abs, step), default=0.0)
         # Backtracking line search, since a step can overshoot where the curve is flat.
         share = min(1.0, ELO_SCALE / longest) if longest else 0.0
-        while share * longest >= SETTLED_ELO:
+        while share * longest >= CONVERGED_ELO:
             tried = [elo + share * each for elo, each in zip(elos, step, strict=True)]
             found = _log_likelihood(games, is_free, tried)
             if found > likelihood:
@@ -186,17 +186,17 @@ def _softplus(elo: float) -> float:
 
 def _derivatives(games: _Games, is_free: list[bool], elos: list[float]) -> tuple[list[float], list[float], list[float]]:
     """Return the gradient by model, and the curvature by pair and by prior."""
-    slope, priors, weights = [0.0] * len(elos), [0.0] * len(elos), []
+    gradient, priors, weights = [0.0] * len(elos), [0.0] * len(elos), []
     for first, second, count, points in games:
-        chance = _win_probability(elos[first] - elos[second])
-        slope[first] += points - count * chance
-        slope[second] -= points - count * chance
-        weights.append(count * chance * (1 - chance) * _NATURAL)
+        probability = _win_probability(elos[first] - elos[second])
+        gradient[first] += points - count * probability
+        gradient[second] -= points - count * probability
+        weights.append(count * probability * (1 - probability) * _NATURAL)
     for number, free in enumerate(is_free):
-        chance = _win_probability(elos[number] - BASE)
-        slope[number] = slope[number] + PRIOR_DRAWS * (0.5 - chance) if free else 0.0
-        priors[number] = PRIOR_DRAWS * chance * (1 - chance) * _NATURAL
-    return slope, weights, priors
+        probability = _win_probability(elos[number] - BASE)
+        gradient[number] = gradient[number] + PRIOR_DRAWS * (0.5 - probability) if free else 0.0
+        priors[number] = PRIOR_DRAWS * probability * (1 - probability) * _NATURAL
+    return gradient, weights, priors
 
 
 def _win_probability(ahead: float) -> float:
@@ -205,32 +205,32 @@ def _win_probability(ahead: float) -> float:
 
 
 def _newton_step(
-    games: _Games, weights: list[float], priors: list[float], slope: list[float], is_free: list[bool]
+    games: _Games, weights: list[float], priors: list[float], gradient: list[float], is_free: list[bool]
 ) -> list[float]:
     """Solve for the Newton step by preconditioned conjugate gradients. Pinned ratings do not move."""
     scale = list(priors)
     for (first, second, _, _), weight in zip(games, weights, strict=True):
         scale[first] += weight
         scale[second] += weight
-    step, left = [0.0] * len(slope), list(slope)
-    near = [each / by for each, by in zip(left, scale, strict=True)]
-    way, size = list(near), _dot(left, near)
-    enough = size * SOLVED_SHARE
-    for _ in range(SOLVING_ROUNDS_MAX):
-        if size <= enough or size == 0.0:
+    step, residual = [0.0] * len(gradient), list(gradient)
+    preconditioned = [each / by for each, by in zip(residual, scale, strict=True)]
+    direction, size = list(preconditioned), _dot(residual, preconditioned)
+    tolerance = size * RESIDUAL_TOLERANCE
+    for _ in range(CG_ITERATIONS_MAX):
+        if size <= tolerance or size == 0.0:
             break
-        pull = [each * by for each, by in zip(way, priors, strict=True)]
+        product = [each * by for each, by in zip(direction, priors, strict=True)]
         for (first, second, _, _), weight in zip(games, weights, strict=True):
-            tension = weight * (way[first] - way[second])
-            pull[first] += tension
-            pull[second] -= tension
-        pull = [each if free else 0.0 for each, free in zip(pull, is_free, strict=True)]
-        share = size / _dot(way, pull)
-        step = [at + share * each for at, each in zip(step, way, strict=True)]
-        left = [at - share * each for at, each in zip(left, pull, strict=True)]
-        near = [each / by for each, by in zip(left, scale, strict=True)]
-        before, size = size, _dot(left, near)
-        way = [each + size / before * at for each, at in zip(near, way, strict=True)]
+            coupling = weight * (direction[first] - direction[second])
+            product[first] += coupling
+            product[second] -= coupling
+        product = [each if free else 0.0 for each, free in zip(product, is_free, strict=True)]
+        share = size / _dot(direction, product)
+        step = [at + share * each for at, each in zip(step, direction, strict=True)]
+        residual = [at - share * each for at, each in zip(residual, product, strict=True)]
+        preconditioned = [each / by for each, by in zip(residual, scale, strict=True)]
+        before, size = size, _dot(residual, preconditioned)
+        direction = [each + size / before * at for each, at in zip(preconditioned, direction, strict=True)]
     return step
 
 
@@ -242,9 +242,9 @@ def _expectation(at: float, games: list[tuple[str, int]], elos: Mapping[str, flo
     """Return the expected points at rating ``at``, and their derivative by Elo."""
     expected, weight = 0.0, 0.0
     for other, count in [*((elos[name], float(count)) for name, count in games), (BASE, PRIOR_DRAWS)]:
-        chance = _win_probability(at - other)
-        expected += count * chance
-        weight += count * chance * (1 - chance)
+        probability = _win_probability(at - other)
+        expected += count * probability
+        weight += count * probability * (1 - probability)
     return expected, weight * _NATURAL
 
 

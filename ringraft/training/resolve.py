@@ -1,7 +1,7 @@
-"""Reads from the cluster what an item leaves open, just before the item runs.
+"""Fills in the fields that an item's config omits, by reading from the cluster just before the item runs.
 
-An item that names only its game trains on the newest games, judges the newest model, or holds a tournament among the
-newest models. Every function here raises ArgumentError and ClientError.
+An item that names only its game trains on the newest games, evaluates the newest model, or holds a tournament among the
+newest models. Every function here can raise ArgumentError and ClientError.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from ringraft.worker.reports import Cluster
 from ringraft.worker.task import ArgumentError
 
 READS_AT_ONCE: Final = 16
-"""Dependencies of a plan that are read concurrently."""
+"""Maximum number of a plan's dependencies that are read concurrently."""
 ROUND_MODELS: Final = 4
-"""The newest models that play in a tournament that names nobody."""
+"""The number of newest models that play in a tournament item without ``seats``."""
 NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or name files"
-NO_MODEL: Final = "no model of {} has been trained: add a training first, or name who plays"
+NO_MODEL: Final = "no model of {} has been trained: add a training item first, or name the players in the config"
 
 Item = Mapping[str, Any]
 
 
 async def plan(cluster: Cluster, item: Item) -> Resolved:
-    """A plan gets the items that it waited for, and the best model."""
+    """Fetch a plan's finished dependencies and the game's best model."""
     config = item.get("config") or {}
     is_registered = config.get("source") == BUNDLE
     if (
         is_registered
         and (await _get(cluster, f"/games/{_key(config, True).rpartition('_')[0]}")).get("source") != BUNDLE
     ):
-        raise ArgumentError(f"game {config['board_type']} was removed: add it again and start anew")
+        raise ArgumentError(f"game {config['board_type']} was removed: run 'ringraft game add DIR' and start again")
     found: dict[str, Any] = {}
     names = item.get("depends_on") or []
     for start in range(0, len(names), READS_AT_ONCE):
@@ -48,18 +48,21 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
 
 
 async def selfplay(cluster: Cluster, item: Item) -> Resolved:
-    """A registered game is played with its best model, unless the item names a model or null."""
+    """Default a registered game's ``model`` to its best model. An explicit null means no model."""
     config = item["config"]
     if "model" not in config and item.get("game"):
-        config = {**config, "model": (await _known(cluster, item)).get("model")}
+        config = {**config, "model": (await _models(cluster, item)).get("model")}
     return Resolved(_without_null(config))
 
 
 async def training(cluster: Cluster, item: Item) -> Resolved:
-    """Without ``files``, a training goes on from the best model with the newest games."""
+    """Default ``files`` to the newest games and ``model`` to the best model.
+
+    A built-in game that lists ``files`` gets no default model.
+    """
     config = item["config"]
     if "files" not in config or ("model" not in config and item.get("game")):
-        known = await _known(cluster, item)
+        known = await _models(cluster, item)
         config = {"files": known.get("files"), "model": known.get("model"), **config}
     if not config["files"]:
         raise ArgumentError(NO_GAMES.format(_key_of(item)))
@@ -67,20 +70,20 @@ async def training(cluster: Cluster, item: Item) -> Resolved:
 
 
 async def evaluation(cluster: Cluster, item: Item) -> Resolved:
-    """The candidate is the newest model, and the opponent is the best one, unless the item names them."""
+    """Default the candidate to the newest model, and the opponent to the best model."""
     config = item["config"]
     if "candidate" in config and "opponent" in config:
         return Resolved(config)
-    known = await _known(cluster, item)
+    known = await _models(cluster, item)
     newest_first = [*reversed(known.get("trained", ())), known.get("model")]
     candidate = config.get("candidate") or next(filter(None, newest_first), None)
     if candidate is None:
         raise ArgumentError(NO_MODEL.format(_key_of(item)))
-    # When the newest model is the best, it plays the one before it. A first model plays the game's first agent.
+    # If the newest model is the best, it plays the previous model. The first model plays the game's first agent.
     rivals = (known.get("model"), *newest_first, *await _baselines(cluster, item))
     opponent = config.get("opponent") or next((each for each in rivals if each and each != candidate), None)
     if opponent is None:
-        raise ArgumentError(f"{candidate} has no opponent: name an opponent")
+        raise ArgumentError(f"there is no default opponent for {candidate}: set opponent in the config")
     return Resolved({**config, "candidate": candidate, "opponent": opponent})
 
 
@@ -89,14 +92,16 @@ async def tournament(cluster: Cluster, item: Item) -> Resolved:
     config = item["config"]
     if "seats" in config:
         return Resolved(config)
-    known = await _known(cluster, item)
+    known = await _models(cluster, item)
     models = [each for each in (*known.get("trained", ())[-ROUND_MODELS:], known.get("model")) if each]
     if not models:
         raise ArgumentError(NO_MODEL.format(_key_of(item)))
     agents, players = list(dict.fromkeys(models)), players_of(_key_of(item))
     agents += (await _baselines(cluster, item))[: max(0, players - len(agents))]
     if len(agents) < players:
-        raise ArgumentError(f"{len(agents)} models and agents are too few for {players} players: train more first")
+        raise ArgumentError(
+            f"{len(agents)} models and agents are too few for {players} players: train more models first"
+        )
     fields = {**config, "planner": "tournament", "agents": agents, "requirements": item.get("requirements")}
     name = f"tournament-{item['lease']['token']:x}"
     then = plan_item(name, name, _without_null(fields | {"source": BUNDLE if item.get("game") else None}))
@@ -104,14 +109,14 @@ async def tournament(cluster: Cluster, item: Item) -> Resolved:
 
 
 def _without_null(config: Mapping[str, Any]) -> dict[str, Any]:
-    """``model: null`` asks for no model, which a program is told by its absence. ``judge: null`` has a meaning."""
+    """Drop null fields, since executors read a missing ``model`` as no model. Keep ``judge``, where null means off."""
     return {name: value for name, value in config.items() if value is not None or name == "judge"}
 
 
 def _key(config: Mapping[str, Any], is_registered: bool) -> str:
     key = class_key(config, is_registered=is_registered)
     if not key:
-        raise ArgumentError(f"board_type {config.get('board_type')!r} names no game")
+        raise ArgumentError(f"board_type {config.get('board_type')!r} is not a valid game")
     return key
 
 
@@ -119,8 +124,8 @@ def _key_of(item: Item) -> str:
     return _key(item["config"], bool(item.get("game")))
 
 
-async def _known(cluster: Cluster, item: Item) -> Mapping[str, Any]:
-    """The models and the newest games of the item's config; empty before its first games."""
+async def _models(cluster: Cluster, item: Item) -> Mapping[str, Any]:
+    """Fetch the models and the newest self-play files of the item's game. Empty before its first self-play."""
     return await _get(cluster, f"/models/{_key_of(item)}")
 
 
@@ -132,7 +137,7 @@ async def _baselines(cluster: Cluster, item: Item) -> list[str]:
 
 
 async def _get(cluster: Cluster, path: str) -> Mapping[str, Any]:
-    """The answer, or nothing for 404."""
+    """GET ``path`` from the cluster. Return an empty mapping for a 404."""
     try:
         found: Mapping[str, Any] = await cluster.get(path)
     except ApiError as error:

@@ -1,7 +1,7 @@
-"""Game results: the config, the agents and the outcome of rated games.
+"""Game results for the ratings: the game, the agents and the outcome.
 
-A result is a pure function of one finished item, so every voter that has the item has the result. Of two results with
-one key, the one that finished earlier counts.
+A result is a pure function of one finished item, so every voter that has the item has the result. If two results have
+the same key, the one that finished earlier counts.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class GameResult:
     """The game and number of players, such as ``hex8_2p``."""
     work_id: str
     source: str
-    """The type of the item."""
+    """The item's work type."""
     at_wall_ms: int
     agents: tuple[str, ...]
     counts: tuple[int, int, int] | None = None
@@ -69,7 +69,7 @@ class GameResult:
 
     @property
     def pair(self) -> tuple[int, int, int] | None:
-        """Wins, draws and losses of the first of two; None for more players."""
+        """The first agent's wins, draws and losses, or None for more than two players."""
         if self.points is None or len(self.points) != 2:
             return self.counts if self.players == 2 else None
         first, second = self.points
@@ -176,7 +176,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         names = config.get("seats")
         row["points"] = reported.get("points")
     else:
-        # An item that names only its game gets its players at start, and reports them in its result.
+        # If the config omits the players, they are chosen when the item starts and reported in its result.
         names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
         row["counts"] = [reported.get(each) for each in ("wins", "draws", "losses")]
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):

@@ -33,7 +33,7 @@ TEMPERATURE_MOVES: Final = 8
 """Opening moves are sampled by visit count, so that games differ. Later moves take the most visited action."""
 PROGRESS_EVERY_S: Final = 0.5
 RESULT_MOVES_MAX: Final = 6000
-"""Maximum moves listed in the result. A longer item has them only in its file (``action``, ``game``)."""
+"""Maximum moves listed in the result. Beyond that, the moves are only in the NPZ file (``action``, ``game``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """Build it from a validated config. Raises ArgumentError."""
+        """Parse an item's validated config. Raises ArgumentError."""
         found = board_of(config)
         return cls(
             found,
@@ -119,14 +119,14 @@ def run(task: Task) -> Outcome:
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{task.work_id}.npz"
     write(path, record.arrays(return_scale(game)))
-    kept = artifact(path)
-    return Outcome(result(plan, record, kept), (kept,))
+    stored = artifact(path)
+    return Outcome(result(plan, record, stored), (stored,))
 
 
 def play(game: Any, plan: Plan, number: int, record: Record, network: Network | None = None) -> None:
     """Play one game to its end and append it to ``record``."""
     seed = derived_seed(plan.seed, number)
-    draws = random.Random(seed)
+    rng = random.Random(seed)
     players = [player(game, plan, derived_seed(seed, p), network) for p in range(game.num_players())]
     shape = game.observation_tensor_shape()
     state = game.new_initial_state()
@@ -134,9 +134,9 @@ def play(game: Any, plan: Plan, number: int, record: Record, network: Network | 
     while not state.is_terminal():
         if state.is_chance_node():
             outcomes = state.chance_outcomes()
-            action = drawn(draws, [a for a, _ in outcomes], [p for _, p in outcomes])
+            action = sample_action(rng, [a for a, _ in outcomes], [p for _, p in outcomes])
         else:
-            action = decide(state, players, plan, draws, record, shape, number)
+            action = decide(state, players, plan, rng, record, shape, number)
         history.append(action)
         state.apply_action(action)
     record.returns.append(state.returns())
@@ -145,7 +145,7 @@ def play(game: Any, plan: Plan, number: int, record: Record, network: Network | 
 
 
 def decide(
-    state: Any, players: list[Any], plan: Plan, draws: random.Random, record: Record, shape: list[int], number: int
+    state: Any, players: list[Any], plan: Plan, rng: random.Random, record: Record, shape: list[int], number: int
 ) -> int:
     """Search a position, record it, and choose the move."""
     mover = state.current_player()
@@ -154,18 +154,18 @@ def decide(
     actions = [action for action, _ in visited]
     counts = [count for _, count in visited]
     if state.move_number() < plan.temperature_moves and sum(counts):
-        chosen = drawn(draws, actions, [float(count) for count in counts])
+        chosen = sample_action(rng, actions, [float(count) for count in counts])
     else:
         chosen = max(visited, key=lambda each: (each[1], -each[0]))[0]
     size = state.num_distinct_actions()
     visits = np.zeros(size, dtype=np.float32)
-    # A forced move may end the search before any visit; then it has all the weight.
+    # A forced move may end the search before any visit. That move then gets probability 1.
     visits[actions] = np.asarray(counts, dtype=np.float32) / sum(counts) if sum(counts) else 1 / len(counts)
     legal = np.zeros(size, dtype=np.bool_)
     legal[state.legal_actions()] = True
-    seen = np.asarray(state.observation_tensor(mover), dtype=np.float32).reshape(shape)
-    small = seen.clip(0, 255).astype(np.uint8)
-    record.observation.append(small if np.array_equal(small, seen) else seen)
+    observation = np.asarray(state.observation_tensor(mover), dtype=np.float32).reshape(shape)
+    small = observation.clip(0, 255).astype(np.uint8)
+    record.observation.append(small if np.array_equal(small, observation) else observation)
     record.visits.append(visits)
     record.legal.append(legal)
     record.action.append(chosen)
@@ -175,15 +175,15 @@ def decide(
 
 
 def player(game: Any, plan: Plan, seed: int, network: Network | None) -> Any:
-    """A tree search player whose every random choice follows from ``seed``."""
+    """Create an MCTS player whose random choices are all determined by ``seed``."""
     if network is None:
         return search_by_rollouts(game, plan.simulations, plan.uct_c, seed)
     return search_by_network(game, network, plan.simulations, plan.uct_c, seed, explores=True)
 
 
-def drawn(draws: random.Random, actions: list[int], weights: list[float]) -> int:
+def sample_action(rng: random.Random, actions: list[int], weights: list[float]) -> int:
     """Sample one of ``actions`` by ``weights``, using exactly one random number."""
-    at = draws.random() * sum(weights)
+    at = rng.random() * sum(weights)
     for action, weight in zip(actions, weights, strict=True):
         at -= weight
         if at < 0:
@@ -198,7 +198,7 @@ def write(path: Path, arrays: Mapping[str, npt.NDArray[Any]]) -> None:
     write_durably(path, buffer.getbuffer())
 
 
-def result(plan: Plan, record: Record, kept: Mapping[str, Any]) -> dict[str, Any]:
+def result(plan: Plan, record: Record, stored: Mapping[str, Any]) -> dict[str, Any]:
     """Build the item's result. ``winners`` has each game's winning player, or -1 for a draw."""
     listed = sum(map(len, record.history)) <= RESULT_MOVES_MAX
     return {
@@ -213,8 +213,8 @@ def result(plan: Plan, record: Record, kept: Mapping[str, Any]) -> dict[str, Any
         "winners": [winner(returns) for returns in record.returns],
         "lengths": [len(actions) for actions in record.history],
         "seeds": record.seeds,
-        "file": kept["path"],
-        "sha256": kept["sha256"],
+        "file": stored["path"],
+        "sha256": stored["sha256"],
     }
 
 

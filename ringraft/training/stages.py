@@ -12,16 +12,16 @@ from ringraft.training.boards import ANY_AGENT, BOARD, PARAMS, PLAYERS
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One work type of a game."""
+    """The entry point and config schemas of one work type of a game."""
 
     entry_point: str
-    """The function that runs it for a built-in game."""
+    """The function that runs the work type for a built-in game."""
     arguments: Object
-    """The config of an item of a built-in game."""
+    """The config schema for a built-in game."""
     bundle_arguments: Object
-    """The config of an item of a registered game."""
+    """The config schema for a registered game."""
     inputs: tuple[str, ...]
-    """The arguments that name files."""
+    """The config fields that name input files."""
 
 
 def _stage(entry_point: str, arguments: Object, inputs: tuple[str, ...], *shared: str, **own: Field) -> Stage:
@@ -46,4 +46,4 @@ STAGES: Final = {
         weights=Field(Array(Number(-1e300, 1e300), 4096, 1), required=True),
     ),
 }  # fmt: skip
-"""By work type."""
+"""The stages by work type."""

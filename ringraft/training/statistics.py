@@ -21,7 +21,7 @@ ELO_SHOWN_MAX: Final = 1200.0
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """Games of one side against another."""
+    """One side's wins, draws and losses against another."""
 
     wins: int = 0
     draws: int = 0
@@ -70,7 +70,7 @@ def wilson(tally: Tally, z: float = Z_95) -> Interval:
 
 
 def elo_of(score: float, players: int = 2) -> float:
-    """The Elo difference at which ``score`` is expected; within ±``ELO_SHOWN_MAX``."""
+    """Return the Elo difference at which ``score`` is expected, clamped to ±``ELO_SHOWN_MAX``."""
     if score <= 0:
         return -ELO_SHOWN_MAX
     if score >= 1:
@@ -90,7 +90,7 @@ def expected_score(difference: float, players: int = 2) -> float:
 
 
 def elo(tally: Tally, players: int = 2) -> Interval:
-    """The Elo difference with its error bars: Wilson's interval on the Elo scale."""
+    """Return the Elo difference with its confidence interval: Wilson's interval on the Elo scale."""
     found = wilson(tally)
     return Interval(*(elo_of(score, players) for score in (found.value, found.low, found.high)))
 
@@ -122,7 +122,7 @@ class Sprt:
             raise ValueError(f"elo0 {self.elo0} must be below elo1 {self.elo1}")
         for name, value in (("alpha", self.alpha), ("beta", self.beta)):
             if not 0 < value < 0.5:
-                raise ValueError(f"{name} {value} is a probability between 0 and 0.5")
+                raise ValueError(f"{name} {value} must be a probability between 0 and 0.5")
 
     @property
     def bounds(self) -> tuple[float, float]:

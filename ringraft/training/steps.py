@@ -18,9 +18,9 @@ from ringraft.worker.task import ArgumentError
 WORK_TYPE: Final = "plan"
 STEPS_MAX: Final = 1000
 """Maximum items that one step adds. A larger plan proceeds in rounds."""
-CARRIED: Final = "optimiser"
+OPTIMISER_FIELD: Final = "optimiser"
 """The config field that is passed between steps as a file. The log has its hash, and the planner sees its content."""
-CARRIED_BYTES_MAX: Final = 1 << 24
+OPTIMISER_BYTES_MAX: Final = 1 << 24
 ERROR_CHARS_MAX: Final = 1000
 """Maximum length of an item's error in a plan's result."""
 TALLY: Final = "wins, draws and losses in its result"
@@ -38,7 +38,7 @@ class FinishedItem:
 
     @property
     def tally(self) -> Tally | None:
-        """The games of a completed evaluation; None when its result does not count them."""
+        """The wins, draws and losses of a completed evaluation, or None if its result lacks them."""
         counts: list[Any] = [self.reported.get(name) for name in ("wins", "draws", "losses")]
         return Tally(*counts) if all(type(count) is int and count >= 0 for count in counts) else None
 
@@ -51,11 +51,11 @@ class FinishedItem:
         """Explain why the item did not produce what the planner ``expected``."""
         if self.state == "COMPLETED":
             return f"it completed without {expected}"
-        return (self.error or f"it is {self.state}")[:ERROR_CHARS_MAX]
+        return (self.error or f"its state is {self.state}")[:ERROR_CHARS_MAX]
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> FinishedItem:
-        """Build it from an item in the API's format."""
+        """Convert an item in the API's format."""
         return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"), item.get("config"))
 
 
@@ -83,7 +83,8 @@ def check_step(parts: int, games: int, games_per_item: int) -> None:
     items = parts * -(-games // games_per_item)
     if items > STEPS_MAX:
         raise ArgumentError(
-            f"games_per_item {games_per_item} makes {items} items at once, the limit is {STEPS_MAX}; raise it"
+            f"games_per_item {games_per_item} makes {items} items at once, the limit is {STEPS_MAX}; "
+            "raise games_per_item"
         )
 
 

@@ -29,12 +29,12 @@ from ringraft.worker.task import ArgumentError
 
 BOARD_DEFAULT: Final = "hex8"
 REPLAYS: Final = 2
-"""Replays of a failed match, each with all the attempts of an item."""
+"""Maximum replays of a failed match. Each replay is a new item with its own attempts."""
 CYCLES_MAX: Final = 100
-MATCHES_OF_STEP: Final = 500
+MATCHES_PER_STEP: Final = 500
 FEW_PLAYERS: Final = 4
 MATCHES_MAX: Final = 5000
-"""Maximum matches, because all results are stored in the plan's config. Half as many above ``FEW_PLAYERS``."""
+"""Maximum matches, because all results are stored in the plan's config. Halved above ``FEW_PLAYERS`` players."""
 
 BODY: Final = Object(
     {
@@ -50,17 +50,17 @@ BODY: Final = Object(
         ),
         "format": Field(
             Choice(("round_robin", "swiss")),
-            "round_robin when left out; swiss pairs neighbours in the standings.",
+            "The pairing system; round_robin when left out. swiss pairs neighbours in the standings.",
             refers=True,
         ),
         "cycles": Field(
-            Integer(1, CYCLES_MAX), "Meetings of each group in each seating; 1 when left out.", refers=True
+            Integer(1, CYCLES_MAX), "Number of times that the round robin is played; 1 when left out.", refers=True
         ),
         "rounds": Field(Integer(1, AGENTS_MAX), "Rounds of a Swiss tournament; by default enough to find one winner."),
         "simulations": Field(
             Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
     }
 )
 """The body of ``/tournament/start``."""
@@ -80,10 +80,10 @@ class Tournament:
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Tournament:
-        """Build it from a validated body. Raises ArgumentError."""
+        """Parse a validated request body. Raises ArgumentError."""
         game = Game.of(config, BOARD_DEFAULT)
         agents = tuple(config["agents"])
-        made = cls(
+        tournament = cls(
             game,
             agents,
             config.get("format", "round_robin") == "swiss",
@@ -95,12 +95,12 @@ class Tournament:
         try:
             check(agents, game.players)
             most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
-            if made.matches > most:
+            if tournament.matches > most:
                 fix = "use fewer cycles or agents, or format=swiss"
-                raise ArgumentError(f"this makes {made.matches} matches, the limit is {most}; {fix}")
+                raise ArgumentError(f"the tournament has {tournament.matches} matches, the limit is {most}; {fix}")
         except ValueError as fault:
             raise ArgumentError(f"agents: {fault}") from fault
-        return made
+        return tournament
 
     @property
     def players(self) -> int:
@@ -164,7 +164,7 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedI
 
 
 def _schedule(tournament: Tournament, config: Mapping[str, Any]) -> dict[int, Match]:
-    """Every match that is known by now, by number."""
+    """Return the matches that are scheduled so far, by number."""
     if not tournament.is_swiss:
         return {match.number: match for match in round_robin(tournament.agents, tournament.players, tournament.cycles)}
     return {
@@ -183,7 +183,7 @@ def _next(
             return []
         return swiss_round(tournament.agents, played, rounds, len(schedule), tournament.players)
     known = {each.match.number for each in played} | given_up
-    return [match for match in schedule.values() if match.number not in known][:MATCHES_OF_STEP]
+    return [match for match in schedule.values() if match.number not in known][:MATCHES_PER_STEP]
 
 
 def _results(

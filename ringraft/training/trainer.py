@@ -49,11 +49,11 @@ HELD_OUT: Final = 20
 LOSSES_SHOWN: Final = 200
 MISSING_SHOWN: Final = 100
 CHECKPOINTS_KEPT: Final = 3
-"""The newest checkpoint, and those that may still be in transfer."""
+"""Checkpoints that are always kept: the newest, and earlier ones that other nodes may still be downloading."""
 CHECKPOINT_S: Final = 60.0
-"""Minimum lifetime of a checkpoint. For two lease renewals it may be the newest that the cluster knows."""
+"""Minimum lifetime of a checkpoint. The cluster may take two lease renewals to learn of a newer one."""
 CHECKPOINTS_MAX: Final = 64
-"""Maximum checkpoints of any age. Such short epochs are cheap to repeat."""
+"""Maximum checkpoints kept, regardless of age. Epochs short enough to reach this limit are cheap to repeat."""
 CONTENT: Final = re.compile(r"[0-9a-f]{64}\Z")
 
 
@@ -74,7 +74,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """Build it from a validated config. Raises ArgumentError."""
+        """Parse an item's validated config. Raises ArgumentError."""
         found = board_of(config)
         first, second = config.get("hidden", HIDDEN)
         return cls(
@@ -113,7 +113,7 @@ class Positions:
 
 
 def run(task: Task) -> Outcome:
-    """The executor of ``training``."""
+    """The executor of ``training``: trains the built-in network and writes a checkpoint after each epoch."""
     plan = Plan.of(task.work_id, task.config)
     missing = [sha256 for sha256 in plan.files if not task.has(sha256)]
     if len(missing) < len(plan.files):
@@ -122,18 +122,18 @@ def run(task: Task) -> Outcome:
     directory = task.output_dir / plan.board.config
     directory.mkdir(parents=True, exist_ok=True)
     network, adam, losses = begin(plan, task, positions)
-    learner = learner_for(network, adam, is_plain=plan.engine == "numpy")
+    learner = learner_for(network, adam, force_numpy=plan.engine == "numpy")
     rows = np.arange(len(positions))
     held_out = rows[rows % HELD_OUT == 0] if len(rows) >= 2 * HELD_OUT else rows
-    learned = rows[rows % HELD_OUT != 0] if len(rows) >= 2 * HELD_OUT else rows
+    training_rows = rows[rows % HELD_OUT != 0] if len(rows) >= 2 * HELD_OUT else rows
     checkpoints: list[tuple[str, float]] = []
     for epoch in range(len(losses), plan.epochs):
-        learner.epoch(batches(plan, positions, learned, epoch))
+        learner.epoch(batches(plan, positions, training_rows, epoch))
         loss = network.loss(*positions.take(held_out))
         losses.append(loss)
         print(f"epoch {epoch + 1} of {plan.epochs}: policy loss {loss.policy:.5f}, value loss {loss.value:.5f}")
-        kept = checkpoint(directory / f"{task.work_id}.checkpoint.npz", network, adam, losses, plan.seed)
-        checkpoints.append((task.keep(kept), time.monotonic()))
+        checkpoint_path = checkpoint(directory / f"{task.work_id}.checkpoint.npz", network, adam, losses, plan.seed)
+        checkpoints.append((task.keep(checkpoint_path), time.monotonic()))
         old_s = time.monotonic() - CHECKPOINT_S
         while len(checkpoints) > (CHECKPOINTS_KEPT if checkpoints[0][1] < old_s else CHECKPOINTS_MAX):
             task.forget(checkpoints.pop(0)[0])
@@ -152,12 +152,15 @@ def run(task: Task) -> Outcome:
     model = artifact(path)
     for name, _ in checkpoints[:-CHECKPOINTS_KEPT]:
         task.forget(name)
-    made = {**result(plan, positions, losses, adam, model, missing), "engine": learner.name}
-    return Outcome(made, (model,), then=judging_plan(task, made["model"]))
+    summary = {**result(plan, positions, losses, adam, model, missing), "engine": learner.name}
+    return Outcome(summary, (model,), then=gauntlet_plan(task, summary["model"]))
 
 
-def judging_plan(task: Task, model: str) -> dict[str, Any] | None:
-    """The plan that judges the model. Voters of command version 6 add it for any trainer; older ones do not."""
+def gauntlet_plan(task: Task, model: str) -> dict[str, Any] | None:
+    """Return the gauntlet plan that tests the new model, or None.
+
+    From command version 6, voters add this plan for any trainer. Older voters do not.
+    """
     fields = judgement(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
     if fields is None:
         return None
@@ -178,10 +181,10 @@ def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, 
     """Return the starting point: the last checkpoint if it is available, else the given model, else a new network."""
     size, players = positions.observation.shape[1], plan.board.players
     shape = Shape(plan.board.variant, players, size * players, positions.policy.shape[1], plan.hidden)
-    said = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
-    if isinstance(said, str) and CONTENT.match(said):
+    sha256 = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
+    if isinstance(sha256, str) and CONTENT.match(sha256):
         try:
-            return resume(task.file(said), plan)
+            return resume(task.file(sha256), plan)
         except (FileMissing, FileDamaged) as fault:
             print(f"cannot resume, starting over: {fault}")
     network = load_for(plan.board, task.file(plan.model)) if plan.model is not None else Network.fresh(shape, plan.seed)
@@ -193,7 +196,7 @@ def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, 
 def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], seed: int) -> Path:
     """Write a checkpoint durably."""
     shape = network.shape
-    about = {
+    metadata = {
         "board": shape.board,
         "players": shape.players,
         "inputs": shape.inputs,
@@ -206,33 +209,33 @@ def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], see
     arrays = dict(network.weights)
     arrays |= {f"mean_{name}": array for name, array in adam.mean.items()}
     arrays |= {f"square_{name}": array for name, array in adam.square.items()}
-    write_durably(path, pack(about, arrays))
+    write_durably(path, pack(metadata, arrays))
     return path
 
 
 def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
     """Load a checkpoint of this training. Raises FileDamaged."""
-    about, arrays = unpack(path)
+    metadata, arrays = unpack(path)
     try:
         shape = Shape(
-            str(about["board"]), int(about["players"]), int(about["inputs"]), int(about["actions"]),
-            (int(about["hidden"][0]), int(about["hidden"][1])),
+            str(metadata["board"]), int(metadata["players"]), int(metadata["inputs"]), int(metadata["actions"]),
+            (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
         )  # fmt: skip
-        if (about["seed"], shape.board) != (plan.seed, plan.board.variant):
+        if (metadata["seed"], shape.board) != (plan.seed, plan.board.variant):
             raise FileDamaged(f"checkpoint {path.name} belongs to another training")
         network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)
-        adam.steps = int(about["steps"])
+        adam.steps = int(metadata["steps"])
         adam.mean = {name: arrays[f"mean_{name}"] for name in shape.layers()}
         adam.square = {name: arrays[f"square_{name}"] for name in shape.layers()}
-        losses = [Loss(float(policy), float(value)) for policy, value in about["losses"]]
+        losses = [Loss(float(policy), float(value)) for policy, value in metadata["losses"]]
     except (KeyError, TypeError, ValueError, IndexError) as fault:
         raise FileDamaged(f"{path.name} is not a checkpoint: {fault!r}") from fault
     return network, adam, losses
 
 
 def load(plan: Plan, task: Task) -> Positions:
-    """The newest positions of the item's files. Raises FileMissing, FileDamaged."""
+    """Load the newest positions from the item's files. Raises FileMissing, FileDamaged."""
     parts: list[Positions] = []
     positions = 0
     for path in reversed([task.file(sha256) for sha256 in plan.files]):
@@ -248,7 +251,7 @@ def read(of: Board, path: Path) -> Positions:
     """Read the positions of one self-play file. Raises FileDamaged, also if the file is from another game."""
     game = load_game(of)
     arrays = read_arrays(path)
-    # Files of release 0.1 have the game's own returns.
+    # Files written by release 0.1 have unscaled returns.
     scale = 1.0 if "return_scale" in arrays else return_scale(game)
     try:
         count = len(arrays["player"])
@@ -264,7 +267,9 @@ def read(of: Board, path: Path) -> Positions:
         raise FileDamaged(f"file {path.name} holds no games: {fault!r}") from fault
     wanted = (game.observation_tensor_size(), game.num_distinct_actions(), of.players)
     if shapes != wanted or found.legal.shape != found.policy.shape or not 0 <= found.player.max() < of.players:
-        raise FileDamaged(f"file {path.name} is not from {of.name}: {shapes} where {wanted} is expected")
+        raise FileDamaged(
+            f"file {path.name} is not from {of.name}: its (inputs, actions, players) are {shapes}, not {wanted}"
+        )
     return found
 
 

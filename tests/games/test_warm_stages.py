@@ -8,7 +8,7 @@ import pytest
 
 from ringraft.base.endings import ProgramFailed, WrongResult
 from ringraft.games import check, manifest, stage
-from ringraft.games.resident import Resident
+from ringraft.games.warm import WarmCommand
 from ringraft.worker.task import Task
 
 PROGRAM = """
@@ -38,8 +38,8 @@ def write_game(directory, *arguments):
 
 @pytest.fixture
 def play(tmp_path, tmp_path_factory, monkeypatch):
-    resident = Resident()
-    monkeypatch.setattr(stage, "_resident", resident)
+    warm_command = WarmCommand()
+    monkeypatch.setattr(stage, "_warm_command", warm_command)
 
     def run(model=A, how="play", arguments=()):
         root = tmp_path_factory.mktemp("item")
@@ -54,7 +54,7 @@ def play(tmp_path, tmp_path_factory, monkeypatch):
         return result
 
     yield run
-    resident.close()
+    warm_command.close()
 
 
 def test_items_share_the_command_and_a_model_keeps_its_path(play, capfd):

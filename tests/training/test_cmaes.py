@@ -14,7 +14,7 @@ import pytest
 from ringraft.base.schema import Checker
 from ringraft.data.store import Store
 from ringraft.training import cmaes, planning
-from ringraft.training.steps import CARRIED, FinishedItem, plan_item
+from ringraft.training.steps import OPTIMISER_FIELD, FinishedItem, plan_item
 from ringraft.worker.task import SURROUNDINGS_FILE, FileMissing, Task
 from tests.training.queue_model import PlanQueue
 
@@ -135,7 +135,9 @@ def test_the_optimiser_goes_from_step_to_step_as_a_file(tmp_path: Path) -> None:
         outcome = planning.run(Task("one", "plan", 1, asked, scratch, output, store.root))
         assert outcome.then is not None and inline.then is not None
         (made,) = outcome.artifacts
-        assert outcome.then["config"] == {**inline.then["config"], CARRIED: made["sha256"]}, "again the same name"
+        assert outcome.then["config"] == {**inline.then["config"], OPTIMISER_FIELD: made["sha256"]}, (
+            "again the same name"
+        )
 
     done = {item["work_id"]: {"state": "COMPLETED", "result": near(item).result} for item in outcome.spawn}
     (scratch / SURROUNDINGS_FILE).write_text(json.dumps({"dependencies": done}))

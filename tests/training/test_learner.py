@@ -43,11 +43,11 @@ def fresh() -> tuple[Network, Adam]:
 
 def test_without_the_extra_numpy_learns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(learner, "has_torch", lambda: False)
-    assert learner_for(*fresh(), is_plain=False).name == "numpy"
+    assert learner_for(*fresh(), force_numpy=False).name == "numpy"
 
 
 def test_numpy_learns_where_the_item_says_so(tmp_path: Path) -> None:
-    assert learner_for(*fresh(), is_plain=True).name == "numpy"
+    assert learner_for(*fresh(), force_numpy=True).name == "numpy"
     bench = Bench(tmp_path)
     result = bench.run("training", board_type="hex5", files=[games(bench, count=2)], epochs=1, engine="numpy").result
     assert result["engine"] == "numpy"

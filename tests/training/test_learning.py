@@ -164,7 +164,7 @@ def test_what_is_missing_or_of_another_game_is_said(bench: Bench, tmp_path: Path
         bench.run("selfplay", board_type="hex5", model=noise)
     hex5 = games(bench)
     model = bench.run("training", board_type="hex5", files=[hex5], epochs=1).result["model"]
-    with pytest.raises(FileDamaged, match="plays hex5, not connect_four"):
+    with pytest.raises(FileDamaged, match="is a model for hex5, not connect_four"):
         bench.run("selfplay", board_type="connect_four", model=model)
 
 
@@ -243,7 +243,9 @@ def test_a_model_file_comes_back_as_it_was(tmp_path: Path) -> None:
 
 def test_a_campaigns_model_is_judged_unless_it_says_no(tmp_path: Path) -> None:
     def follows(campaign: str | None, **config: Any) -> Any:
-        return trainer.judging_plan(Task("one", "training", 1, config, tmp_path, tmp_path, campaign=campaign), "0" * 64)
+        return trainer.gauntlet_plan(
+            Task("one", "training", 1, config, tmp_path, tmp_path, campaign=campaign), "0" * 64
+        )
 
     assert follows(None) is None
     assert follows(None, judge={})["config"] == follows("c1")["config"]

@@ -10,7 +10,7 @@ from ringraft.worker.task import ArgumentError, Task
 
 
 def test_the_catalog_is_what_the_installed_openspiel_says():
-    found = openspiel.survey()
+    found = openspiel.build_catalog()
     for name in found.keys() & openspiel.catalog().keys():
         known = openspiel.catalog()[name]
         assert found[name] == (known if isinstance(known, str) else {**found[name], "players": list(known.players)})
@@ -51,7 +51,7 @@ def test_the_parameters_of_a_registered_game_are_no_part_of_its_config():
         ("go", None, {"boardsize": 9}, "did you mean 'board_size'"),
         ("go", None, {"board_size": "nine"}, "the type of its default, 19"),
         ("chess", None, {"chess960": 1}, "the type of its default, False"),
-        ("nim", None, {"pile_sizes": "1),x=(2"}, "takes none of"),
+        ("nim", None, {"pile_sizes": "1),x=(2"}, "does not allow"),
         ("hex8", None, {"board_size": 9}, "use board_type hex"),
     ],
 )
@@ -60,7 +60,7 @@ def test_what_cannot_be_played_is_refused_with_the_reason(name, players, params,
 
 
 def test_a_value_that_openspiel_refuses_is_a_bad_argument():
-    with pytest.raises(ArgumentError, match="OpenSpiel refuses go"):
+    with pytest.raises(ArgumentError, match="OpenSpiel cannot load go"):
         load_game(board("go", None, {"board_size": 99}))
 
 

@@ -93,7 +93,7 @@ def test_equals_share_a_rank() -> None:
 
 
 def test_all_faults_at_once() -> None:
-    with pytest.raises(ValueError, match=r"players 9 must be from 2 to 8; 65 agents .* named twice: a00"):
+    with pytest.raises(ValueError, match=r"players is 9, but must be from 2 to 8; 65 agents .* named twice: a00"):
         round_robin([*agents(64), "a00"], 9)
     with pytest.raises(ValueError, match="2 agents are too few for 3 players"):
         round_robin(agents(2), 3)

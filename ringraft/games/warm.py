@@ -23,14 +23,14 @@ from ringraft.worker.answers import Answers, interpret, unread_bytes
 from ringraft.worker.workdir import copy_file
 
 MODELS_MAX: Final = 16
-"""The models that keep their path. A game of eight players needs eight at once."""
+"""Maximum number of models that are kept at a stable path. A game of eight players needs eight at once."""
 EXIT_S: Final = 1.0
 DRAIN_READS_MAX: Final = 16
 ITEM_PATHS: Final = ("progress_file", "metrics_file", "checkpoint_dir")
-"""Each is a field of the line, in place of the variable ``RINGRAFT_<NAME>``."""
+"""Per-item paths. A warm command gets them as fields of the JSON line instead of as ``RINGRAFT_<NAME>`` variables."""
 
 
-class Resident:
+class WarmCommand:
     """Keeps one command running between calls, and restarts it when its arguments change or it has exited."""
 
     def __init__(self) -> None:
@@ -39,10 +39,10 @@ class Resident:
         self._has_own_group = False
         self._directory: Path | None = None
         self._models: dict[str, Path] = {}
-        """The least recently used first."""
+        """The copies of models by SHA-256, least recently used first."""
 
     def model(self, sha256: str, staged: Path) -> Path:
-        """A copy of a model whose path stays the same between items, so that the command can cache it by path."""
+        """Return a copy of a model at a path that is stable across items, so that the command can cache it by path."""
         if (path := self._models.pop(sha256, None)) is None:
             self._directory = self._directory or Path(tempfile.mkdtemp(prefix="models-"))
             path = self._directory / sha256 / staged.name
@@ -71,13 +71,13 @@ class Resident:
             while True:
                 is_reused = self._process is not None
                 process = self._process or self._start(name, command, directory, variables, host)
-                if signals:  # It came before there was a child to get it.
+                if signals:  # SIGTERM arrived before the child started.
                     process.terminate()
                 exchange = _Exchange(process, line, host)
                 exchange.run(name, signals)
                 if exchange.answers.found or signals or not is_reused or not exchange.is_unread:
                     break
-                self._stop()  # It had exited before it read this item.
+                self._stop()  # The process exited before it read this item, so start a new one.
         found = exchange.answers.found
         if signals or not found:
             self._stop()
@@ -121,7 +121,7 @@ class Resident:
 
 
 class _Exchange:
-    """Writes one line to a process, and passes its output on until it answers or exits."""
+    """Writes one line to a process, and forwards its output until it answers or exits."""
 
     def __init__(self, process: subprocess.Popen[bytes], line: bytes, host: Host) -> None:
         self._process = process
@@ -129,11 +129,11 @@ class _Exchange:
         self._host = host
         self._text = Lines()
         self._sent = 0
-        self.answers = Answers(lambda data: self._pass_on(host.stdout, data))
+        self.answers = Answers(lambda data: self._forward(host.stdout, data))
 
     @property
     def is_unread(self) -> bool:
-        """Whether the process has read nothing of the line."""
+        """True if the process has not read any of the line."""
         return self._process.stdin is not None and unread_bytes(self._process.stdin.fileno()) >= self._sent
 
     @property
@@ -142,16 +142,16 @@ class _Exchange:
         return self._text.last.decode(errors="replace")[: child.LAST_LINE_CHARS_MAX]
 
     def run(self, name: str, signals: Sequence[int]) -> None:
-        """Raises ProgramFailed after the host's time-out."""
+        """Send the line and wait until the process answers or exits. Raises ProgramFailed after ``host.timeout_s``."""
         process, timeout_at = self._process, time.monotonic() + (self._host.timeout_s or math.inf)
         assert process.stdin is not None and process.stdout is not None and process.stderr is not None
         os.set_blocking(process.stdin.fileno(), False)
         with selectors.DefaultSelector() as selector:
             selector.register(process.stdin, selectors.EVENT_WRITE)
             selector.register(process.stdout, selectors.EVENT_READ, self.answers.feed)
-            selector.register(process.stderr, selectors.EVENT_READ, lambda data: self._pass_on(self._host.stderr, data))
+            selector.register(process.stderr, selectors.EVENT_READ, lambda data: self._forward(self._host.stderr, data))
             while not self.answers.found:
-                # A shell may have died of SIGTERM while its child still saves and prints, until SIGKILL.
+                # SIGTERM may have killed a wrapper shell while its child still saves and prints, until SIGKILL.
                 is_saving = signals and process.poll() in (-signal.SIGTERM, 128 + signal.SIGTERM) and selector.get_map()
                 if process.poll() is not None and not is_saving:
                     break
@@ -179,6 +179,6 @@ class _Exchange:
             selector.unregister(key.fileobj)
         return bool(ready)
 
-    def _pass_on(self, write: Callable[[bytes], None], data: bytes) -> None:
+    def _forward(self, write: Callable[[bytes], None], data: bytes) -> None:
         self._text.feed(data)
         write(data)
