@@ -73,7 +73,7 @@ class Backlog:
         seal: Callable[[Any], ArchiveRow],
         pending_max: int = PENDING_MAX,
     ) -> None:
-        """``find`` returns an item's current record, and ``seal`` converts a record to a row."""
+        """``find`` returns an item's current record, and ``to_row`` converts a record to a row."""
         self._archive = archive
         self._state = state
         self._find = find
@@ -94,15 +94,15 @@ class Backlog:
     # Called by the replica during apply. These methods do not block or raise.
 
     def finished(self, index: int, work_id: str) -> None:
-        """The item became final in entry ``index``."""
+        """Queue an item that became final in entry ``index``."""
         self._note(index, work_id)
 
     def reopened(self, index: int, work_id: str) -> None:
-        """The finished item was retried in entry ``index``."""
+        """Queue the removal of a finished item that was retried in entry ``index``."""
         self._note(index, work_id)
 
     def rescan(self, index: int) -> None:
-        """A snapshot at ``index`` replaced the state. It may contain finished items that the archive lacks."""
+        """Start over after a snapshot at ``index`` replaced the state, which may have items that the archive lacks."""
         self._pending.clear()
         # Items may have finished and been retired between the archived index and the snapshot.
         is_ahead = index > self._archive.archived_index
@@ -122,7 +122,7 @@ class Backlog:
         self._work.set()
 
     async def wait_stored(self, index: int) -> None:
-        """Wait until what became final up to entry ``index`` is in the archive, for at most ``READ_WAIT_S``."""
+        """Wait at most ``READ_WAIT_S`` until the items that finished up to entry ``index`` are archived."""
         with suppress(TimeoutError):
             async with asyncio.timeout(READ_WAIT_S):
                 while self._pending and self._pending[0][0] <= index:

@@ -35,7 +35,7 @@ VARIABLE: Final = re.compile(
 
 
 def signature(error: str, *ids: str | None) -> str:
-    """``ids`` are the item's id and its node's."""
+    """Hash an error without its variable parts. ``ids`` are the ids of the item and its node, which are ignored too."""
     text = error.lower()
     for name in filter(None, ids):
         text = _without_word(text, name.lower())

@@ -55,7 +55,7 @@ def _games(item: Item) -> tuple[str, int]:
 
 
 def _add_model(connection: sqlite3.Connection, item: Item) -> None:
-    """Of two trainings that made the same file, the earlier one counts."""
+    """Record a training's model. If two trainings produced the same file, the earlier one counts."""
     assert item.end is not None
     result, artifacts = unpacked_map(item.end.result), unpacked(item.end.artifacts)
     model = trained_model(result, artifacts)

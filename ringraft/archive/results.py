@@ -274,7 +274,7 @@ class Results:
         return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
 
     async def _update_ladder(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
-        """Update multiplayer ratings with the new matches. Start over if an older match has arrived since."""
+        """Update multiplayer ratings with the new matches. Start over if a match has arrived out of order."""
         # A partly updated ladder is invalid, so it returns to the cache only when it is complete.
         of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))
         last = ladder.last

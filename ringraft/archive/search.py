@@ -20,9 +20,9 @@ from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 
 STEP_ITEMS: Final = 500
-"""Items scanned between two looks at the clock."""
+"""Items scanned between two checks of the time slice."""
 FINISHED_MAX: Final = 250_000
-"""A search covers this many finished items, the newest. A group, an error or an exact id is found at any age."""
+"""A search covers the newest this many finished items. A group, an error or an exact id is found at any age."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +43,11 @@ class Query:
 
 @dataclass(slots=True)
 class Group:
-    """The items of a group that match all filters but the state."""
+    """The items of a group that match every filter except the state filter."""
 
     name: str
     example: Item | str
-    """One of them. Until the group is on a page, this can be a key in the archive."""
+    """One item of the group. Until the group is on a page, this can be the item's key in the archive."""
     by_state: Counter[str] = field(default_factory=Counter)
     work_types: set[str] = field(default_factory=set)
     updated_wall_ms: int = 0
@@ -65,12 +65,12 @@ class Page:
     """A string is the id of a live item."""
     total: int
     by_state: Counter[str]
-    """Items that match all filters but the state."""
+    """Counts by state of the items that match every filter except the state filter."""
     cut_wall_ms: int | None
     """Items that finished before this time were not searched."""
 
     def rows(self, tables: Tables) -> list[Item | Group]:
-        """Call this on the event loop. An item that finished during the search is listed once."""
+        """Resolve the entries to items, on the event loop. An item that finished during the search is listed once."""
         found = (tables.items.get(entry.lower()) if isinstance(entry, str) else entry for entry in self.entries)
         unique = {id(row) if isinstance(row, Group) else row.spec.id: row for row in found if row is not None}
         return list(unique.values())
@@ -89,7 +89,7 @@ class Search:
         self._waiting: list[str] = []
 
     def scan_live(self, tables: Callable[[], Tables]) -> Iterator[None]:
-        """The state may change, or be replaced by a snapshot, between two steps."""
+        """Scan the live items in steps. The state may change, or be replaced by a snapshot, between two steps."""
         if self._query.signature is not None:
             return
         seq, last_seq = -1, tables().items.newest_seq
@@ -101,7 +101,7 @@ class Search:
             yield
 
     def _add_if_matching(self, stored: Item | bytes) -> None:
-        """Bytes are a pending item that has not changed since it was added."""
+        """Count and list an item if it matches. ``stored`` is bytes for a pending item that has not changed."""
         query = self._query
         item, spec = (None, unpack_header(stored)) if isinstance(stored, bytes) else (stored, stored.spec)
         work_type, name = spec.new.work_type, spec.new.group
@@ -125,7 +125,7 @@ class Search:
             (self._leased if nodes else self._waiting).append(spec.work_id)
 
     def page(self, connection: sqlite3.Connection, offset: int, limit: int) -> Page:
-        """The rows from ``offset`` on."""
+        """Return up to ``limit`` result rows, starting at ``offset``."""
         cut_wall_ms = self._cut(connection)
         where, values = self._conditions(cut_wall_ms)
         single_count = self._count_finished(connection, where, values)
@@ -172,7 +172,7 @@ class Search:
         return where, {"lower": self._text, **{name: value for name, (value, _) in conditions.items()}}
 
     def _count_finished(self, connection: sqlite3.Connection, where: str, values: dict[str, Any]) -> int:
-        """Add the finished items to the counts and groups. Return how many are rows of their own."""
+        """Add the finished items to the counts and groups. Return the number that are listed individually."""
         columns = "grp, work_type" if self._query.folds_groups else "NULL, ''"
         sql = f"SELECT {columns}, state, COUNT(*), MAX(finished_wall_ms), key FROM item WHERE {where} GROUP BY 1, 2, 3"
         singles = 0
@@ -187,7 +187,7 @@ class Search:
     def _singles(
         self, connection: sqlite3.Connection, where: str, values: dict[str, Any], offset: int, limit: int
     ) -> list[tuple[int, str, str]]:
-        """(end, key, key) of finished items that are rows of their own."""
+        """(finish time, key, key) of the finished items that are listed individually, not as part of a group."""
         if limit <= 0:
             return []
         where += " AND grp IS NULL" if self._query.folds_groups else ""
@@ -209,6 +209,6 @@ def _resolved(connection: sqlite3.Connection, row: Group | str) -> Item | Group:
 
 
 def archived_item(connection: sqlite3.Connection, key: str) -> Item:
-    """The item of a key that was read from the archive in the same call on its thread."""
+    """Read an item by key. The key must come from the same call on the archive's thread, so that the row exists."""
     (body,) = connection.execute("SELECT body FROM item WHERE key = ?", (key,)).fetchone()
     return item_of(body)

@@ -131,7 +131,7 @@ class Archive:
         self.archived_index = 0
         """Every item that finished at or before this log index is archived, unless ``is_lacking`` is set."""
         self.is_lacking = False
-        """Items may have been retired before this node received the log. Other voters' archives have them."""
+        """True if items may have been retired before this node received the log. Other voters' archives have them."""
 
     async def open(self) -> None:
         """Open or create the database. Raises ArchiveDamaged."""
@@ -172,7 +172,7 @@ class Archive:
         cursor: str | None = None,
         limit: int = 100,
     ) -> tuple[list[dict[str, Any]], str | None]:
-        """Final items, the newest end first, and the cursor of the next page.
+        """Return finished items, most recently finished first, and the cursor of the next page.
 
         ``node_id`` is the node of the last grant. Raises ArchiveBusy, BadCursor.
         """
@@ -254,7 +254,7 @@ class Archive:
     # These methods run on the archive's thread.
 
     def _opened(self) -> sqlite3.Connection:
-        assert self._connection is not None, "open comes first"
+        assert self._connection is not None, "the archive is not open"
         return self._connection
 
     def _open(self) -> tuple[int, bool]:
@@ -317,7 +317,10 @@ class Archive:
 def backfill(
     connection: sqlite3.Connection, table: DerivedTables, marker: str, where: str = "1", version: int = 1
 ) -> None:
-    """Pass the archived rows that match ``where`` to ``table``, unless ``marker`` records that this version did."""
+    """Fill a derived ``table`` from the archived rows that match ``where``, once per ``version``.
+
+    ``marker`` is the key in the ``meta`` table that records the version.
+    """
     if connection.execute("SELECT value FROM meta WHERE name = ?", (marker,)).fetchone() == (version,):
         return
     connection.execute("BEGIN IMMEDIATE")
@@ -393,7 +396,7 @@ def _history(
     count: int,
     extra: tuple[Any, ...] = (),
 ) -> tuple[list[bytes], str | None]:
-    """``extra`` is a further SQL condition, followed by its parameters."""
+    """Query one page of history. ``extra`` is a further SQL condition, followed by its parameters."""
     # Column names come from the fixed set in Archive.history, values only as parameters.
     conditions = [f"{column} = ?{' COLLATE NOCASE' if column == 'node_id' else ''}" for column in filters]
     values: list[Any] = list(filters.values())

@@ -42,9 +42,9 @@ ADD_MINUTE: Final = (
 )
 SAMPLE_S: Final = 5.0
 GAP_S_MAX: Final = 60.0
-"""A sample stands for the time since the last one, but no longer than this: the process may have been suspended."""
+"""A sample covers the time since the last one, but at most this long: the process may have been suspended."""
 NO_GPU: Final = -1
-"""The ``gpu`` of the row of a machine that has none."""
+"""The ``gpu`` column's value for a machine without a GPU."""
 POINTS_MAX: Final = 120
 SUMS: Final = ("up_s", "idle_s", "spend", "idle_spend")
 
@@ -54,7 +54,7 @@ class UsageTables:
         connection.executescript(SCHEMA)
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
-        """Usage does not come from items."""
+        """Do nothing: usage comes from heartbeats, not from archived items."""
 
 
 @dataclass(slots=True)
@@ -100,7 +100,7 @@ class Usage:
             await self._write()
 
     def _add(self, machine: Machine, hour: int, seconds: float) -> None:
-        """A machine's cost is split equally among its GPUs."""
+        """Add one sample of a machine. Its cost is split equally among its GPUs."""
         idle = {gpu.index: gpu.is_idle for gpu in machine.gpus} or {NO_GPU: machine.is_idle_worker}
         spend = (machine.cost_per_hour or 0) * seconds / 3600 / len(idle)
         for index, is_idle in idle.items():
@@ -111,7 +111,7 @@ class Usage:
             sums["idle_spend"] += spend * is_idle
 
     async def _write(self) -> None:
-        """Samples that cannot be written, as on a full disk, are dropped."""
+        """Write the summed samples. They are dropped if the write fails, as on a full disk."""
         hours, self._hours = self._hours, defaultdict(_sums)
         minutes, self._minutes = self._minutes, defaultdict(_sums)
         if not minutes:
@@ -132,7 +132,7 @@ class Usage:
             log.warning("machine usage was not stored action=usage_not_stored fault=%s", fault)
 
     async def report(self, span_s: int) -> Report:
-        """The last ``span_s`` seconds, extended back to a full hour. Raises ArchiveBusy."""
+        """Report usage for the last ``span_s`` seconds, extended back to a full hour. Raises ArchiveBusy."""
         await self._write()
         hour = (self._clock.wall_ms() // 1000 - span_s) // 3600
         return await self._archive.read(lambda connection: _report(connection, hour))

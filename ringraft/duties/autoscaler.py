@@ -42,7 +42,7 @@ COMING_S: Final = 86_400.0
 
 
 class ProgramFailed(RuntimeError):
-    """The operator's program exited with an error. The loop reports the failure until a call succeeds."""
+    """The operator's scaling program exited with an error. The failure is reported until a call succeeds."""
 
 
 class ProgramHung(RuntimeError):
@@ -91,7 +91,7 @@ class Peak:
 
 
 class Autoscaler:
-    """Runs on every voter, and acts only on the leader."""
+    """Adds and removes workers to match demand. It runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,

@@ -106,9 +106,9 @@ class GpuClass:
     there: int = 0
     busy: int = 0
     kept: int = 0
-    """Workers that run items which no target rate covers."""
+    """Workers that stay needed because they run items which no target rate covers."""
     leases: float = 0.0
-    """An item that asks for a fraction of a GPU counts as that fraction, here and in ``due`` and ``late``."""
+    """Leases on these workers. A GPU fraction counts as that fraction, here and in ``due`` and ``late``."""
     due: float = 0.0
     late: float = 0.0
 

@@ -53,7 +53,7 @@ class StateHolder(Protocol):
 
 
 class FileReplicator:
-    """Runs on every voter, and acts only on the leader."""
+    """Plans file copies and deletions. It runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,

@@ -32,7 +32,7 @@ TOO_EARLY = ("starting", "upgrading")
 """Rejection codes for a command that not every voter supports yet."""
 
 AGREE_S = 0.5
-"""Retry interval after such a rejection."""
+"""Retry interval after a command was rejected because not every voter supports it yet."""
 
 TICK_GAP_S = 0.005
 """Minimum gap between ticks. Leftover timers fire almost at once, but not in a busy loop."""
@@ -46,7 +46,7 @@ VERDICT_GAP_S = 0.1
 VERDICTS_PER_ROUND = 64
 
 VERDICT_ROUND_S = 5.0
-"""Interval of the periodic comparison with the log. It finds nodes that never sent a heartbeat."""
+"""Interval at which node status is compared with the log. This finds nodes that never sent a heartbeat."""
 
 
 class State(Protocol):
@@ -159,7 +159,7 @@ class Duties:
             group.create_task(self._configure(), name="duties-configure")
             group.create_task(self._initialize(), name="duties-initialize")
             group.create_task(self._tick(), name="duties-tick")
-            group.create_task(self._record_node_status(), name="duties-verdicts")
+            group.create_task(self._record_node_status(), name="duties-node-status")
             group.create_task(self._follow_members(), name="duties-members")
 
     # Timers.
@@ -241,7 +241,7 @@ class Duties:
         ]
         if differing:
             log.warning(
-                "this node's limits differ from the cluster's, which apply action=limits_differ %s",
+                "this node's limits differ from the cluster's and are ignored action=limits_differ %s",
                 ", ".join(differing),
             )
 

@@ -62,7 +62,7 @@ class StateView(Protocol):
 
 
 class Populator:
-    """Runs on every voter, and acts only on the leader."""
+    """Throttles, weights and stops campaigns. It runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,

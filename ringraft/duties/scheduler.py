@@ -30,7 +30,7 @@ PROPOSE_S: Final = 5.0
 
 
 class Scheduler:
-    """Runs on every voter, and acts only on the leader."""
+    """Fires due schedules. It runs on every voter, and acts only on the leader."""
 
     def __init__(self, *, replica: StateHolder, consensus: Consensus, clock: Clock, leads: Callable[[], bool]) -> None:
         self._replica = replica
@@ -39,7 +39,7 @@ class Scheduler:
         self._leads = leads
 
     async def run(self) -> None:
-        """Run one round."""
+        """Fire the schedules that are due now, up to ``FIRES_MAX``."""
         if not self._leads():
             return
         now_ms = self._clock.wall_ms()

@@ -31,9 +31,9 @@ DRAINED_EVENT = "NODE_DRAINED"
 """After this event, the waiting claims of the drained node return empty."""
 
 TIMER_CREDITS = 8
-"""Credits for an entry that fired timers, which make an unknown number of items ready.
+"""Claims to wake for an entry that fired timers, which make an unknown number of items ready.
 
-Successful claims pass credits on, so a low estimate only spreads the claims over more entries.
+A successful claim wakes the next one, so a low estimate only spreads the claims over more entries.
 """
 
 RECLAIM_PAUSE_S = 0.02
@@ -62,7 +62,7 @@ class WaitingClaim:
 
     @property
     def was_woken(self) -> bool:
-        """True if the claim holds an unused credit."""
+        """True if the claim was woken and has not been proposed again yet."""
         return self._wake is not None and self._wake.done() and not self._wake.cancelled()
 
     def wake(self) -> None:
@@ -78,7 +78,7 @@ class WaitingClaim:
         return self._wake.done()
 
     def claiming(self) -> None:
-        """Use the credit: the claim is being proposed."""
+        """Use up the wake-up, because the claim is being proposed."""
         self._wake = None
 
 
@@ -98,7 +98,7 @@ class WaitingClaims:
 
     @contextmanager
     def park(self, op: Claim) -> Iterator[WaitingClaim]:
-        """Register a waiting claim for the duration of the block. An unused credit goes to the next claim."""
+        """Register a waiting claim for the duration of the block. An unused wake-up goes to the next claim."""
         self._arrivals += 1
         number = self._arrivals
         spot = WaitingClaim(op)

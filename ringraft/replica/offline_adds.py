@@ -71,7 +71,7 @@ class LocalAdd:
 
     @property
     def call(self) -> tuple[str, str]:
-        """Identifies the call and its retries."""
+        """(principal, idempotency key), which identifies the request and its retries."""
         return (self.principal, self.key)
 
     def encoded(self) -> bytes:
@@ -148,7 +148,7 @@ class LocalAdds:
             if len(self) >= QUEUED_MAX or self._bytes + add.size_bytes > QUEUED_BYTES_MAX:
                 raise LocalFull(
                     f"{len(self)} adds of {self._bytes} bytes are already queued on this node; the limit is "
-                    f"{QUEUED_MAX} of {QUEUED_BYTES_MAX} bytes"
+                    f"{QUEUED_MAX} adds or {QUEUED_BYTES_MAX} bytes"
                 )
             numbered = replace(add, number=self._last + 1)
             await self._write(numbered)

@@ -59,19 +59,19 @@ class FinalItems(Protocol):
     """Receives finished items for archiving (``archive.backlog.Backlog``)."""
 
     def finished(self, index: int, work_id: str) -> None:
-        """The item became final in entry ``index``."""
+        """Report that the item became final in entry ``index``."""
         ...
 
     def reopened(self, index: int, work_id: str) -> None:
-        """The finished item was retried in entry ``index``."""
+        """Report that the finished item was retried in entry ``index``."""
         ...
 
     def rescan(self, index: int) -> None:
-        """A snapshot at ``index`` replaced the state."""
+        """Report that a snapshot at ``index`` replaced the state."""
         ...
 
     async def wait_stored(self, index: int) -> None:
-        """Wait a bounded time until what became final up to entry ``index`` is stored."""
+        """Wait a bounded time until the items that finished up to entry ``index`` are archived."""
         ...
 
 
@@ -129,7 +129,7 @@ class Replica:
         return self.machine.log_ms
 
     def log_now_ms(self) -> int:
-        """Estimate the current log time, for display. While there is a leader, its clock is at least this far."""
+        """Estimate the current log time, for display. A leader's own log time is at least this value."""
         return self.machine.log_ms + int((self._clock.monotonic_s() - self.applied_at_s) * 1000)
 
     @property
@@ -144,7 +144,7 @@ class Replica:
 
     @property
     def begun_by(self) -> str:
-        """The leader of that epoch, or an empty string."""
+        """The leader of the current epoch, or an empty string."""
         return self.machine.tables.begun_by
 
     @property

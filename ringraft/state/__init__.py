@@ -16,13 +16,14 @@ Terms used throughout:
 
 - Log time (``log_ms``) is the clock of leases and timers. The leader stamps each entry with the log time at which its
   epoch began plus its monotonic time since. Unlike wall time it never jumps, and it stops while there is no leader.
-- A fencing token is derived from the log index of a grant. Only the result with the item's newest token counts. A
-  partitioned worker may still be running the item, so execution is at least once.
+- A grant gives a node the lease on an item. Its fencing token is derived from the log index. Only the result with the
+  item's newest token counts. A partitioned worker may still be running the item, so execution is at least once.
 - A live item is one that is not final. A final item is retired (removed) after the retention period.
 - A config is a game with its number of players, such as ``hex8_2p``; ``class_key`` holds it.
 - A class is (work type, config, submitter), the unit of fair-share scheduling. A shape is the set of items in a class
   that can run on the same nodes.
-- A campaign mints (creates) its items when workers claim them.
+- A campaign is a source of items. It creates each item when a worker claims it.
+- A gang is an item that runs on several workers at once.
 
 Voters of two releases apply the same log and compare digests. Every value that reaches a record, including error texts
 and the limits named ``*_MAX``, is therefore part of the protocol. Changing one needs a new version

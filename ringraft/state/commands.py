@@ -1,7 +1,7 @@
 """The commands of the state machine. ``decide/`` has one function for each.
 
-``Done:`` in a docstring gives the value of a successful outcome. ``holder`` restricts a command to the leases of one
-node, because a worker's API token is bound to its node id. None lets the caller act for any node.
+``Result:`` in a docstring gives the value of a successful outcome (``Done``). ``holder`` restricts a command to the
+leases of one node, because a worker's API token is bound to its node id. None lets the caller act for any node.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ GROUP_WEIGHT = 500
 
 @record
 class Add:
-    """Add one item. Done: ``{status: added|exists, work_id, state?, index?, warnings?}``."""
+    """Add one item. Result: ``{status: added|exists, work_id, state?, index?, warnings?}``."""
 
     item: NewItem
     by: Annotated[str, Since(5, is_hint=True)] = ""
@@ -28,7 +28,7 @@ class Add:
 
 @record
 class AddBatch:
-    """Add all or none. Done: ``{items: [{status, work_id, …} in order]}``."""
+    """Add several items atomically: all of them or none. Result: ``{items: [{status, work_id, …} in order]}``."""
 
     items: tuple[NewItem, ...]
     by: Annotated[str, Since(5, is_hint=True)] = ""
@@ -40,7 +40,7 @@ class AddBatch:
 class Record:
     """Add an item that is COMPLETED from the start. Its config describes work that was done elsewhere.
 
-    Done: ``{status: added|exists, work_id, state?, index?, warnings?}``.
+    Result: ``{status: added|exists, work_id, state?, index?, warnings?}``.
     """
 
     item: NewItem
@@ -48,7 +48,7 @@ class Record:
 
 @record
 class Claim:
-    """Grant leases. Done: ``{claimed: [work_id, …], tokens: [of each], reasons: {code: count}}``."""
+    """Lease ready items to a node. Result: ``{claimed: [work_id, …], tokens: [token, …], reasons: {code: count}}``."""
 
     node_id: str
     work_types: tuple[str, ...] | None
@@ -57,14 +57,17 @@ class Claim:
     capabilities: bytes | None
     """Packed capabilities. None uses the registered ones; an unregistered node gets only items without requirements."""
     paces: tuple[tuple[str, str, int], ...] = ()
-    """(work_type, class_key, microseconds per unit) as measured by the node. Other classes use ``PaceRecord``."""
+    """The node's own speed measurements: (work_type, class_key, microseconds per unit).
+
+    Other classes use ``PaceRecord``.
+    """
     games: Annotated[bytes | None, Since(6, is_hint=True)] = None
     """The games that the node plays (``games.offer_of``). None uses the registered list, or any game without one."""
 
 
 @record
 class Start:
-    """ASSIGNED → RUNNING. Done: ``{status: running}``."""
+    """Mark a leased item as started: ASSIGNED → RUNNING. Result: ``{status: running}``."""
 
     work_id: str
     token: int
@@ -82,7 +85,7 @@ class LeaseRef:
 
 @record
 class Renew:
-    """Extend leases; each succeeds or fails independently. Done: ``{leases: [{work_id, ok, …}]}``."""
+    """Extend leases; each succeeds or fails independently. Result: ``{leases: [{work_id, ok, …}]}``."""
 
     node_id: str
     leases: tuple[LeaseRef, ...]
@@ -90,7 +93,7 @@ class Renew:
 
 @record
 class Complete:
-    """Complete an item and add its follow-up items. Done: ``{status: completed, spawned, then}``."""
+    """Complete an item and add its follow-up items. Result: ``{status: completed, spawned, then}``."""
 
     work_id: str
     token: int
@@ -103,14 +106,14 @@ class Complete:
 
 @record
 class CompleteBatch:
-    """Complete several items independently. Done: ``{items: [{status: completed}|{status: refused, code}]}``."""
+    """Complete several items independently. Result: ``{items: [{status: completed}|{status: refused, code}]}``."""
 
     items: tuple[Complete, ...]
 
 
 @record
 class Fail:
-    """Fail the current attempt, which counts as used. Done: ``{status: retry|failed, state, not_before_wall_ms}``."""
+    """Fail the current attempt, which counts as used. Result: ``{status: retry|failed, state, not_before_wall_ms}``."""
 
     work_id: str
     token: int
@@ -121,7 +124,7 @@ class Fail:
 
 @record
 class Release:
-    """Return an item to the queue without using an attempt. Done: ``{status: released}``."""
+    """Return an item to the queue without using an attempt. Result: ``{status: released}``."""
 
     work_id: str
     token: int
@@ -130,23 +133,24 @@ class Release:
 
 @record
 class SaveCheckpoint:
-    """Record a checkpoint or the last progress of an item's newest grant. Done: ``{status: saved}``."""
+    """Record a checkpoint or the last progress of an item's newest grant. Result: ``{status: saved}``."""
 
     work_id: str
     token: int
     serial: int = 0
     files: tuple[bytes, ...] = ()
-    """Empty: the checkpoint stays as it is."""
+    """SHA-256 of each checkpoint file. If empty, the stored checkpoint is unchanged."""
     size_bytes: int = 0
     progress: bytes | None = None
     hold_ms: int | None = None
-    """Do not grant the item for this long, because its stopped program is still saving. 0 ends the hold."""
+    """Do not grant the item for this long, because its stopped program is still saving a checkpoint. 0 ends the delay.
+    """
     holder: str | None = None
 
 
 @record
 class Cancel:
-    """Cancel one item or a group; exactly one field is set. Done: ``{status: cancelled, count}``."""
+    """Cancel one item or a group; exactly one field is set. Result: ``{status: cancelled, count}``."""
 
     work_id: str | None = None
     group: str | None = None
@@ -154,7 +158,7 @@ class Cancel:
 
 @record
 class Retry:
-    """Requeue a FAILED or CANCELLED item, or those of a group. Done: ``{status: retried, count}``."""
+    """Requeue a FAILED or CANCELLED item, or those of a group. Result: ``{status: retried, count}``."""
 
     work_id: str | None = None
     group: str | None = None
@@ -164,7 +168,7 @@ class Retry:
 class SetPriority:
     """Change the priority of a PENDING or BLOCKED item, or of those in a group.
 
-    Done: ``{status: set, count}``, the number of items that changed.
+    Result: ``{status: set, count}``, the number of items that changed.
     """
 
     priority: int
@@ -174,21 +178,21 @@ class SetPriority:
 
 @record
 class PauseType:
-    """Stop granting items of a work type until it is resumed. Done: ``{status: paused, work_type}``."""
+    """Stop granting items of a work type until it is resumed. Result: ``{status: paused, work_type}``."""
 
     work_type: str
 
 
 @record
 class ResumeType:
-    """Grant a work type again. Done: ``{status: resumed, work_type}``."""
+    """Resume granting items of a paused work type. Result: ``{status: resumed, work_type}``."""
 
     work_type: str
 
 
 @record
 class SetWeights:
-    """Set the fair-share weights of work types and configs; None resets one. Done: ``{status: set, count}``."""
+    """Set the fair-share weights of work types and configs; None resets one. Result: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int | None], ...] = ()
     configs: tuple[tuple[str, int | None], ...] = ()
@@ -196,7 +200,7 @@ class SetWeights:
 
 @record
 class SetShares:
-    """Set the weights and quotas of submitters. Done: ``{status: set, count}``."""
+    """Set the weights and quotas of submitters. Result: ``{status: set, count}``."""
 
     changes: tuple[tuple[str, str, int | None], ...]
     """(submitter or ``*``; ``weight``, ``items`` or ``leases``; the value, or None for the default)."""
@@ -204,7 +208,7 @@ class SetShares:
 
 @record
 class DrainNode:
-    """Stop granting work to a node. Its current leases continue. Done: ``{status: drained, node_id}``."""
+    """Stop granting work to a node. Its current leases continue. Result: ``{status: drained, node_id}``."""
 
     node_id: str
     by: str = ""
@@ -213,7 +217,7 @@ class DrainNode:
 
 @record
 class UndrainNode:
-    """Grant a node work again. Done: ``{status: undrained, node_id}``."""
+    """Resume granting work to a drained node. Result: ``{status: undrained, node_id}``."""
 
     node_id: str
 
@@ -222,7 +226,7 @@ class UndrainNode:
 class SetNodeLimits:
     """Limit how many items of a type a node may hold: (node id or ``*``, work type, limit or None to remove it).
 
-    Done: ``{status: set, count}``.
+    Result: ``{status: set, count}``.
     """
 
     limits: tuple[tuple[str, str, int | None], ...]
@@ -230,7 +234,7 @@ class SetNodeLimits:
 
 @record
 class LiftQuarantine:
-    """Release a config from quarantine. Done: ``{status: lifted, work_type, config}``."""
+    """Release a config from quarantine. Result: ``{status: lifted, work_type, config}``."""
 
     work_type: str
     class_key: str
@@ -238,7 +242,7 @@ class LiftQuarantine:
 
 @record
 class CreateToken:
-    """Create an API token. Done: ``{token_id, sha256, expires_at_wall_ms}``."""
+    """Create an API token. Result: ``{token_id, sha256, expires_at_wall_ms}``."""
 
     token_id: str
     sha256: bytes
@@ -251,7 +255,7 @@ class CreateToken:
 
 @record
 class RevokeToken:
-    """Revoke an API token. Done: ``{status: revoked, token_id}``."""
+    """Revoke an API token. Result: ``{status: revoked, token_id}``."""
 
     token_id: str
     by: str = ""
@@ -259,7 +263,7 @@ class RevokeToken:
 
 @record
 class Audit:
-    """Record an administrator's request in the audit trail. Done: ``{number}``."""
+    """Record an administrator's request in the audit trail. Result: ``{number}``."""
 
     by: str
     action: str
@@ -270,14 +274,14 @@ class Audit:
 
 @record
 class ResetQueue:
-    """Cancel the next page of live items. Done: ``{count, after_seq}``; ``after_seq`` is None after the last page."""
+    """Cancel the next page of live items. Result: ``{count, after_seq}``; ``after_seq`` is None after the last page."""
 
     after_seq: int = -1
 
 
 @record
 class PinFile:
-    """Protect a file from garbage collection until it is unpinned. Done: ``{status: pinned, sha256}``."""
+    """Protect a file from garbage collection until it is unpinned. Result: ``{status: pinned, sha256}``."""
 
     sha256: bytes
     note: str = ""
@@ -286,14 +290,14 @@ class PinFile:
 
 @record
 class UnpinFile:
-    """Let a file be collected once nothing else refers to it. Done: ``{status: unpinned, sha256}``."""
+    """Let a file be collected once nothing else refers to it. Result: ``{status: unpinned, sha256}``."""
 
     sha256: bytes
 
 
 @record
 class LockRequest:
-    """Acquire a named lock, or fail with ``lease_held``. Done: ``{granted, name, holder, token, expires_in_ms}``."""
+    """Acquire a named lock, or fail with ``lease_held``. Result: ``{granted, name, holder, token, expires_in_ms}``."""
 
     name: str
     holder: str
@@ -304,7 +308,7 @@ class LockRequest:
 
 @record
 class LockRenew:
-    """Extend a lock from now by ``ttl_ms``, or by its original TTL. Done: as ``LockRequest``."""
+    """Extend a lock from now by ``ttl_ms``, or by its original TTL. Result: as ``LockRequest``."""
 
     name: str
     token: int
@@ -315,7 +319,7 @@ class LockRenew:
 
 @record
 class LockRelease:
-    """Release a lock. Done: ``{status: released, name, holder, token, expires_in_ms}``."""
+    """Release a lock. Result: ``{status: released, name, holder, token, expires_in_ms}``."""
 
     name: str
     token: int
@@ -332,7 +336,7 @@ class Tick:
 class RegisterNode:
     """Register a node. A higher incarnation releases the leases of the previous one.
 
-    Done: ``{status: registered, freed}``.
+    Result: ``{status: registered, freed}``.
     """
 
     node_id: str
@@ -348,7 +352,7 @@ class RegisterNode:
 
 @record
 class NodeStatus:
-    """Record the failure detector's status for a node. It never ends a lease. Done: ``{}``."""
+    """Record the failure detector's status for a node. It never ends a lease. Result: ``{}``."""
 
     node_id: str
     incarnation: int
@@ -357,7 +361,7 @@ class NodeStatus:
 
 @record
 class LocalRefused:
-    """Emit an event for an offline add that was rejected when it reached the leader. Done: ``{}``."""
+    """Emit an event for an offline add that was rejected when it reached the leader. Result: ``{}``."""
 
     node_id: str
     verb: str
@@ -368,28 +372,28 @@ class LocalRefused:
 
 @record
 class Begin:
-    """Begin a leader's epoch; its first command. Done: ``{}``."""
+    """Begin a leader's epoch (term). Every new leader proposes this first. Result: ``{}``."""
 
     leader_id: str
 
 
 @record
 class Configure:
-    """Set the limits. Done: ``{}``."""
+    """Set all cluster-wide limits. Result: ``{}``."""
 
     limits: Limits
 
 
 @record
 class ChangeLimits:
-    """Change some limits, named as in ``Limits``. Done: ``{status: set, count}``."""
+    """Change some limits, named as in ``Limits``. Result: ``{status: set, count}``."""
 
     changes: tuple[tuple[str, int], ...]
 
 
 @record
 class SetMode:
-    """Set the consensus mode: ``raft``, ``bully`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
+    """Set the consensus mode: ``raft``, ``bully`` or ``hybrid``. Result: ``{status: set|exists, mode}``.
 
     The first command records the initial mode. Each later change raises the generation, because the modes number their
     epochs differently and entries from the previous mode must be rejected.
@@ -402,7 +406,7 @@ class SetMode:
 
 @record
 class SetMembership:
-    """Set the failure detector: ``http``, ``swim`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
+    """Set the failure detector: ``http``, ``swim`` or ``hybrid``. Result: ``{status: set|exists, mode}``.
 
     The first command records the initial mode. Node status is only advisory, so a change starts no new generation.
     """
@@ -414,7 +418,7 @@ class SetMembership:
 
 @record
 class FormVoters:
-    """Bootstrap the voter configuration; proposed by the first leader. Done: ``{status: formed}``."""
+    """Bootstrap the voter configuration; proposed by the first leader. Result: ``{status: formed}``."""
 
     formation_id: str
     """A random id that distinguishes this cluster from another one with the same node names."""
@@ -423,7 +427,7 @@ class FormVoters:
 
 @record
 class AnnounceVoter:
-    """Record a voter's or learner's identity and version. Done: ``{status: announced|exists}``."""
+    """Record a voter's or learner's identity and version. Result: ``{status: announced|exists}``."""
 
     node_id: str
     data_id: str
@@ -435,7 +439,7 @@ class AnnounceVoter:
 
 @record
 class AdmitVoter:
-    """Promote a learner that has caught up to a voter. Done: ``{status: admitted|exists}``."""
+    """Promote a learner that has caught up to a voter. Result: ``{status: admitted|exists}``."""
 
     node_id: str
     data_id: str
@@ -450,7 +454,7 @@ class AdmitVoter:
 class AddLearner:
     """Start replicating the log to a node, which is admitted once it has caught up.
 
-    Done: ``{status: added|exists}``.
+    Result: ``{status: added|exists}``.
     """
 
     node_id: str
@@ -460,7 +464,7 @@ class AddLearner:
 
 @record
 class RemoveVoter:
-    """Remove a voter or learner. Done: ``{status: removed}``."""
+    """Remove a voter or learner. Result: ``{status: removed}``."""
 
     node_id: str
     basis: int
@@ -468,7 +472,7 @@ class RemoveVoter:
 
 @record
 class Refound:
-    """Start a new generation of this state with new voters. Done: ``{status: refounded}``.
+    """Start a new generation of this state with new voters. Result: ``{status: refounded}``.
 
     This command is never in a log. Restore and recovery apply it to the snapshot that the new cluster starts from.
     """
@@ -489,7 +493,7 @@ def founding_id(formation_id: str) -> str:
 
 @record
 class CreateCampaign:
-    """Create a campaign. Done: ``{status: created|exists, campaign_id}``."""
+    """Create a campaign. Result: ``{status: created|exists, campaign_id}``."""
 
     order: CampaignOrder
     campaign_id: str | None = None
@@ -497,21 +501,24 @@ class CreateCampaign:
 
 @record
 class PauseCampaign:
-    """Stop minting items until resumed. Current leases continue. Done: ``{status: paused, campaign_id}``."""
+    """Stop a campaign from creating items. Current leases continue. Result: ``{status: paused, campaign_id}``."""
 
     campaign_id: str
 
 
 @record
 class ResumeCampaign:
-    """Resume a paused campaign. Done: ``{status: resumed, campaign_id}``."""
+    """Resume a paused campaign. Result: ``{status: resumed, campaign_id}``."""
 
     campaign_id: str
 
 
 @record
 class SetTarget:
-    """Change or remove a campaign's target; one already reached ends it. Done: ``{status: set, campaign_id}``."""
+    """Change or remove a campaign's target. Result: ``{status: set, campaign_id}``.
+
+    The campaign ends if it has already reached the new target.
+    """
 
     campaign_id: str
     target: int | None
@@ -519,9 +526,10 @@ class SetTarget:
 
 @record
 class EndCampaign:
-    """End a campaign and cancel its live items. Done: ``{status: cancelled|done, campaign_id, count}``.
+    """End a campaign and cancel its live items. Result: ``{status: cancelled|done, campaign_id, count}``.
 
-    The leader sets ``born`` when the stop rule is met, so that a newer campaign of the same name is not ended.
+    When a stop rule is met, the leader sets ``born`` to the campaign's creation sequence number, so that a newer
+    campaign of the same name is not ended.
     """
 
     campaign_id: str
@@ -531,7 +539,7 @@ class EndCampaign:
 
 @record
 class HoldCampaigns:
-    """Hold or release all campaigns (see ``HeldRecord``). Done: ``{}``."""
+    """Start or stop throttling all campaigns because the queue is long (see ``HeldRecord``). Result: ``{}``."""
 
     is_held: bool
     pending: int = 0
@@ -539,7 +547,7 @@ class HoldCampaigns:
 
 @record
 class SetFactors:
-    """Replace the computed weights of all types and configs. Done: ``{status: set, count}``."""
+    """Replace the leader-computed scheduling weights of all work types and configs. Result: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int], ...] = ()
     configs: tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...] = ()
@@ -547,14 +555,14 @@ class SetFactors:
 
 @record
 class SetCurriculum:
-    """Set the curriculum weights of configs, 0 to 1000; None removes one. Done: ``{status, count}``."""
+    """Set the curriculum weights of configs, 0 to 1000; None removes one. Result: ``{status, count}``."""
 
     configs: tuple[tuple[str, int | None], ...]
 
 
 @record
 class PromoteModel:
-    """Make a model the one that a config's campaigns play with and train from. Done: ``{status: promoted, config}``.
+    """Make a model the one that a config's campaigns play with and train from. Result: ``{status: promoted, config}``.
 
     An empty ``model`` clears it.
     """
@@ -565,7 +573,7 @@ class PromoteModel:
 
 @record
 class AddGame:
-    """Register a game, or a new version of it. Done: ``{status: added|exists, name, version}``."""
+    """Register a game, or a new version of it. Result: ``{status: added|exists, name, version}``."""
 
     name: str
     bundle: bytes
@@ -578,7 +586,7 @@ class AddGame:
 
 @record
 class RemoveGame:
-    """Unregister a game. Its existing items keep their bundle. Done: ``{status: removed, name}``."""
+    """Unregister a game. Its existing items keep their bundle. Result: ``{status: removed, name}``."""
 
     name: str
     by: str = ""
@@ -586,7 +594,7 @@ class RemoveGame:
 
 @record
 class CreateSchedule:
-    """Create a schedule that adds an item repeatedly. Done: ``{status: created|exists, schedule_id}``."""
+    """Create a schedule that adds an item repeatedly. Result: ``{status: created|exists, schedule_id}``."""
 
     order: ScheduleOrder
     due_wall_ms: int | None
@@ -595,14 +603,14 @@ class CreateSchedule:
 
 @record
 class PauseSchedule:
-    """Stop a schedule from firing until it is resumed. Done: ``{status: paused, schedule_id}``."""
+    """Stop a schedule from firing until it is resumed. Result: ``{status: paused, schedule_id}``."""
 
     schedule_id: str
 
 
 @record
 class ResumeSchedule:
-    """Resume a schedule, next due at ``due_wall_ms``. Done: ``{status: resumed, schedule_id}``."""
+    """Resume a schedule, next due at ``due_wall_ms``. Result: ``{status: resumed, schedule_id}``."""
 
     schedule_id: str
     due_wall_ms: int | None
@@ -610,14 +618,14 @@ class ResumeSchedule:
 
 @record
 class DeleteSchedule:
-    """Delete a schedule. The items that it added remain. Done: ``{status: deleted, schedule_id}``."""
+    """Delete a schedule. The items that it added remain. Result: ``{status: deleted, schedule_id}``."""
 
     schedule_id: str
 
 
 @record
 class FireSchedule:
-    """Fire a schedule that is due. Done: ``{status: fired|skipped|missed|refused, schedule_id, work_id}``.
+    """Fire a schedule that is due. Result: ``{status: fired|skipped|missed|refused, schedule_id, work_id}``.
 
     ``due_wall_ms`` must be the schedule's next due time, so a firing proposed by two leaders takes effect once.
     """
@@ -630,7 +638,7 @@ class FireSchedule:
 
 @record
 class RunSchedule:
-    """Add a schedule's item immediately. Done: as ``FireSchedule``."""
+    """Add a schedule's item immediately. Result: as ``FireSchedule``."""
 
     schedule_id: str
 

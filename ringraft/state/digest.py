@@ -2,7 +2,7 @@
 
 The digest is SHA-256 over the index, the log time and the sum (modulo 2**256) of the SHA-256 of every record's
 canonical encoding. A change subtracts the old record's hash and adds the new one's, in any order. Changes are therefore
-buffered, and folded into the sum when the buffer is full or the digest is requested. A record that changes several
+buffered, and flushed into the sum when the buffer is full or the digest is requested. A record that changes several
 times in between is hashed once.
 """
 
@@ -23,7 +23,7 @@ _from_bytes = int.from_bytes
 MODULUS = 1 << 256
 
 BUFFERED_MAX = 2048
-"""The most buffered item changes, and likewise other changes. Folding that many takes about 30 ms."""
+"""The most buffered item changes, and likewise other changes. Hashing that many takes about 30 ms."""
 FOLD_STEP = 128
 """Items hashed per step: about a millisecond."""
 FOLD_RECORDS = 16
@@ -31,16 +31,16 @@ FOLD_RECORDS = 16
 
 
 class Digest:
-    """The sum of the record hashes, and the changes that are not yet folded into it."""
+    """The sum of the record hashes, and the buffered changes that are not yet part of it."""
 
     __slots__ = ("_clock_hash", "_items", "_on_spec", "_records", "_sum")
 
     def __init__(self, on_spec: Callable[[Item, bytes], None]) -> None:
-        """``on_spec`` receives the current version of each new item, with its encoded spec, when it is folded."""
+        """``on_spec`` receives the current version of each new item, with its encoded spec, when the item is hashed."""
         self._on_spec = on_spec
         self._sum = 0
         self._clock_hash = 0
-        # (as last folded, current) of each changed record, oldest change first.
+        # (last hashed version, current version) of each changed record, oldest change first.
         self._items: dict[int, tuple[Item | None, Item | None]] = {}
         self._records: dict[object, tuple[Record | None, Record | None]] = {}
 
@@ -58,27 +58,27 @@ class Digest:
         self._records[name] = (old if first is None else first[0], new)
 
     def touched_items(self) -> Iterable[tuple[int, tuple[Item | None, Item | None]]]:
-        """(seq, (as last folded, current)) of the buffered items."""
+        """(seq, (last hashed version, current version)) of the buffered items."""
         return self._items.items()
 
     def touched_records(self) -> Iterable[tuple[Record | None, Record | None]]:
-        """(as last folded, current) of the other buffered records."""
+        """(last hashed version, current version) of the other buffered records."""
         return self._records.values()
 
     def add(self, encoded: bytes) -> None:
-        """Add a new encoded record to the sum directly. Call ``fold`` afterwards."""
+        """Add a new encoded record to the sum directly. Call ``flush`` afterwards."""
         self._sum += _hash(encoded)
 
     def trim(self) -> None:
-        """Fold the oldest changes beyond ``BUFFERED_MAX``, because the buffer keeps replaced records in memory."""
-        # A few more than necessary, so that the next entries need not fold anything.
+        """Hash the oldest changes beyond ``BUFFERED_MAX``, because the buffer keeps replaced records in memory."""
+        # A few more than necessary, so that the next entries need not hash anything.
         if len(self._items) > BUFFERED_MAX:
             self._fold_items(_taken_out(self._items, len(self._items) - BUFFERED_MAX + FOLD_RECORDS))
         if len(self._records) > BUFFERED_MAX:
             self._fold_records(_taken_out(self._records, len(self._records) - BUFFERED_MAX + FOLD_RECORDS))
 
     def fold_slowly(self) -> Iterator[None]:
-        """Fold the changes buffered so far, in steps. More may be buffered between steps."""
+        """Hash the changes buffered so far into the sum, in steps. More may be buffered between steps."""
         for _ in range(0, len(self._items), FOLD_STEP):
             self._fold_items(_taken_out(self._items, FOLD_STEP))
             yield
@@ -87,7 +87,7 @@ class Digest:
             yield
 
     def fold_packed(self, item: Item, spec: bytes, packed: bytes) -> None:
-        """Fold the buffered change of ``item``, if any, reusing its encodings ``spec`` and ``packed``."""
+        """Hash the buffered change of ``item``, if any, reusing its encodings ``spec`` and ``packed``."""
         buffered = self._items.get(item.spec.seq)
         if buffered is None or buffered[1] is not item:
             return
@@ -98,7 +98,7 @@ class Digest:
             self._sum += _hash(spec) - _hash(pack_spec(old.spec))
 
     def fold(self, clock: bytes) -> None:
-        """Fold all buffered changes. ``clock`` encodes the values that change with every entry."""
+        """Hash all buffered changes into the sum. ``clock`` encodes the values that change with every entry."""
         if self._items:
             self._fold_items(self._items.values())
             self._items.clear()
@@ -128,7 +128,7 @@ class Digest:
         self._sum += sum(map(_hash, come)) - sum(map(_hash, gone))
 
     def hexdigest(self, index: int, log_ms: int) -> str:
-        """The digest of the state as last folded."""
+        """The digest of the state as of the last flush."""
         head = index.to_bytes(8, "big") + log_ms.to_bytes(8, "big")
         return sha256(head + self._sum.to_bytes(32, "big")).hexdigest()
 

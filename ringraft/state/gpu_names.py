@@ -49,10 +49,10 @@ REPORTED_SHARE_MIN = 0.9
 
 
 class GpuName(NamedTuple):
-    """The parts of a name."""
+    """The parts of a GPU name."""
 
     model: str
-    """``a100``, ``4070ti``, ``4090laptop``, ``6000ada``, ``pro6000``."""
+    """The normalized model, such as ``a100``, ``4070ti``, ``4090laptop``, ``6000ada`` or ``pro6000``."""
     forms: frozenset[str]
     """Form factors and editions, from the keys of ``FORMS``."""
     memory_gb: int | None
@@ -62,7 +62,7 @@ class GpuName(NamedTuple):
 
 
 def fold_gpu_name(name: str) -> str:
-    """``NVIDIA GeForce RTX 5090``, ``RTX_5090`` and ``GeForceRTX5090`` are all ``rtx5090``."""
+    """Normalize a GPU name: ``NVIDIA GeForce RTX 5090``, ``RTX_5090`` and ``GeForceRTX5090`` all give ``rtx5090``."""
     words = [word for word in re.split(r"[\W_]+", name.casefold()) if word and word not in VENDOR_WORDS]
     folded = "".join(words)
     while prefix := next((word for word in VENDOR_WORDS if folded.startswith(word)), None):

@@ -21,7 +21,7 @@ class Group:
     def __init__(self, name: str, first: Item) -> None:
         self.name = name
         self.position = -first.spec.seq
-        """Its place in the listing, which has the newest group first."""
+        """The group's sort key in the listing, which has the newest group first."""
         self.work_type = first.spec.new.work_type
         self.created_wall_ms = first.spec.created_wall_ms
         self.total = 0
@@ -40,7 +40,7 @@ class GroupCounts:
         self._listing: OrderedIndex[Group] = OrderedIndex()
 
     def replace(self, name: str, old: Item | None, new: Item | None) -> None:
-        """Follow the change of one item of the group."""
+        """Update a group's counts after one of its items changed."""
         group = self.by_name.get(name)
         if group is None:
             assert new is not None

@@ -131,7 +131,7 @@ class Indexes:
         self.counts: dict[tuple[str, str], int] = {}
         """(work_type, substate) -> number of items."""
         self.minted: dict[str, dict[str, None]] = {}
-        """campaign -> ids of its live items."""
+        """campaign id -> ids of its live items."""
         self.open_campaigns: dict[ClassKey, int] = {}
         """class -> number of campaigns that have not ended."""
         self.rules: dict[str, dict[str, None]] = {}
@@ -140,7 +140,7 @@ class Indexes:
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 
     def containers(self) -> Iterator[dict[Any, Any] | list[Any]]:
-        """Every container that grows with the number of items or keys, for ``Tables.dismantle``."""
+        """Every container that grows with the number of items or keys, so that ``Tables.dismantle`` can free it."""
         for heap in (self.log_timers, self.wall_timers, self.key_timers, self.lock_timers):
             yield from heap.containers()
         for order in (*self.pending.values(), *(shape.ready for shape in self.shapes.values())):
@@ -226,7 +226,7 @@ class Indexes:
             self._end_live(spec, shape)
 
     def _change_in_place(self, old: Item, new: Item) -> None:
-        """Index an item that keeps its substate: its gang's holders or its priority may have changed."""
+        """Index an item whose substate is unchanged. Its priority or its gang's lease holders may have changed."""
         if old.members is not new.members and new.is_leased:
             for node_id in set(old.holders()).difference(new.holders()):
                 self._count_lease(old, node_id, -1)

@@ -50,8 +50,8 @@ def check(machine: StateMachine) -> None:
 
 def check_item(tables: Tables, item: Item) -> None:
     name, grant, end = item.spec.work_id, item.grant, item.end
-    assert (item.state in FINAL) == (end is not None), f"{name} is {item.state} and has the end {end}"
-    assert 0 <= item.attempt <= item.spec.new.max_attempts, f"{name} has spent {item.attempt} attempts"
+    assert (item.state in FINAL) == (end is not None), f"{name} is {item.state} but its end record is {end}"
+    assert 0 <= item.attempt <= item.spec.new.max_attempts, f"{name} has used {item.attempt} attempts"
     if item.state in LEASED:
         assert grant is not None, f"{name} is {item.state} without a grant"
         assert grant.verdict == "", f"{name} is {item.state} and its lease ended: {grant.verdict}"
@@ -63,7 +63,9 @@ def check_item(tables: Tables, item: Item) -> None:
     if item.members:
         assert grant is not None, f"{name} has members without a grant"
         assert len(item.members) == item.spec.new.gang_size, f"{name} has an incomplete gang"
-        assert len({member.node_id.lower() for member in item.members}) == len(item.members), f"{name} has a node twice"
+        assert len({member.node_id.lower() for member in item.members}) == len(item.members), (
+            f"{name} has a node twice in its gang"
+        )
         assert item.members[0].token == grant.token, f"{name} has a grant that is not rank 0's"
     assert bool(item.members) or not item.spec.new.gang_size or grant is None, (
         f"{name} is a gang item granted without members"
@@ -71,13 +73,13 @@ def check_item(tables: Tables, item: Item) -> None:
     assert 0 <= item.priority <= 100, f"{name} has priority {item.priority}"
     assert item.set_priority != item.spec.new.priority, f"{name} overrides its priority with the original value"
     if item.state is not WorkState.PENDING:
-        assert item.wake_log_ms is None, f"{name} is {item.state} and backs off"
-        assert item.wake_wall_ms is None, f"{name} is {item.state} and waits for a time"
+        assert item.wake_log_ms is None, f"{name} is {item.state} but has a back-off timer"
+        assert item.wake_wall_ms is None, f"{name} is {item.state} but has a not_before timer"
     if item.state is WorkState.BLOCKED:
-        assert item.spec.dependencies, f"{name} is BLOCKED by nothing"
+        assert item.spec.dependencies, f"{name} is BLOCKED but has no dependencies"
     if grant is not None:
-        assert grant.token // TOKENS_PER_ENTRY <= tables.index, f"{name} has a token of the future"
-        assert all(entry.token <= grant.token for entry in item.history), f"{name} has history past its token"
+        assert grant.token // TOKENS_PER_ENTRY <= tables.index, f"{name} has a token from an unapplied entry"
+        assert all(entry.token <= grant.token for entry in item.history), f"{name} has a newer token in its history"
     if item.state is WorkState.BLOCKED and not tables.agenda:
         state = unblocked_state(item.spec, tables.dependency_state)
         assert state is WorkState.BLOCKED, f"{name} is BLOCKED where it should be {state}"
@@ -105,13 +107,15 @@ def check_classes(tables: Tables) -> None:
     for key, record in tables.classes.items():
         assert key == record.key, f"{key} is stored under the wrong key"
         if tables.version < SHARES_SINCE:
-            assert record.turn <= tables.clock, f"{key} had a turn in the future"
+            assert record.turn <= tables.clock, f"{key} has a virtual time ahead of the global clock"
         else:
-            assert record.turn <= tables.submitters[key[2]].clock, f"{key} had a turn in its submitter's future"
+            assert record.turn <= tables.submitters[key[2]].clock, f"{key} is ahead of its submitter's virtual clock"
     assert tables.submitters.keys() <= {key[2] for key in tables.classes} | {""}, (
         "a submitter without live items has a record"
     )
-    assert all(one.turn <= tables.clock for one in tables.submitters.values()), "a submitter had a turn in the future"
+    assert all(one.turn <= tables.clock for one in tables.submitters.values()), (
+        "a submitter is ahead of the global virtual clock"
+    )
 
 
 def check_keys(tables: Tables) -> None:
@@ -130,7 +134,7 @@ def check_locks(tables: Tables) -> None:
     tokens = {item.grant.token for item in tables.items.values() if item.grant is not None}
     for name, record in tables.locks.items():
         assert name == record.name, f"the lock {record.name} is stored under the wrong key"
-        assert record.token // TOKENS_PER_ENTRY <= tables.index, f"the lock {name} has a token of the future"
+        assert record.token // TOKENS_PER_ENTRY <= tables.index, f"the lock {name} has a token from an unapplied entry"
         assert record.token not in tokens, f"the lock {name} has the token of another grant"
         tokens.add(record.token)
 
@@ -161,18 +165,18 @@ def check_kept(tables: Tables) -> None:
     )
     assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
-    assert len(tables.node_limits) <= NODE_LIMITS_MAX, "too many limits of nodes"
-    assert len(tables.gatherings) <= 1, "two gangs are gathering at once"
+    assert len(tables.node_limits) <= NODE_LIMITS_MAX, "too many node limits"
+    assert len(tables.gatherings) <= 1, "two gangs are reserving workers at once"
     for name, record in tables.gatherings.items():
-        assert tables.items[name].is_ready, f"{name} has a gathering but is not ready"
+        assert tables.items[name].is_ready, f"{name} has a gang reservation but is not ready"
         size = tables.items[name].spec.new.gang_size
-        assert record.offers or record.promises, f"{name} has a gathering without offers or promises"
-        assert max(len(record.offers), len(record.promises)) <= size, f"{name} has more offers than it needs"
+        assert record.offers or record.promises, f"{name} has a gang reservation without any workers"
+        assert max(len(record.offers), len(record.promises)) <= size, f"{name} reserves too many workers"
     assert all(record.limit >= 0 for record in tables.node_limits.values()), "a node has a negative limit"
 
 
 def check_faults(tables: Tables) -> None:
-    assert len(tables.faults) <= FAULTS_MAX, "too many classes that fail fast"
+    assert len(tables.faults) <= FAULTS_MAX, "too many configs with failure records"
     for key, record in tables.faults.items():
         assert record.class_key, f"{record.work_type} has a fault record without a config"
         assert len(set(record.nodes)) == len(record.nodes) <= record.failures, (
@@ -184,9 +188,9 @@ def check_voters(tables: Tables) -> None:
     for name, record in tables.voters.items():
         assert name == record.node_id.lower(), f"{record.node_id} is stored under the wrong key"
     has_voter = any(record.is_voter for record in tables.voters.values())
-    assert has_voter == bool(tables.voters) == bool(tables.formation_id), "a formed cluster has a voter and an id"
-    assert tables.begun_index <= tables.index, "an epoch began in the future"
-    assert tables.voters_index <= tables.index, "the voters were changed in the future"
+    assert has_voter == bool(tables.voters) == bool(tables.formation_id), "voters and formation id must be set together"
+    assert tables.begun_index <= tables.index, "the epoch began in an unapplied entry"
+    assert tables.voters_index <= tables.index, "the voters were changed by an unapplied entry"
 
 
 def check_configs(tables: Tables) -> None:
@@ -196,7 +200,7 @@ def check_configs(tables: Tables) -> None:
 
 
 def check_campaigns(tables: Tables) -> None:
-    """Check each campaign's tally against its items."""
+    """Check each campaign's progress counters against its items."""
     assert tables.campaigns.keys() == tables.tallies.keys(), "a campaign without a tally, or the reverse"
     assert len(tables.campaigns) <= tables.limits.campaigns_max or not tables.is_configured, "too many campaigns"
     is_open, done = dict.fromkeys(tables.campaigns, 0), dict.fromkeys(tables.campaigns, 0)
@@ -204,21 +208,21 @@ def check_campaigns(tables: Tables) -> None:
         name, born, units = item.spec.minted or ("", 0, 0)
         if name not in tables.campaigns or tables.campaigns[name].born != born:
             continue
-        assert units > 0, f"{item.spec.work_id} has no units of its campaign"
+        assert units > 0, f"{item.spec.work_id} is a campaign item with no units"
         is_open[name] += units if item.end is None else 0
         done[name] += units if item.state is WorkState.COMPLETED else 0
     for name, record in tables.campaigns.items():
         tally = tables.tallies[name]
         assert tally.open == is_open[name], f"{name} counts {tally.open} units open, its items have {is_open[name]}"
         assert tally.done >= done[name], f"{name} counts {tally.done} units done, its items have {done[name]}"
-        assert tally.completed <= tally.minted, f"{name} has more completed items than it made"
+        assert tally.completed <= tally.minted, f"{name} has more completed items than it created"
         is_reached = record.target is not None and tally.done >= record.target
         assert record.has_ended or not is_reached, f"{name} has reached its target but has not ended"
 
 
 def check_schedules(tables: Tables) -> None:
     for name, record in tables.schedules.items():
-        assert min(record.fired, record.skipped, record.missed, record.refused) >= 0, f"{name} counts below 0"
+        assert min(record.fired, record.skipped, record.missed, record.refused) >= 0, f"{name} has a negative counter"
 
 
 def check_indexes(tables: Tables) -> None:

@@ -89,12 +89,12 @@ class Items:
         return old
 
     def compact(self, item: Item, spec: bytes) -> None:
-        """Store the current version of an item as ``spec``, its ``pack_spec`` encoding, if that describes all of it."""
+        """Store an unchanged PENDING item as ``spec``, its ``pack_spec`` encoding, to save memory."""
         # A group is listed and cancelled in one step, which must not have to decode thousands of items.
         if item.state is PENDING and item.spec.new.group is None and item == Item(item.spec, PENDING):
             # The encoder allocates up to half as much again as it uses, so keep a copy of the exact size.
             self._shards[hash(item.spec.id) & MASK][item.spec.id] = bytes(memoryview(spec))
 
     def containers(self) -> list[dict[str, Any] | list[str]]:
-        """The underlying containers, for ``Tables.dismantle``."""
+        """The underlying containers, so that ``Tables.dismantle`` can free them in steps."""
         return [*self._shards, *self._ages.containers()]

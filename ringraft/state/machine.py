@@ -130,7 +130,9 @@ class StateMachine:
                 raise
             self.alarms += 1
             log.exception("decider failed action=decider_failed decider=%s", decider.__name__)
-            return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
+            return Rejected(
+                "internal", "internal error in the state machine: the command was rejected and changed nothing"
+            )
 
     def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max
@@ -320,7 +322,7 @@ class StateMachine:
         indexes.changed_classes.clear()
 
     def _account(self, submitter: str) -> SubmitterRecord:
-        """A submitter's record, stored if it is new."""
+        """A submitter's fair-share record, which is created if the submitter is new."""
         tables, record = self._tables, account_of(self._tables, submitter)
         if tables.version >= SHARES_SINCE and submitter not in tables.submitters:
             self._put("submitter", tables.submitters, submitter, record)
@@ -437,7 +439,7 @@ class StateMachine:
         return self._tables.locks.get(name)
 
     def locks(self, *, cursor: str | None, limit: int) -> tuple[list[LockRecord], str | None]:
-        """A page of the locks that are held, by name, and the cursor of the next."""
+        """A page of the held locks, sorted by name, and the cursor of the next page."""
         return lock.page(self._tables, cursor, limit)
 
     def could_claim(self, op: ops.Claim) -> bool:

@@ -47,7 +47,7 @@ def unpack_map(packed: bytes) -> dict[str, Any]:
 
 @lru_cache(maxsize=4096)
 def requirements_fault(packed: bytes) -> str | None:
-    """The error in packed requirements, or None."""
+    """The validation error of packed requirements, or None if they are valid."""
     try:
         wanted = unpack_map(packed)
     except ValueError as error:
@@ -66,7 +66,7 @@ def requirements_fault(packed: bytes) -> str | None:
 
 @lru_cache(maxsize=4096)
 def capabilities_fault(packed: bytes) -> str | None:
-    """The error in packed capabilities, or None."""
+    """The validation error of packed capabilities, or None if they are valid."""
     try:
         offered = unpack_map(packed)
     except ValueError as error:
@@ -145,10 +145,10 @@ class Need(NamedTuple):
     """The resources that an item uses on its node."""
 
     cpus: int
-    """In thousandths, like ``memory``. Integer sums do not depend on their order."""
+    """In thousandths, like ``memory``, because integer sums do not depend on their order."""
     memory: int
     gpus: int
-    """Rounded up."""
+    """The number of GPUs, rounded up."""
     fraction: int
     """The part of one GPU, out of ``WHOLE_GPU``; 0 for whole GPUs and for none."""
 

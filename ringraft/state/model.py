@@ -19,7 +19,7 @@ T = TypeVar("T")
 COMMAND_VERSION = 6
 """The newest version of commands, records and rules that this program supports.
 
-Everything added before the next release belongs to this version. The release closes it (``tests/golden/language_*``).
+Everything added before the next release belongs to this version. The release freezes it (``tests/golden/language_*``).
 """
 
 BASELINE = 4
@@ -160,9 +160,9 @@ class NewItem:
     class_key: str = ""
     """The item's config: ``hex8_2p`` for board_type hex8 and num_players 2."""
     gang_size: int = 0
-    """The number of workers that it needs at once; 0 if it is not a gang item."""
+    """The number of workers that the item needs at once; 0 if it is not a gang item."""
     gang_timeout_ms: int = 0
-    """The timeout for gathering a gang's workers, in log time."""
+    """How long a gang may wait for all of its workers, in log time."""
     strict: bool = False
     """Reject the item, instead of warning, if no registered worker can run it."""
     game: Annotated[tuple[str, int, bytes] | None, Since(6)] = None
@@ -214,7 +214,7 @@ class Limits:
     campaign_item_ms: int = 600_000
     """The intended run time of one campaign item."""
     campaign_first_units: int = 10
-    """Units per item for a node whose pace is unknown."""
+    """Units of work per campaign item for a node whose speed is unknown."""
     campaign_units_max: int = 100_000
     campaign_failures_max: int = 20
     """A campaign pauses after this many consecutive failed items."""

@@ -3,7 +3,8 @@
 An item is two records. ``ItemSpec`` is the request and never changes. ``Item`` is the current status and is replaced at
 every step, so it is kept small. Campaigns are split the same way.
 
-Class and field names are part of the closed command versions (``tests/golden/language_*``) and cannot be changed.
+Class and field names are part of the released command versions (``tests/golden/language_*``) and cannot be changed.
+Where such a name is not the standard term, its docstring gives the term.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from ringraft.state.model import (
 from ringraft.state.training import unpacked_map
 
 Minted = tuple[str, int, int]
-"""(lower-case campaign id, its ``born``, units): the campaign that an item belongs to, and the item's size."""
+"""(lower-case campaign id, ``CampaignRecord.born``, units): the campaign that created an item, and the item's size."""
 
 ACTIVE, PAUSED = "ACTIVE", "PAUSED"
 DONE, CANCELLED = "DONE", "CANCELLED"
 
 HOLD = "campaigns"
-"""The name of the only hold."""
+"""The name of the only ``HeldRecord``."""
 
 
 @record
@@ -49,7 +50,7 @@ class CampaignOrder:
     class_key: str = ""
     priority: int = 50
     share: int = 10
-    """Its weight among the campaigns of the same class and priority."""
+    """The campaign's weight among the campaigns of the same class and priority."""
     max_attempts: int = 3
     timeout_ms: int | None = None
     requirements: bytes = b""
@@ -82,12 +83,12 @@ class CampaignRecord:
     campaign_id: str
     """As submitted or generated. Lookups use the lower-case form."""
     born: int
-    """A sequence number like an item's ``seq``. It distinguishes campaigns that reuse a name."""
+    """The creation sequence number, like an item's ``seq``. It distinguishes campaigns that reuse a name."""
     order: CampaignOrder
     state: str
     target: int | None
     why: str
-    """The reason why it was paused or ended, for display."""
+    """The reason why the campaign was paused or ended, for display."""
     created_wall_ms: int
     changed_wall_ms: int
 
@@ -98,22 +99,22 @@ class CampaignRecord:
 
 @record
 class TallyRecord:
-    """A campaign's progress. Each state change of an item is counted once."""
+    """A campaign's progress counters. Each state change of an item is counted once."""
 
     campaign_id: str
     done: int = 0
-    """Units of its completed items."""
+    """Units of work in the campaign's completed items."""
     open: int = 0
-    """Units of its live items."""
+    """Units of work in the campaign's live items."""
     minted: int = 0
-    """Number of items minted, which is also the number of the next item."""
+    """Number of items created, which is also the number of the next item."""
     completed: int = 0
     failed: int = 0
-    """Number of FAILED items. Their units are minted again."""
+    """Number of FAILED items. Their units go into new items."""
     failures: int = 0
     """Failures since the last completion."""
     spent: int = 0
-    """Virtual time among the campaigns of its class; the lowest goes first."""
+    """Fair-share virtual time among the campaigns of the same class; the lowest goes first."""
     wins: int = 0
     draws: int = 0
     losses: int = 0
@@ -122,11 +123,11 @@ class TallyRecord:
     files: tuple[bytes, ...] = ()
     """Training campaigns: SHA-256 of the newest game files, oldest first."""
     minted_log_ms: int | None = None
-    """When the newest item was minted."""
+    """When the newest item was created."""
     newest_wall_ms: int | None = None
     """When the newest item was completed."""
     taken: Annotated[int, Since(5)] = 0
-    """Training campaigns: ``fresh`` when the newest training was minted. Its completion subtracts this."""
+    """Training campaigns: ``fresh`` when the newest training was created. Its completion subtracts this."""
     error: Annotated[str, Since(5)] = ""
     """The error of the newest failed item, until an item completes."""
     file_counts: Annotated[tuple[int, ...], Since(6)] = ()
@@ -135,7 +136,7 @@ class TallyRecord:
 
 @record
 class PaceRecord:
-    """A node's speed at campaign units, measured in log time from start to completion."""
+    """A node's measured speed on campaign items: log time per unit of work, from start to completion."""
 
     node_id: str
     paces: tuple[tuple[str, str, int], ...]
@@ -144,11 +145,14 @@ class PaceRecord:
 
 @record
 class HeldRecord:
-    """Present while the queue is deep enough without campaigns. They then mint only for otherwise idle nodes."""
+    """Present while campaigns are held (throttled) because enough other work is pending.
+
+    Held campaigns create items only for nodes that would otherwise be idle.
+    """
 
     since_wall_ms: int
     pending: int
-    """Number of pending items when the hold began, for display only."""
+    """Number of pending items when the throttling began, for display only."""
 
 
 @record
@@ -174,7 +178,7 @@ class ConfigRecord:
     model: bytes = b""
     """SHA-256 of the model that was promoted last; empty before the first."""
     promoted_by: str = ""
-    """The item whose completion promoted it."""
+    """The id of the item whose completion promoted the model."""
     promoted_wall_ms: int | None = None
     promotions: int = 0
     files: Annotated[tuple[bytes, ...], Since(6)] = ()
@@ -191,11 +195,11 @@ class GameRecord:
 
     name: str
     version: int
-    """Counts from 1."""
+    """The game's version, counted from 1."""
     bundle: bytes
-    """SHA-256 of its code."""
+    """SHA-256 of the game's code bundle."""
     agents: tuple[str, ...]
-    """Its named opponents; the first anchors the ratings."""
+    """The game's named opponents. The first has a fixed rating, which anchors the Elo scale."""
     stages: tuple[StageDefaults, ...]
     description: bytes
     """The packed settings that the API shows and validates against. The state machine does not read them."""
@@ -297,9 +301,9 @@ class ItemSpec:
     parent: str | None
     created_wall_ms: int
     minted: Minted | None = None
-    """The campaign that minted it, if any."""
+    """The campaign that created the item, if any."""
     submitter: Annotated[str, Since(5)] = ""
-    """The submitter whose share and quota it counts against; empty for the cluster, its campaigns and schedules."""
+    """The submitter whose share and quota the item counts against; empty for the cluster, campaigns and schedules."""
     trace: Annotated[str, Since(5)] = ""
     """Trace context of the request that added it, as ``TRACE-SPAN-FLAGS``."""
     id: str = field(init=False)
@@ -331,7 +335,7 @@ def _shape_key(
 
 
 class Grant(Compact, frozen=True):
-    """An item's newest grant. It is kept after the lease ends, because its token is still checked."""
+    """An item's newest lease. The record remains after the lease ends, because its token is still checked."""
 
     node_id: str
     token: int
@@ -342,9 +346,9 @@ class Grant(Compact, frozen=True):
     started_log_ms: int | None = None
     started_wall_ms: int | None = None
     verdict: str = ""
-    """How the lease ended; empty while it is active. ``retry`` and ``failed`` are the two outcomes of ``Fail``."""
+    """The lease's outcome, such as ``expired``; empty while it is active. ``Fail`` sets ``retry`` or ``failed``."""
     verdict_wall_ms: int | None = None
-    """The ``not_before`` that ``Fail`` returned, kept to answer a repeat."""
+    """The ``not_before`` that ``Fail`` returned, stored so that a repeated ``Fail`` gets the same response."""
 
 
 class Member(NamedTuple):
@@ -362,7 +366,7 @@ class Member(NamedTuple):
 
 
 class End(Compact, frozen=True):
-    """How an item became final."""
+    """The time, cause and result of an item becoming final."""
 
     wall_ms: int
     retire_log_ms: int
@@ -405,11 +409,11 @@ class Item(Compact, frozen=True):
     set_priority: int | None = None
     """Overrides the submitted priority. The spec stays unchanged, because a repeated add is compared with it."""
     members: tuple[Member, ...] = ()
-    """The members of a gang's newest grant. They are kept after it ends, because their tokens are still checked."""
+    """The members of a gang's newest grant. They remain after it ends, because their tokens are still checked."""
     shared_gpus: Annotated[tuple[int, ...], Since(6)] = ()
     """For a lease on a GPU fraction: the id of the shared GPU, one per gang member. See ``matching``."""
     checkpoint: Annotated[Checkpoint | None, Since(6)] = None
-    """Dropped when the item completes."""
+    """The newest checkpoint. It is dropped when the item completes."""
 
     @property
     def priority(self) -> int:
@@ -473,7 +477,7 @@ class NodeRecord:
     retire_log_ms: Annotated[int | None, Since(5)] = None
     """When the node is forgotten if it stays down; None while it is up."""
     games: Annotated[bytes, Since(6)] = b""
-    """The games that it plays (``games.offer_of``); empty for any."""
+    """The games that the node plays (``games.offer_of``); empty for any."""
 
     @property
     def is_worker(self) -> bool:
@@ -517,8 +521,8 @@ class VoterTable(NamedTuple):
 class KeyRecord:
     """The stored outcome and lifetime of an idempotency key.
 
-    The key of an add lasts while any item in ``births`` exists. Every other key expires at ``until_log_ms``, but not
-    while one of its ``leases`` or its ``lock`` is held.
+    The key of an add lasts while any item that it added (``births``) exists. Every other key expires at
+    ``until_log_ms``, but not while one of its ``leases`` or its ``lock`` is held.
     """
 
     principal: str
@@ -597,12 +601,15 @@ class NodeLimitRecord:
 
 
 Promise = tuple[str, int, bool]
-"""(lower-case node id, expiry in log time, whether it was kept): a node's promise to preempt work for a gang."""
+"""(lower-case node id, expiry in log time, whether it was carried out): a node's plan to preempt work for a gang."""
 
 
 @record
 class GatheringRecord:
-    """The offers and promises collected so far for a gang item."""
+    """A gang reservation: the workers collected so far for a gang item.
+
+    ``offers`` are the workers that wait for the gang. ``promises`` are planned preemptions on busy workers.
+    """
 
     work_id: str
     """In lower case."""
@@ -613,12 +620,12 @@ class GatheringRecord:
 
 
 GangTimeout = tuple[ShapeKey, int, int]
-"""(shape, entry index, duration in ms) of a binding gathering that timed out."""
+"""(shape, entry index, duration in ms) of a binding gang reservation that timed out."""
 
 
 @record
 class RestRecord:
-    """The cooldown after a binding gathering timed out. No gathering is binding until it ends."""
+    """The cooldown after a gang reservation timed out. No gang can reserve workers until the cooldown ends."""
 
     until_log_ms: int
     others_until_log_ms: int
@@ -629,7 +636,7 @@ class RestRecord:
 
 @record
 class PlaceRecord:
-    """A reservation: the node preempted an item to make room for ``work_id``."""
+    """A preemption reservation: the node preempted an item to make room for ``work_id``, and gets that item next."""
 
     node_id: str
     """In lower case, like ``work_id``."""
@@ -696,7 +703,7 @@ class PinRecord:
 
 @record
 class LineageRecord:
-    """A config's newest models and its newest training set, which are protected from garbage collection."""
+    """A config's model history and newest training set. These files are protected from garbage collection."""
 
     class_key: str
     models: tuple[bytes, ...]
@@ -716,9 +723,9 @@ class ConfiguredRecord:
 
 @record
 class ClassRecord:
-    """A class with live items.
+    """The fair-share position of a class (work type, config, submitter) that has live items.
 
-    ``turn`` is the virtual time of its last grant or its creation, on its submitter's clock.
+    ``turn`` is the virtual time of the class's last grant or its creation, on its submitter's clock.
     """
 
     work_type: str
@@ -733,13 +740,13 @@ class ClassRecord:
 
 @record
 class SubmitterRecord:
-    """A submitter with live items. The cluster itself has one too, with an empty name."""
+    """The fair-share position of a submitter that has live items. The cluster's own record has an empty name."""
 
     name: str
     turn: int
-    """The virtual time of its last grant or its creation, on the global clock."""
+    """The virtual time of the submitter's last grant or its creation, on the global clock."""
     clock: int
-    """The virtual clock of its classes: the time at which their last grant was due."""
+    """The virtual clock of the submitter's classes: the time at which their last grant was due."""
 
 
 @record
@@ -757,7 +764,7 @@ class ShareRecord:
 
 @record
 class AgendaRecord:
-    """A final item whose dependents after ``after_seq`` have not been re-evaluated yet."""
+    """Deferred work: a final item whose dependents after ``after_seq`` have not been re-evaluated yet."""
 
     order: int
     work_id: str

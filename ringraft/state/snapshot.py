@@ -70,8 +70,8 @@ def pack_clock(tables: Tables) -> bytes:
 class FrozenState:
     """A point-in-time view of the records, valid however long it takes to write.
 
-    It copies no items. It iterates them in order of age, and ``keep`` saves the old version of each item that changes
-    before the iteration reaches it. Creating the view therefore takes constant time in the number of items.
+    It copies no items. It iterates them in order of age, and ``save_old_versions`` saves each item that changes before
+    the iteration reaches it. Creating the view therefore takes constant time in the number of items.
     """
 
     def __init__(self, tables: Tables, digest: str) -> None:
@@ -149,7 +149,7 @@ class FrozenState:
 
 
 def slices(frozen: FrozenState) -> Iterator[bytes]:
-    """Encode a snapshot in slices. ``frozen.keep`` must be called for every entry applied in between."""
+    """Encode a snapshot in slices. Call ``frozen.save_old_versions`` for every entry applied in between."""
     buffer = bytearray(pack_value(frozen.head))
     while page := frozen.page():
         for seq, item in page:
@@ -178,7 +178,7 @@ def _full_slices(buffer: bytearray) -> Iterator[bytes]:
 
 
 def join_one(version: int, spec: bytes, item: bytes) -> bytes:
-    """Combine one item's encodings with the agreed ``version``, for storage outside the state."""
+    """Encode one item for the archive, from the agreed ``version`` and the encodings of the item's two parts."""
     return pack_value(version) + spec + item
 
 

@@ -89,7 +89,7 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
 
 
 class Offers(NamedTuple):
-    """The combined offers of the registered workers."""
+    """The work types and games that the registered workers offer, combined."""
 
     work_types: frozenset[str] | None
     """None if a worker accepts every type."""
@@ -206,7 +206,7 @@ class Tables:
         """By lower-case node id, like ``places``."""
         self.places: dict[str, PlaceRecord] = {}
         self.held: dict[str, HeldRecord] = {}
-        """One record while campaigns are held."""
+        """One record while campaigns are throttled."""
         self.factors: dict[tuple[str, str], FactorRecord] = {}
         """By (``type``, ``config`` or ``curriculum``, name)."""
         self.configs: dict[str, ConfigRecord] = {}
@@ -301,7 +301,7 @@ class Tables:
         return item
 
     def dependency_state(self, spec: ItemSpec, name: str) -> WorkState | None:
-        """The state of ``dependency``."""
+        """The state of the dependency of ``spec`` with this name; None if it has been retired."""
         item = self.dependency(spec, name)
         return item.state if item is not None else None
 

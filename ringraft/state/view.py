@@ -18,7 +18,7 @@ from ringraft.state.tables import Tables
 PAGE_LOOKS_MAX = 10_000
 """The most items examined for one page."""
 DECODE_LOOKS = 4
-"""The extra cost of examining an item that has to be decoded."""
+"""An item that has to be decoded counts as this many more toward ``PAGE_LOOKS_MAX``."""
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -33,7 +33,7 @@ def rfc3339(wall_ms: int | None) -> str | None:
 
 @lru_cache(maxsize=4096)
 def _to_the_second(wall_s: int) -> str:
-    """Cached, because neighbouring items have times within the same second."""
+    """Format a time without its fraction. Cached, because neighbouring items have times within the same second."""
     return (EPOCH + timedelta(seconds=wall_s)).isoformat()[:-6]
 
 
@@ -46,7 +46,7 @@ def unpacked(packed: bytes | None) -> Any:
 
 
 def requirements_view(packed: bytes) -> dict[str, Any]:
-    """Requirements as they were submitted, without the mark of a ``run`` item."""
+    """Requirements as they were submitted, without the internal keys of a ``run`` item."""
     return {name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets")}
 
 
@@ -159,7 +159,7 @@ class Filter(NamedTuple):
     """A prefix of the work id."""
     grouped: bool | None = None
     arrays: bool | None = None
-    """Only the items of arrays (see ``groups``), or only the others."""
+    """True selects only items in groups that are listed as one row (``Group.is_array``); False only the others."""
 
     def takes(self, one: Item) -> bool:
         if self.state is not None and one.state.value != self.state:

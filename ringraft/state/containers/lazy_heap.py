@@ -16,7 +16,7 @@ from typing import Any
 from ringraft.state.containers.shards import MASK, new_shards
 
 SLACK = 64
-"""A small heap is not worth compacting."""
+"""Stale entries that are tolerated beyond half of the array, because a small heap is not worth compacting."""
 
 
 class LazyHeap:
@@ -70,7 +70,7 @@ class LazyHeap:
                 yield entry
 
     def containers(self) -> list[dict[Any, Any] | list[Any]]:
-        """The underlying containers, for ``Tables.dismantle``."""
+        """The underlying containers, so that ``Tables.dismantle`` can free them in steps."""
         return [*self._shards, self._array]
 
     def _tidy(self, stale: tuple[Any, ...]) -> None:

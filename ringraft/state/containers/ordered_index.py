@@ -119,7 +119,7 @@ class OrderedIndex(Generic[R]):
             yield from zip(self._blocks[at][first:], self._refs[at][first:], strict=True)
 
     def containers(self) -> list[list[R]]:
-        """Empty the index and return its containers, for ``Tables.dismantle``."""
+        """Empty the index and return its containers, so that ``Tables.dismantle`` can free them in steps."""
         refs, self._refs = self._refs, []
         self._blocks, self._firsts, self.size = [], [], 0
         return refs

@@ -1,6 +1,7 @@
 """Adding items: singly, in batches, and as follow-ups of a completed item.
 
-A schedule stores the reason why its item was rejected, so the rejection texts of ``NewItems`` are replicated state.
+A schedule stores the reason why its item was rejected. The rejection texts in this module are therefore replicated
+state, and cannot be reworded without a new command version.
 """
 
 from __future__ import annotations
@@ -205,12 +206,13 @@ class NewItems:
                     own.append(("unsatisfiable", f"{pointer}/requirements", why))
 
     def _check_room(self) -> Rejected | None:
-        """Check the capacity limits. A shape or class that only the finishing item uses counts as free."""
+        """Check the queue's capacity limits. A shape or class used only by the item being completed counts as free."""
         tables, limits, indexes = self._tables, self._tables.limits, self._tables.indexes
         if len(tables.items) + len(self.items) > limits.items_max:
             return full("items_max", limits.items_max, f"{len(tables.items)} items are held")
         most = share_of(tables, self._submitter, "items") if tables.shares and self._finishing is None else None
         if most is not None and indexes.live_of.get(self._submitter, 0) + len(self.items) > most:
+            # Stored text. Format: "<quota> live items are what <submitter> may have at once, and <now live> are: …".
             message = f"{most} live items are what {self._submitter or OPERATOR} may have at once"
             return Rejected(
                 "queue_full", f"{message}, and {indexes.live_of.get(self._submitter, 0)} are: wait for some"
@@ -240,7 +242,7 @@ class NewItems:
         return None
 
     def _freed(self, planned: Set[Any]) -> int:
-        """1 if completing the finishing item frees a shape or class (whichever ``planned`` holds), else 0."""
+        """1 if the item being completed is the last of its shape or class (the kind of key in ``planned``), else 0."""
         if self._finishing is None:
             return 0
         indexes, shape = self._tables.indexes, self._finishing.spec.shape
@@ -303,7 +305,7 @@ def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
 
 
 def _without_ends(edges: dict[str, list[str]]) -> set[str]:
-    """The names from which a cycle can be reached."""
+    """The nodes of a directed graph from which a cycle can be reached."""
     predecessors: dict[str, list[str]] = {}
     open_count = {name: len(targets) for name, targets in edges.items()}
     for name, targets in edges.items():

@@ -12,7 +12,7 @@ from ringraft.state.records import AuditRecord, Item
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 AUDIT_MAX = 1000
-"""Number of audit records kept."""
+"""The most records in the audit trail. Older ones are dropped."""
 
 DETAIL_CHARS_MAX = 512
 

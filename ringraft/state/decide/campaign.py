@@ -1,6 +1,6 @@
 """Campaign commands, and the accounting of a campaign's finished items.
 
-``scheduling.campaigns`` mints the items.
+``scheduling.campaigns`` creates the items.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ WINDOW_MAX = 256
 """The most files in a training set. Each takes 64 characters in the item's config."""
 
 PACES_MAX = 16
-"""Number of classes whose pace is kept per node; the most recently measured are kept."""
+"""The most classes whose speed is recorded per node. The least recently measured class is dropped."""
 
 ERROR_CHARS_MAX = 200
-"""Length of the error excerpt kept with a campaign. The item keeps the full text."""
+"""Length of the error excerpt stored with a campaign. The item has the full text."""
 
 FEED = "selfplay"
 """The work type whose completed items supply new games to training campaigns."""
@@ -104,7 +104,7 @@ def _oldest_ended(tables: Tables) -> str | None:
 
 
 def _initial_time(tables: Tables, key: ClassKey) -> int:
-    """The initial virtual time of a new campaign: the lowest among the open campaigns of its class."""
+    """The initial fair-share virtual time of a new campaign: the lowest among the unfinished campaigns of its class."""
     spent = [
         tables.tallies[name].spent
         for name, record in tables.campaigns.items()
@@ -179,7 +179,7 @@ def _set_state(
         events=[(f"CAMPAIGN_{status.upper()}", {"campaign_id": found.campaign_id})],
         records={
             ("campaign", name): replace(found, state=state, why=why, changed_wall_ms=at.wall_ms),
-            # Resuming acknowledges the failures.
+            # Reset the count of consecutive failures, or the campaign would pause again at once.
             ("tally", name): replace(tables.tallies[name], failures=0),
         },
         remembered=remembered(tables, at),
@@ -256,7 +256,7 @@ def _settled(
 
 
 def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decision:
-    """Update campaigns after items became final or were retried. New items are counted when they are minted."""
+    """Update campaigns after items became final or were retried. New items are counted when they are created."""
     counts = _Counts(tables, at)
     for old, new in changes:
         if old is None or new is None:
@@ -269,7 +269,7 @@ def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decis
 
 
 class _Counts:
-    """Accumulates the tallies, campaigns and paces that change with a set of items."""
+    """Accumulates the changes to campaigns, their progress counters and node speeds that a set of items causes."""
 
     def __init__(self, tables: Tables, at: EntryContext) -> None:
         self._tables = tables
@@ -278,7 +278,7 @@ class _Counts:
         self._paces: dict[str, PaceRecord] = {}
 
     def turned(self, item: Item, name: str, born: int, units: int) -> None:
-        """Count a minted item that became final or was retried."""
+        """Count a campaign item that became final or was retried."""
         campaign, tally = self._tables.campaigns.get(name), self._tally(name)
         if campaign is None or tally is None or campaign.born != born:
             return
@@ -302,7 +302,7 @@ class _Counts:
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
-        """Credit new games to the training campaigns of this config."""
+        """Credit the games of a completed self-play item to the training campaigns of its config."""
         names = self._tables.indexes.rules.get(item.spec.new.class_key)
         if not names:
             return
@@ -362,7 +362,7 @@ def _result_of(item: Item) -> dict[str, Any]:
 
 
 def _unjudged(training: Item) -> str:
-    """Why a completed training of a campaign cannot improve the model; empty when it can."""
+    """A warning if a campaign's completed training produced no model to evaluate; otherwise empty."""
     assert training.end is not None
     if trained_model(unpacked(training.end.result), unpacked(training.end.artifacts)) is not None:
         return ""

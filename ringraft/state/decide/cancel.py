@@ -11,7 +11,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 
 def chosen_items(tables: Tables, op: ops.Cancel | ops.Retry | ops.SetPriority) -> list[Item] | Rejected:
-    """The items that the command names, oldest first."""
+    """The items that the command selects by id or by group, oldest first."""
     if (op.work_id is None) == (op.group is None):
         return Rejected("invalid_field", "give either work_id or group", (("", "give work_id or group"),))
     if op.work_id is not None:

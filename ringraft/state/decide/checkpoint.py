@@ -1,7 +1,7 @@
-"""Recording an item's checkpoint and last progress, and holding the item back while a stopped program saves.
+"""Recording an item's checkpoint and last progress, and delaying its next grant while a stopped program saves.
 
-The newest token of an item may save even after its lease has ended, since a cancel, a time-out or a preemption ends
-the lease before the program gets SIGTERM. The next grant makes that token stale, so a worker that was replaced can
+The holder of an item's newest token may save even after its lease has ended, since a cancel, a time-out or a preemption
+ends the lease before the program gets SIGTERM. The next grant makes that token stale, so a worker that was replaced can
 never overwrite its successor's checkpoint.
 """
 
@@ -15,9 +15,9 @@ from ringraft.state.tables import Decision, EntryContext, Tables
 
 CHECKPOINT_FILES_MAX = 256
 NOTICE_MS = 5_000
-"""How long a stopped item waits for its worker to ask for more time."""
+"""Delay before a stopped item is granted again, in which its worker may ask for more time to save a checkpoint."""
 BACKED_OFF = ("timeout", "retry")
-"""The ends of a lease that are followed by a back-off."""
+"""The lease outcomes that are followed by a back-off."""
 
 
 def save(tables: Tables, op: ops.SaveCheckpoint, at: EntryContext) -> Decision | Rejected:
@@ -31,9 +31,13 @@ def save(tables: Tables, op: ops.SaveCheckpoint, at: EntryContext) -> Decision |
         newest = "none" if grant is None else grant.token
         return Rejected("stale_token", f"the newest token of {op.work_id} is {newest}, not {op.token}")
     if op.holder is not None and op.holder.lower() != grant.node_id.lower():
-        return Rejected("forbidden", f"the lease of {op.work_id} is {grant.node_id}'s, not {op.holder}'s")
+        return Rejected("forbidden", f"the lease of {op.work_id} is held by {grant.node_id}, not by {op.holder}")
     if len(op.progress or b"") > limits.payload_bytes_max or len(op.files) > CHECKPOINT_FILES_MAX:
-        return Rejected("too_large", f"at most {CHECKPOINT_FILES_MAX} files and {limits.payload_bytes_max} bytes")
+        message = (
+            f"a checkpoint may have at most {CHECKPOINT_FILES_MAX} files, "
+            f"and its progress report at most {limits.payload_bytes_max} bytes"
+        )
+        return Rejected("too_large", message)
     if op.files and (item.checkpoint is None or (op.token, op.serial) > item.checkpoint[:2]):
         item = item._replace(checkpoint=Checkpoint(op.token, op.serial, op.files, op.size_bytes, at.wall_ms))
     if op.progress is not None:
@@ -54,5 +58,5 @@ def held_back(item: Item, at: EntryContext, delay_ms: int) -> Item:
 
 
 def with_notice(item: Item, at: EntryContext) -> Item:
-    """An item whose running attempt the cluster has just ended, delayed if its program is likely to save."""
+    """Delay the next grant of an item that the cluster has just stopped, if its program may still save a checkpoint."""
     return held_back(item, at, NOTICE_MS) if item.checkpoint is not None or item.spec.new.grace_ms else item

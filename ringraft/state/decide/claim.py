@@ -57,8 +57,8 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     if count > 0 and (tables.indexes.unclaimed_grants or tables.gatherings or tables.places):
         decision = (
             gang.collect(tables, op, at)
-            # A reservation goes before gangs. Otherwise a gang that was preempted here would form and be preempted
-            # again.
+            # An item reserved by preemption goes before gangs. Otherwise a gang that was preempted on this node would
+            # form and be preempted again.
             or preempt.claim_reserved(tables, op, spare, lease_ms, at)
             or _join(tables, op, spare, lease_ms, at, is_bound=True)
         )
@@ -111,7 +111,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
 
 
 def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether gangs of this shape take a turn: they would be binding, and no other gathering is."""
+    """Whether gangs of this shape may be scheduled: their reservation would be binding, and no other one is."""
     if not is_binding(tables, shape):
         return False
     found = gathering(tables)
@@ -121,9 +121,9 @@ def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
 def _join(
     tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext, *, is_bound: bool
 ) -> Decision | None:
-    """Offer the claiming node to the gang that is gathering; None if the node cannot be a member.
+    """Offer the claiming node to the gang that is reserving workers; None if the node cannot be a member.
 
-    With ``is_bound``, make the offer only if the gathering is binding.
+    With ``is_bound``, make the offer only if the gang's reservation is binding.
     """
     found = gathering(tables)
     if found is None or (is_bound and not is_binding(tables, found[1].spec.shape)):
@@ -229,7 +229,7 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
     """Count the items of the requested types that this claim could not get, by reason."""
     spare = spare_of(tables, op)
     is_off = is_drained(tables, op.node_id)
-    # A drained node is always told so, even if the queue is empty.
+    # A drained node always gets this reason, even if the queue is empty.
     reasons: dict[str, int] = {DRAINING: 0} if is_off else {}
     for class_key, of_class in offered_classes(tables, op.work_types):
         is_full = room < 1 or not has_room(tables, spare.node_id, class_key[0])

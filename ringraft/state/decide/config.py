@@ -1,4 +1,4 @@
-"""Per-config state: the newest games and the promoted model.
+"""State per config (a game with its number of players): the newest game files and the promoted model.
 
 The completion of the plan that evaluated a model promotes it in the same log entry, so no crash can separate the two.
 The plan names the model that was beaten. If another model was promoted meanwhile, the completion is rejected and the
@@ -36,7 +36,7 @@ CONFIGS_SINCE = 5
 """The version that introduced ``ConfigRecord``."""
 
 FILES_MAX = 256
-"""The most game files kept per config."""
+"""The most game files recorded per config."""
 
 CONFIGS_MAX = 1024
 """The most config records. Beyond it, the config with the oldest games and no model is evicted."""
@@ -81,14 +81,14 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext)
     model, over = given
     known = tables.configs.get(class_key)
     if over != (b"" if known is None else known.model):
-        message = f"another model of {class_key} was promoted meanwhile: the next attempt judges against that one"
+        message = f"another model of {class_key} was promoted meanwhile: the next attempt evaluates against it"
         return Rejected("conflict", message)
     return _promote(tables, class_key, model, item.spec.work_id, at)
 
 
 def promote(tables: Tables, op: ops.PromoteModel, at: EntryContext) -> Decision | Rejected:
     if len(op.model) not in (0, MODEL_BYTES):
-        return Rejected("invalid_field", f"a model is named by {MODEL_BYTES} bytes, not {len(op.model)}")
+        return Rejected("invalid_field", f"a model's SHA-256 must have {MODEL_BYTES} bytes, not {len(op.model)}")
     found = _promote(tables, op.class_key, op.model, "", at)
     if isinstance(found, Rejected):
         return found
@@ -115,7 +115,7 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
 
 
 def _unpaced(tables: Tables, class_key: str) -> dict[RecordId, Any]:
-    """Discard the measured self-play paces of a config, because games with a network take many times as long."""
+    """Discard the measured self-play speeds of a config, because games with a model are many times slower."""
     key = GAMES, class_key
     return {
         ("pace", name): replace(record, paces=tuple(one for one in record.paces if one[:2] != key))

@@ -15,7 +15,7 @@ TOKENS_MAX = 4096
 """The most API tokens at once."""
 
 EXPIRED_PER_CREATE = 64
-"""The most expired tokens that one creation removes."""
+"""The most expired tokens that are removed when a token is created."""
 
 DIGEST_BYTES = 32
 
@@ -25,7 +25,8 @@ def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | 
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
     if op.role == "developer" and tables.version < GAMES_SINCE:
-        return Rejected("upgrading", f"the role developer came with version {GAMES_SINCE}: upgrade every voter first")
+        message = f"the developer role needs command version {GAMES_SINCE}: upgrade every voter first"
+        return Rejected("upgrading", message)
     known = tables.tokens.get(op.token_id)
     if known is not None:
         if (known.sha256, known.role, known.node_id) != (op.sha256, op.role, op.node_id):
@@ -70,5 +71,5 @@ def _fault(op: ops.CreateToken) -> tuple[str, str] | None:
 
 
 def _created(token: TokenRecord) -> Done:
-    """The answer to a creation. Only the creator knows the token itself."""
+    """The response to ``CreateToken``. It has only the hash: the creator alone knows the token itself."""
     return Done({"token_id": token.token_id, "sha256": token.sha256, "expires_at_wall_ms": token.expires_wall_ms})

@@ -1,4 +1,4 @@
-"""Computed weights, curriculum weights and the campaign hold.
+"""Computed scheduling weights, curriculum weights, and the throttling of campaigns.
 
 The leader computes weights from data outside the log and proposes them as commands.
 """
@@ -27,7 +27,7 @@ def set_factors(tables: Tables, op: ops.SetFactors, at: EntryContext) -> Decisio
     given = {("type", name): FactorRecord("type", name, weight) for name, weight in op.types}
     given |= {("config", name): FactorRecord("config", name, weight, points) for name, weight, points in op.configs}
     if len(given) > WEIGHTS_MAX:
-        return Rejected("conflict", f"{len(given)} computed weights; at most {WEIGHTS_MAX}")
+        return Rejected("conflict", f"{len(given)} computed weights exceed the limit of {WEIGHTS_MAX}")
     wrong = next((record for record in given.values() if not 1 <= record.weight <= WEIGHT_MAX), None)
     if wrong is not None:
         return Rejected("invalid_field", f"the weight {wrong.weight} of {wrong.name} is not from 1 to {WEIGHT_MAX}")

@@ -17,12 +17,12 @@ PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
 MODELS_KEPT = 10
-"""Models kept per config, for rollback and as opponents."""
+"""The newest models of each config that are protected from garbage collection, for rollback and as opponents."""
 SET_FILES_MAX = 4096
 LINEAGES_MAX = 1000
-"""The most configs whose models are kept. The least recently trained config is evicted."""
+"""The most configs whose models are protected. The least recently trained config is evicted."""
 LINEAGES_SINCE = 5
-"""Since this version, a completed training updates its config's lineage."""
+"""Since this version, a completed training updates its config's model history (``LineageRecord``)."""
 TRAINING = "training"
 
 
@@ -57,7 +57,7 @@ def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes 
 
 
 def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> dict[RecordId, LineageRecord | None]:
-    """Append a training's model to its config's lineage."""
+    """Append a training's model to its config's model history."""
     given = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
     key = item.spec.new.class_key

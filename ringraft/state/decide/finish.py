@@ -93,7 +93,7 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
 
 
 def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
-    """The plan that judges a training's model and promotes it, if the training asks for one."""
+    """The plan item that evaluates a training's model and promotes it if it wins; None if none is requested."""
     class_key = item.spec.new.class_key
     if not class_key or tables.version < GAMES_SINCE:
         return None
@@ -119,7 +119,7 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
 
 
 def _own_part(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
-    """Complete the part of a gang member other than rank 0. Its lease ends and the item continues."""
+    """Complete the share of a gang member other than rank 0. The member's lease ends and the item continues."""
     if op.spawn or op.then is not None:
         message = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
         return Rejected("conflict", message)
@@ -194,7 +194,7 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     if grant.verdict == "retry":
         return Decision(_retried(grant.verdict_wall_ms))
     if not may_finish(item):
-        return wrong_state(item, "it has no attempt to fail: claim again")
+        return wrong_state(item, "no attempt is in progress: claim again")
     # A long error is truncated, not rejected: recording the failure matters more than the end of its text.
     error = _error_text(item, op)[: limits.error_chars_max]
     after = after_failed_attempt(

@@ -13,7 +13,7 @@ from ringraft.state.tables import Decision, EntryContext, Tables
 from ringraft.state.training import SHA256_BYTES
 
 GAMES_MAX = 256
-"""Registered games at once; each is part of every snapshot."""
+"""The most registered games. Each is part of every snapshot."""
 
 
 def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejected:
@@ -65,9 +65,9 @@ def remove(tables: Tables, op: ops.RemoveGame, at: EntryContext) -> Decision | R
 
 def _fault(tables: Tables, op: ops.AddGame) -> str | None:
     if not op.name or not op.agents:
-        return "a game needs a name and an agent"
+        return "a game needs a name and at least one agent"
     if len(op.bundle) != SHA256_BYTES:
-        return f"a bundle is named by {SHA256_BYTES} bytes, not {len(op.bundle)}"
+        return f"a bundle's SHA-256 must have {SHA256_BYTES} bytes, not {len(op.bundle)}"
     if len(op.description) > tables.limits.payload_bytes_max:
         limit = tables.limits.payload_bytes_max
         return f"game.yaml has {len(op.description)} bytes of settings, the limit is {limit}; move some into a file"

@@ -41,25 +41,25 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 COOLDOWN_SINCE = 5
-"""Since this version, a gathering that times out counts as its class's turn and starts a cooldown for all gangs.
+"""Since this version, a gang reservation that times out counts as its class's turn and starts a cooldown for all gangs.
 
 Before, two gangs that never formed could alternate and starve all other work.
 """
 
 GATHER_MS_MAX = 900_000
-"""Upper bound of the doubled gathering timeout. Most items are sized to take ten minutes."""
+"""Upper bound of a gang reservation's timeout as it doubles. Most items are sized to take ten minutes."""
 
 YIELD_FACTOR = 2
-"""After a cooldown, a shape that timed out yields to other gangs for this multiple of the cooldown."""
+"""After a cooldown, gangs of the shape that timed out yield to other gangs for this multiple of the cooldown."""
 
 TIMEOUTS_MAX = 64
-"""The most timed-out shapes that are remembered. A forgotten shape is treated as new."""
+"""The most gang shapes whose last timeout is remembered. A forgotten shape is treated as new."""
 
 
 def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext) -> Decision:
-    """Record the claiming node's offer for a gang item. The last offer needed grants the item to all members.
+    """Record that the claiming node is available for a gang item. If the gang is then complete, grant it to all.
 
-    A non-binding gathering for another item is dropped.
+    A non-binding gang reservation for another item is dropped.
     """
     record, records = open_gathering(tables, item, at)
     own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
@@ -73,7 +73,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_
     if busy and len(others) >= size:
         # A free node replaces the newest busy one.
         others.remove(busy[-1])
-    # A free node has nothing left to promise, but a promise that it has already kept stays on record.
+    # A free node has nothing left to preempt, but a preemption that it has already carried out stays on record.
     is_busy = not spare.has(item.spec.shape)
     promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
@@ -84,7 +84,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_
 def open_gathering(
     tables: Tables, item: Item, at: EntryContext
 ) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
-    """The item's gathering, started now if necessary, and the removal of any other (non-binding) gathering."""
+    """The item's gang reservation, started now if necessary, and the removal of any other (non-binding) one."""
     found = tables.gatherings.get(item.spec.id)
     if found is not None:
         return found, {}
@@ -93,7 +93,7 @@ def open_gathering(
 
 
 def gathering_events(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
-    """The event for a gathering that starts now; none if it is already under way."""
+    """The event for a gang reservation that starts now; none if it exists already."""
     if item.spec.id in tables.gatherings:
         return ()
     size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
@@ -182,8 +182,9 @@ def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) 
 
 
 def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
-    """Hand the claiming node a gang item that was granted while it waited, and restart its lease; None if there is
-    none.
+    """Deliver a gang item that was granted while the claiming node waited, and restart the node's lease.
+
+    Returns None if there is no such item.
     """
     node_id = op.node_id.lower()
     unclaimed_grants = [tables.items[work_id] for work_id in tables.indexes.unclaimed_grants.get(node_id, ())]
@@ -200,7 +201,7 @@ def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
 
 
 def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | None]:
-    """Withdraw the offer of a node (lower-case id) that was granted other work."""
+    """Remove a node (lower-case id) from the gang reservation, because it was granted other work."""
     for work_id, record in tables.gatherings.items():
         if has_offered(record, node_id):
             left = tuple(one for one in record.offers if one[0].lower() != node_id)
@@ -210,9 +211,9 @@ def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | N
 
 
 def time_out(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """End a gathering that timed out and make its item back off.
+    """End a gang reservation that timed out, and make its item back off.
 
-    If the gathering was binding, it counts as the class's turn and starts a cooldown of the same length.
+    If the reservation was binding, it counts as the class's turn and starts a cooldown of the same length.
     """
     item, record = tables.items[work_id], tables.gatherings[work_id]
     gathered_ms, shape = gather_ms(tables, item), item.spec.shape
@@ -234,7 +235,7 @@ def time_out(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
 
 def gather_ms(tables: Tables, item: Item) -> int:
-    """The gathering timeout of an item. It doubles after each timeout of its shape, to outlast long-running items."""
+    """How long a gang may reserve workers. This doubles after each timeout of its shape, to outlast long items."""
     vain, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
     return first_ms if vain is None else max(first_ms, min(2 * vain[2], GATHER_MS_MAX))
 
@@ -248,7 +249,7 @@ def _back(item: Item, pause_ms: int, at: EntryContext) -> Item:
 
 
 def obsolete_gatherings(tables: Tables) -> list[str]:
-    """The ids of gatherings whose item is gone or no longer ready."""
+    """The ids of the items that have a gang reservation but are gone or no longer ready."""
     return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
 
 

@@ -12,7 +12,8 @@ from ringraft.state.tables import Decision, EntryContext, Tables
 def replay(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
     """The outcome for a repeated command. A claim or lock request returns only the grants that are still held."""
     if known.body != key.body:
-        return Rejected("idempotency_mismatch", f"the key {key.key} was used for another request: use a new one")
+        message = f"the idempotency key {key.key} was used for another request: use a new one"
+        return Rejected("idempotency_mismatch", message)
     if known.lock is not None:
         return lock.replay(tables, *known.lock, at)
     if not known.leases:

@@ -29,7 +29,7 @@ def lease_event_data(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
 
 
 def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkState | None]) -> WorkState:
-    """The state that its dependencies imply for a live item without a lease: PENDING, BLOCKED or CANCELLED.
+    """The state of a waiting item according to its dependencies: PENDING, BLOCKED or CANCELLED.
 
     A retired dependency counts as satisfied.
     """
@@ -179,7 +179,7 @@ def after_failed_attempt(
 def check_token(tables: Tables, work_id: str, token: int, holder: str | None, verb: str) -> Item | Rejected:
     """The item, if ``token`` is its newest fencing token and belongs to ``holder``; otherwise the rejection.
 
-    An item that this verb and token made final is returned too, so that a repeat gets the first answer.
+    An item that the same call (``verb``) and token made final is returned too, so that a retry gets the first response.
     """
     item = tables.items.get(work_id.lower())
     if item is None:

@@ -45,7 +45,10 @@ def _replay_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, a
     if op.lease_id is None or (op.lease_id, op.holder) != (held.lease_id, held.holder):
         return _held(held, at)
     if op.ttl_ms != held.ttl_ms:
-        message = f"lease_id {op.lease_id} was granted for {held.ttl_ms / 1000} s, not {op.ttl_ms / 1000} s: renew it"
+        message = (
+            f"lease_id {op.lease_id} was granted for {held.ttl_ms / 1000} s, not {op.ttl_ms / 1000} s: "
+            "renew it to change its TTL"
+        )
         return Rejected("idempotency_mismatch", message)
     return Decision(_granted(held, at), remembered=_key(tables, at, held.name, held.token))
 

@@ -98,7 +98,7 @@ def _longest_gone(tables: Tables) -> str | None:
 
 
 def _may_forget(tables: Tables, name: str) -> bool:
-    """A node with a lease may return with its result, and a drained node must not return undrained."""
+    """Whether a down node may be forgotten. A lease holder may still report, and a drain must not be lost."""
     return name not in tables.indexes.leases and name not in tables.drained
 
 
@@ -109,7 +109,7 @@ def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None],
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
-    """Forget a node that has been down for the retention period. If it must be kept, check again later."""
+    """Forget a node that has been down for the retention period. If it has leases or is drained, check again later."""
     record = tables.nodes[name]
     if record.retire_log_ms is None or not _may_forget(tables, name):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})

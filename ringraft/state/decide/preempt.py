@@ -1,15 +1,16 @@
 """Preemption: a running item with a checkpoint makes room for a waiting item of higher priority.
 
 Preemption is off unless ``preempt_margin`` is set. It happens when a worker renews its leases. If a waiting item's
-priority is higher by the margin, the lowest item that blocks it and has a checkpoint is requeued. That item uses no
-attempt and keeps its progress. The answer to the renewal tells the worker to stop it, so there is never a second lease.
+priority is higher by the margin, the lowest-priority item that blocks it and has a checkpoint is requeued. That item
+uses no attempt and keeps its progress. The response to the renewal tells the worker to stop it, so there is never a
+second lease.
 
 With fair-share scheduling the worker's next claim could return anything, even the preempted item. So the state holds a
-reservation (``PlaceRecord``): that claim gets the waiting item, unless another worker took it first.
+preemption reservation (``PlaceRecord``): that claim gets the waiting item, unless another worker took it first.
 
-A gang needs several workers. Each worker with lower-priority work promises to preempt it, and does so once all other
-members have offered or promised (see ``scheduling.gang``). A running gang is preempted as a whole, and only after
-single-worker items.
+A gang needs several workers. Each worker with lower-priority work first records a planned preemption. It carries that
+out once every other member is free or has planned one too (see ``scheduling.gang``). A running gang is preempted as a
+whole, and only after single-worker items.
 """
 
 from __future__ import annotations
@@ -46,10 +47,10 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.training import unpacked_map
 
 RESERVATION_MS = 60_000
-"""How long a reservation lasts: longer than a worker needs to stop a process and claim again."""
+"""How long a preemption reservation lasts: longer than a worker needs to stop a process and claim again."""
 
 RESERVATIONS_MAX = 64
-"""The most reservations at once."""
+"""The most preemption reservations at once."""
 
 PREEMPT_AFTER_MS = 10_000
 """An item must wait this long before it preempts, because an idle worker may still claim it."""
@@ -82,7 +83,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
 def _lowest_for_one(
     tables: Tables, node: NodeRecord, running: list[Item], at: EntryContext
 ) -> tuple[Item, Item] | None:
-    """The node's lowest running item that blocks a higher single-worker item, and that waiting item."""
+    """The node's lowest-priority running item that blocks a more urgent single-worker item, and that waiting item."""
     places = {one.work_id for one in tables.places.values() if one.until_log_ms > at.log_ms}
     if len(places) >= RESERVATIONS_MAX:
         return None
@@ -93,7 +94,10 @@ def _lowest_for_one(
 
 
 def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> list[Item]:
-    """The first item of each shape that suits the node, has ``priority_min`` and has waited long enough; best first."""
+    """The waiting items that may preempt work on this node, highest priority first.
+
+    These are the first item of each shape that suits the node, if it has ``priority_min`` and has waited long enough.
+    """
     found: list[tuple[int, str]] = []
     for _, of_class in offered_classes(tables, node.work_types):
         for shape in of_class.shapes.values():
@@ -111,9 +115,10 @@ def _is_old(item: Item, at: EntryContext) -> bool:
 
 
 def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> Item | None:
-    """A gang of at least ``priority_min`` that the node could join.
+    """A gang with a priority of at least ``priority_min`` that the node could join.
 
-    A binding gathering goes first, then the highest priority. Gangs that must yield after a timeout come last.
+    The gang with a binding reservation goes first, then the highest priority. Gangs that must yield after a timeout
+    come last.
     """
     if cooldown_until(tables) > at.log_ms:
         return None
@@ -143,7 +148,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
 def make_room(
     tables: Tables, op: ops.Renew, renewed: dict[str, Item | None], answers: list[dict[str, Any]], at: EntryContext
 ) -> Decision | None:
-    """The decision for a renewal that preempts an item or promises to; None if no preemption is needed."""
+    """The decision for a lease renewal that preempts an item or plans to; None if no preemption is needed."""
     margin, node = tables.limits.preempt_margin, tables.nodes.get(op.node_id.lower())
     if not margin or node is None or is_drained(tables, op.node_id):
         return None
@@ -169,7 +174,7 @@ def make_room(
 def _promise(
     tables: Tables, node: NodeRecord, running: list[Item], gang: Item, at: EntryContext
 ) -> tuple[Item | None, dict[RecordId, Any], tuple[PendingEvent, ...]] | None:
-    """Promise a node's lower-priority work to a gang; None if the node cannot help the gang.
+    """Record that a node will preempt its lower-priority work for a gang; None if the node cannot help the gang.
 
     Returns the item to preempt now (only if all other members are ready), the records and the events.
     """
@@ -207,7 +212,7 @@ def _preempted(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, a
 def claim_reserved(
     tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
 ) -> Decision | None:
-    """Grant the item that is reserved for the claiming node; None if there is none or it cannot be granted now."""
+    """Grant the item for which the claiming node preempted work; None if there is none or it cannot be granted now."""
     place = tables.places.get(spare.node_id)
     if place is None or place.until_log_ms <= at.log_ms:
         return None
@@ -241,7 +246,7 @@ def claim_reserved(
 
 
 def obsolete_reservations(tables: Tables) -> list[str]:
-    """The nodes whose reservation has expired, or whose reserved item is no longer ready."""
+    """The nodes whose preemption reservation has expired, or whose reserved item is no longer ready."""
     return [
         node_id
         for node_id, place in tables.places.items()

@@ -19,7 +19,7 @@ FAULTS_MAX = 4096
 """The most configs that are tracked or quarantined. Failures of further configs are not counted."""
 
 ERROR_CHARS_MAX = 200
-"""Length of the error excerpt kept with a quarantine. The items keep the full text."""
+"""Length of the error excerpt stored with a quarantine. The items have the full text."""
 
 
 def after_failure(

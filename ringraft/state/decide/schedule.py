@@ -112,10 +112,10 @@ def fire(tables: Tables, op: ops.FireSchedule, at: EntryContext) -> Decision | R
             "conflict", f"{op.schedule_id} is not due at this time: it was already fired, paused or changed"
         )
     if at.wall_ms < op.due_wall_ms:
-        message = f"the leader's clock is {op.due_wall_ms - at.wall_ms} ms before the time"
+        message = f"the leader's clock is {op.due_wall_ms - at.wall_ms} ms before the due time"
         return Rejected("conflict", f"{op.schedule_id} is not due: {message}")
     if op.next_wall_ms is not None and op.next_wall_ms <= op.due_wall_ms:
-        return Rejected("invalid_field", "the next time must be after this one")
+        return Rejected("invalid_field", "a schedule's next due time must be after its current one")
     moved = replace(found, due_wall_ms=op.next_wall_ms)
     if at.wall_ms - op.due_wall_ms > found.order.catch_up_ms + GRACE_MS:
         return _reported(replace(moved, missed=found.missed + 1), "missed", None)
@@ -149,6 +149,7 @@ def _add(tables: Tables, record: ScheduleRecord, at: EntryContext) -> Decision:
             depends_on = (*new.depends_on, before.spec.work_id)
             new = replace(new, depends_on=depends_on, on_dependency_failure="run")
         elif order.overlap == "cancel":
+            # Stored text: "comes again" means that the schedule has fired again.
             items[before.spec.id], event = cancelled(before, at, tables.limits, f"{record.schedule_id} comes again")
             events.append(event)
     planned = NewItems(tables, at, parent=None)

@@ -13,7 +13,7 @@ SHARES_MAX = 1024
 """The most submitters with a weight or quota of their own."""
 
 BOUNDS = {"weight": (1, WEIGHT_MAX), "items": (0, 1 << 32), "leases": (0, TOKENS_PER_ENTRY)}
-"""The range of each field of a share."""
+"""The allowed range of a submitter's weight and of its two quotas."""
 
 
 def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision | Rejected:

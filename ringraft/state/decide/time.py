@@ -27,10 +27,9 @@ KEY_RECHECK_MS = 1_000
 """Delay before rechecking an idempotency key whose leases are overdue but not yet expired."""
 
 BATCH_DEPENDENTS_SINCE = 5
-"""Since this version, an item that is cancelled as it is added or retried also notifies dependents from the same
-command.
+"""Since this version, an item that is cancelled as it is added or retried notifies all of its dependents.
 
-Before, those dependents stayed BLOCKED forever.
+Before, dependents from the same command stayed BLOCKED forever.
 """
 
 
@@ -60,7 +59,7 @@ def is_any_due(tables: Tables, at: EntryContext) -> bool:
 
 
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """Fire an item's log-time timer."""
+    """Fire an item's timer: lease expiry, timeout, end of a back-off, or retirement."""
     item = tables.items[work_id]
     if item.is_leased:
         return _lease_over(tables, item, at)
@@ -160,7 +159,7 @@ def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
 def notifies_dependents(tables: Tables, old: Item | None, new: Item) -> bool:
     """Whether the item has just become final and may have dependents.
 
-    Those from the same command are not indexed yet.
+    Dependents from the same command are not indexed yet.
     """
     if tables.version >= BATCH_DEPENDENTS_SINCE:
         return old is None or old.end is not new.end
@@ -168,7 +167,10 @@ def notifies_dependents(tables: Tables, old: Item | None, new: Item) -> bool:
 
 
 def to_settle(tables: Tables, finished: list[str]) -> list[AgendaRecord]:
-    """The agenda records for items that just became final. Call it after all items of the command are installed."""
+    """The records that queue the re-evaluation of the dependents of items that just became final.
+
+    Call this after all items of the command are installed.
+    """
     if tables.version >= BATCH_DEPENDENTS_SINCE:
         finished = [work_id for work_id in finished if work_id in tables.indexes.dependents]
     first = next(reversed(tables.agenda)) + 1 if tables.agenda else 0

@@ -28,7 +28,7 @@ def try_again(detail: str) -> Rejected:
 def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
     """The reason why the configuration cannot be changed now, or None."""
     if at.epoch != tables.epoch or at.index <= tables.begun_index:
-        return try_again("the leader's term has not begun in the log")
+        return try_again("the leader has not yet committed the first entry of its term")
     if at.index == tables.voters_index:
         return try_again("this entry has changed the voters already: one change at a time")
     if basis != tables.voters_index:
@@ -69,7 +69,7 @@ def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rej
 
 
 def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decision | Rejected:
-    """Update a node's row. This never changes who votes, nor a data directory id that is already recorded."""
+    """Update a node's voter record. This never changes who votes, nor a data directory id that is already recorded."""
     record = tables.voters.get(op.node_id.lower())
     if record is None:
         return _not_a_voter(tables, op.node_id)
@@ -145,7 +145,7 @@ def _changed(
 
 
 def _announced(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: EntryContext) -> VoterRecord:
-    """The row updated with the node's announcement."""
+    """The voter record, updated with the node's announcement."""
     given = replace(
         record,
         address=op.address or record.address,

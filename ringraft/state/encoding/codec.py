@@ -140,7 +140,7 @@ def decode_command(data: bytes) -> Command:
 
 def _command_from_list(value: Any, where: Place) -> Command:
     if type(value) is not list or len(value) not in (2, 3):
-        raise CodecError(f"{path_of(where)} is not a list of verb, fields and key")
+        raise CodecError(f"{path_of(where)} is not a list of opcode, fields and key")
     form = _OP_FORMS.get(value[0]) if type(value[0]) is str else None
     if form is None:
         raise CodecError(f"{path_of(where)} has the unknown verb {value[0]!r}: it is from a newer version, or damaged")
@@ -239,7 +239,7 @@ def pack_untouched(seq: int) -> bytes:
 
 
 def unpack_untouched(spec: bytes) -> Item:
-    """Rebuild such an item from this process's own ``pack_spec`` output, which needs no validation."""
+    """Rebuild an unchanged PENDING item from this process's own ``pack_spec`` output, which needs no validation."""
     _, work_id, seq, new, *rest = msgpack.unpackb(spec, use_list=False)
     return Item(ItemSpec(work_id, seq, NewItem(**new), *rest), PENDING)
 
@@ -264,7 +264,7 @@ unpack_header = msgspec.msgpack.Decoder(SpecHeader).decode
 
 
 def pack_record(record: Record) -> bytes:
-    """The canonical encoding of any other record."""
+    """The canonical encoding of any record other than ``ItemSpec`` and ``Item``."""
     tag = _OTHER_TAGS[type(record)]
     if tag in NESTED:
         return _pack((tag, *_OTHERS[tag].to_list(record)))
@@ -273,7 +273,7 @@ def pack_record(record: Record) -> bytes:
 
 
 def pack_value(value: Any) -> bytes:
-    """Encode a plain value, such as a stored outcome. Unlike ``_pack``, this allocates no spare room."""
+    """Encode a plain value, such as a stored outcome. Unlike ``_pack``, this does not over-allocate its buffer."""
     return _pack_exactly(value)
 
 

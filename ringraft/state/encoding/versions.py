@@ -119,7 +119,10 @@ def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
 
 
 def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
-    """Adapt a command to the agreed version: drop newer hints, or reject it if it needs anything else that is newer."""
+    """Adapt a command to the voters' agreed version.
+
+    Newer optional fields (hints) are dropped. A command that needs anything else that is newer is rejected.
+    """
     if table.version >= COMMAND_VERSION:
         return command
     op = _without_hints(command.op, table.version)
@@ -168,7 +171,7 @@ def _has_gpu_fraction(requirements: bytes) -> bool:
 
 
 def _without_hints(value: Any, version: int) -> Any:
-    """Reset the hints that are newer than ``version``. Returns ``value`` itself if there are none."""
+    """Reset the optional fields (hints) that are newer than ``version``. Returns ``value`` itself if there are none."""
     if type(value) is tuple:
         parts = tuple([_without_hints(part, version) for part in value])
         return value if all(new is old for new, old in zip(parts, value, strict=True)) else parts

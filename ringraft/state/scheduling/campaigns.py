@@ -1,7 +1,7 @@
-"""Minting campaign items during a claim.
+"""Creating campaign items on demand, during a claim.
 
-A campaign's class takes turns like any other. When the campaign is next, the claim creates an item sized for the
-claiming node and leases it in the same log entry. So the log holds no items that nobody asked for, and two leaders
+A campaign's class takes fair-share turns like any other. When the campaign is next, the claim creates an item sized for
+the claiming node and leases it in the same log entry. So the log holds no items that nobody asked for, and two leaders
 cannot create the same item. Live items count toward the target, so the target is never exceeded.
 """
 
@@ -39,8 +39,10 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import EntryContext, RecordId, Tables
 
 CAMPAIGN_FIXES_SINCE = 5
-"""Since this version, held campaigns still mint for idle nodes, items may lack a unit count, and a training consumes
-its games when it completes instead of when it starts.
+"""The version that introduced three rules for campaigns.
+
+Throttled campaigns still create items for idle nodes. Items may lack a unit count. A training consumes its games when
+it completes instead of when it starts.
 """
 
 SHARE_TURN = 1 << 16
@@ -60,7 +62,7 @@ def class_of(order: CampaignOrder) -> ClassKey:
 
 
 def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> int | None:
-    """The number of units that the campaign could mint now; None if unlimited. Live items count as done."""
+    """The units of work that the campaign could hand out now; None if unlimited. Live items count as done."""
     order, left = campaign.order, None
     if campaign.state != ACTIVE:
         return 0
@@ -76,7 +78,7 @@ def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> i
 
 
 def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> Iterator[CampaignRecord]:
-    """The campaigns whose type, limits and requirements allow them to mint for this node."""
+    """The campaigns whose type, limits and requirements allow them to create an item for this node."""
     for campaign in tables.campaigns.values():
         order = campaign.order
         if campaign.state != ACTIVE or (work_types is not None and order.work_type not in work_types):
@@ -91,7 +93,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Fr
 
 
 def could_mint(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
-    """Whether any campaign would mint an item for this claim."""
+    """Whether any campaign would create an item for this claim."""
     if not tables.campaigns or len(tables.items) >= tables.limits.items_max:
         return False
     if tables.held and tables.version < CAMPAIGN_FIXES_SINCE:
@@ -104,7 +106,7 @@ def could_mint(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
 
 
 def mintable(tables: Tables) -> Iterator[CampaignRecord]:
-    """The campaigns that could mint an item now for a suitable node, ignoring the hold."""
+    """The campaigns that could create an item now for a suitable node, ignoring throttling."""
     if len(tables.items) >= tables.limits.items_max:
         return
     for name, campaign in tables.campaigns.items():
@@ -116,17 +118,17 @@ def mintable(tables: Tables) -> Iterator[CampaignRecord]:
 
 
 def competing(tables: Tables) -> Iterable[CampaignRecord]:
-    """The campaigns that compete with queued items for turns; none during a hold."""
+    """The campaigns that compete with queued items for grants; none while campaigns are throttled."""
     return () if tables.held else mintable(tables)
 
 
 def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
-    """The campaigns that could mint an item now, but whose items no registered worker can run."""
+    """The campaigns that could create an item now, but whose items no registered worker can run."""
     return [one for one in mintable(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
 
 
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
-    """Explain why an active campaign mints nothing for any node; empty if it would mint."""
+    """Explain why an active campaign creates no items for any node; empty if it would create one."""
     order, tally = campaign.order, tables.tallies[campaign.campaign_id.lower()]
     if order.work_type in tables.paused:
         return f"the work type {order.work_type} is paused"
@@ -142,13 +144,13 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
 
 
 def has_shape(tables: Tables, order: CampaignOrder) -> bool:
-    """Whether ``shapes_max`` leaves room for the campaign's shape. Its class exists until it ends."""
+    """Whether the limit ``shapes_max`` leaves room for the campaign's items. Their class always exists already."""
     shapes = tables.indexes.shapes
     return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 
 
 class Minter:
-    """Mints campaign items for one claim. It changes no state; the claim's decision installs the results."""
+    """Creates campaign items for one claim. It changes no state; the claim's decision installs the results."""
 
     def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: FreeCapacity) -> None:
         self._tables = tables
@@ -160,14 +162,14 @@ class Minter:
         self._new_shapes: set[ShapeKey] = set()
         self._paces = {(work_type, class_key): unit_us for work_type, class_key, unit_us in op.paces}
         self.items: dict[str, Item] = {}
-        """The minted items, still PENDING, by id and oldest first."""
+        """The created items, still PENDING, by id and oldest first."""
         self.tallies: dict[str, TallyRecord] = {}
-        """The changed tallies."""
+        """The changed progress counters, by campaign."""
 
     def join(self, queues: dict[ClassKey, ClassQueue]) -> Iterable[tuple[ClassKey, ClassQueue | CampaignQueue]]:
         """Combine each class's queue of ready items with the campaigns of that class.
 
-        During a hold, campaigns mint only if the node would otherwise get nothing.
+        Throttled campaigns create items only if the node would otherwise get nothing.
         """
         if not self._tables.campaigns or (self._tables.held and (queues or not self._has_fixes)):
             return queues.items()
@@ -181,7 +183,7 @@ class Minter:
         return joined.items()
 
     def records(self) -> dict[RecordId, TallyRecord]:
-        """The changed tallies, as ``Decision.records``."""
+        """The changed progress counters, as ``Decision.records``."""
         return {("tally", name): tally for name, tally in self.tallies.items()}
 
     def best(self, campaigns: list[CampaignRecord]) -> CampaignRecord | None:
@@ -197,7 +199,7 @@ class Minter:
         return self.tallies.get(name) or self._tables.tallies[name]
 
     def units(self, campaign: CampaignRecord) -> int:
-        """The number of units in the campaign's next item for this node; 0 if it mints none."""
+        """The number of units in the campaign's next item for this node; 0 if it creates none."""
         if len(self.items) >= self._room or not self._has_room(campaign.order):
             return 0
         order = campaign.order
@@ -218,9 +220,9 @@ class Minter:
         return len(shapes) + len(self._new_shapes) < self._tables.limits.shapes_max
 
     def _expected(self, order: CampaignOrder) -> int:
-        """The units that the node should finish in ``campaign_item_ms``.
+        """The units of work that the node should finish in ``campaign_item_ms``.
 
-        Uses the pace in the claim, else the pace measured in the log, else ``campaign_first_units``.
+        Uses the speed in the claim, else the speed measured in the log, else ``campaign_first_units``.
         """
         limits, key = self._tables.limits, class_of(order)
         units_max = min(limits.campaign_units_max, order.units_max or limits.campaign_units_max)
@@ -231,7 +233,7 @@ class Minter:
         return max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
 
     def make(self, campaign: CampaignRecord) -> str:
-        """Mint the campaign's next item and return its id."""
+        """Create the campaign's next item and return its id."""
         at, order, units = self._at, campaign.order, self.units(campaign)
         name = campaign.campaign_id.lower()
         tally = self._tally(name)
@@ -284,7 +286,7 @@ class CampaignQueue:
         self._campaigns = campaigns
 
     def take(self) -> str:
-        """The id of the best item. At equal priority, queued items go before newly minted ones."""
+        """The id of the next item by priority. At equal priority, queued items go before new campaign items."""
         best = self._mint.best(self._campaigns)
         if best is None or (self._queue and self._queue.priority() >= best.order.priority):
             assert self._queue is not None

@@ -75,7 +75,7 @@ NODE_LOOKS_MAX = 2_000
 
 
 def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY) -> dict[str, int]:
-    """Count the waiting items by their first reason, using only the indexes.
+    """Count the waiting items by the first reason why they wait, using only the indexes.
 
     A campaign that no worker can run counts as one item. Of the items that a worker could take now, one in the class
     that is due counts as Ready. Shapes beyond ``NODE_LOOKS_MAX`` count as if workers were free.
@@ -216,7 +216,7 @@ def _lease_reason(tables: Tables, one: Item) -> str:
 
 
 def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
-    """The item's ``not_before``, if it is still held by it. The hold lasts until an entry carries a later time."""
+    """The item's ``not_before``, if the item still waits for it. It waits until a log entry carries a later time."""
     if one.wake_wall_ms is not None and one.wake_log_ms is None:
         return one.wake_wall_ms
     not_before_ms = one.spec.new.not_before_wall_ms
@@ -277,7 +277,7 @@ def _worker_reasons(
         held = [node_id for node_id, code in rejections.items() if code == GANG]
         yield (
             "GangWait",
-            f"every suitable free worker ({_listed(held)}) is reserved for a gang that is gathering",
+            f"every suitable free worker ({_listed(held)}) is reserved for a gang that waits for more workers",
         )
     elif LEASES in codes:
         limit = tables.limits.node_leases_max
@@ -311,7 +311,7 @@ def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason
 
 
 def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
-    """The GangWait reason: how far the item's gang has gathered."""
+    """The GangWait reason: how many of its workers a gang item has reserved so far."""
     size = size_of(one.spec.shape)
     if not size:
         return
@@ -323,12 +323,12 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
         message += f" ({_listed(offers)})" if offers else ""
         promises = sum(1 for *_, is_done in valid_promises(tables, record, tables.log_ms) if not is_done)
         message += f", {promises} would preempt lower-priority work for it" if promises else ""
-        yield "GangWait", f"{message}; gathering times out in {left_s:g} s"
+        yield "GangWait", f"{message}; the reservation times out in {left_s:g} s"
         return
     others = [tables.items[name].spec.work_id for name in tables.gatherings]
     rest_ms = cooldown_until(tables) - tables.log_ms
     if others:
-        message += f": the gang of {others[0]} is gathering first"
+        message += f": the gang of {others[0]} is reserving workers first"
     elif rest_ms > 0:
         message += f": a gang timed out, and workers can be reserved again in {rest_ms / 1000:g} s"
     elif yields_to_others(tables, one.spec.shape):
@@ -337,7 +337,7 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
-    """The LowerPriority reason: the items ahead of it in its class."""
+    """The LowerPriority reason: the items that are ahead of the item in its class."""
     if position is None:
         yield "LowerPriority", f"more than {POSITION_LOOKS_MAX} items of its class go first"
     elif position == 1:
@@ -347,7 +347,7 @@ def _order_reasons(position: int | None) -> Iterator[Reason]:
 
 
 def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> Iterator[Reason]:
-    """The LowerPriority reason for a campaign of its class that has a higher priority."""
+    """The LowerPriority reason, if a campaign in the item's class has a higher priority."""
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
@@ -410,7 +410,7 @@ def _can_take(tables: Tables, shape: ShapeKey, nodes: Sequence[NodeRecord]) -> b
 
 
 def _listed(names: Sequence[str]) -> str:
-    """``a, b, c and 4 more``."""
+    """Join names for a message: ``a, b, c and 4 more``."""
     shown = ", ".join(names[:NAMES_SHOWN])
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 

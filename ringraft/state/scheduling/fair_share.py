@@ -41,7 +41,7 @@ class ClassQueue:
         self._heads: list[tuple[tuple[int, str], int, Shape, Iterator[tuple[int, str]] | None]] = []
         self._left = 0
         self._is_taken = False
-        """Whether the first head has been taken. Its successor is looked up only when it is needed."""
+        """Whether the item at the top of the heap has been taken. Its successor is looked up only when needed."""
 
     def _open(self, shapes: list[Shape]) -> None:
         for number, shape in enumerate(shapes):
@@ -53,7 +53,7 @@ class ClassQueue:
         self._shapes = None
 
     def take(self) -> str:
-        """The id of the best item. The queue must not be empty."""
+        """The id of the next item by priority and age. The queue must not be empty."""
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
@@ -67,7 +67,7 @@ class ClassQueue:
         return name
 
     def take_more(self, count: int) -> list[str]:
-        """After ``take``, up to ``count`` more ids if only its shape is left and needs no resources; else none."""
+        """Fast path after ``take``: up to ``count`` more ids, if one shape is left and its items need no resources."""
         if len(self._heads) != 1 or not self._is_taken or self._spare.has_shrunk:
             return []
         _, number, shape, walk = self._heads[0]
@@ -138,7 +138,7 @@ class Account:
         self.clock = record.clock
         self.cost = cost_of_submitter(tables, name)
         self.left = leases_left(tables, name)
-        """The number of leases left in its quota."""
+        """The number of leases left in the submitter's quota."""
         self.waiting: list[tuple[int, ClassKey, ItemSource, int]] = []
         self.turns: dict[ClassKey, int] = {}
         """The virtual time of the last turn of each class that had one in this claim."""
@@ -167,7 +167,7 @@ class FairQueue:
         """Build the queues for one claim.
 
         ``join`` adds campaigns to each class's ready items. ``gang_may_take_turn`` selects the allowed gang shapes.
-        With ``only_gangs``, nothing else may be.
+        ``only_gangs`` excludes all single-worker items.
         """
         self._version = tables.version
         self._clock = tables.clock
@@ -226,7 +226,7 @@ class FairQueue:
                 count -= len(more)
 
     def _take_uncontested(self, count: int) -> list[str]:
-        """If the class of the last turn is the only one left, take its next turns at once, as ``take`` would."""
+        """Fast path when only one class has items left: take ``count`` items at once, as repeated ``take`` would."""
         _, name, account = self._accounts[0]
         if len(account.waiting) != 1 or self._before is None:
             return []

@@ -29,21 +29,21 @@ NO_GAME, NO_CODE = "game", "allow_code"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
 """The name of an OpenSpiel game followed by its parameters or their hash, as in a class key."""
 UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
-"""The releases whose workers may be registered without an offer. A 0.2 worker registers again soon after an upgrade."""
+"""The releases whose workers may not list their games. A 0.2 worker registers again soon after an upgrade."""
 FIRST_RELEASE_OFFER: bytes = msgpack.packb(
     {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
 )
-"""The offer assumed for such a worker. It runs no bundles, and would fail the plans of any other game."""
+"""The games assumed for a worker of those releases. It runs no bundles, and would fail the plans of any other game."""
 
 
 class Offer(NamedTuple):
-    """A worker's decoded offer."""
+    """The games, secrets and permission to run code that a worker has registered."""
 
     allows_code: bool
     by_type: dict[str, frozenset[str]]
     is_first_release: bool
     secrets: frozenset[str]
-    """The names in its ``worker.secrets``."""
+    """The names in the worker's ``worker.secrets`` setting."""
 
     def names(self, work_type: str) -> frozenset[str] | None:
         """The games offered for a work type; None for any game."""
@@ -52,7 +52,7 @@ class Offer(NamedTuple):
 
 @lru_cache(maxsize=256)
 def offer_of(packed: bytes) -> Offer:
-    """Decode an offer. Raises ValueError if it is invalid."""
+    """Decode the games that a worker offers. Raises ValueError if the data is invalid."""
     given = unpack_map(packed)
     types = given.get("types", {})
     if not isinstance(types, dict) or not all(
@@ -67,14 +67,17 @@ def offer_of(packed: bytes) -> Offer:
 
 
 def registered_offer(tables: Tables, node: NodeRecord) -> bytes:
-    """A node's packed offer. Only ringraft's own workers run plans or syncs, and newer ones always send an offer."""
+    """The packed games that a node offers, with a default for an old ringraft worker that lists none.
+
+    Only ringraft's own workers run ``plan`` or ``sync`` items, and newer ones always list their games.
+    """
     if node.games or not node.version.startswith(UNNAMED_GAMES_RELEASES) or tables.version < GAMES_SINCE:
         return node.games
     return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 
 
 def offer_fault(packed: bytes) -> str | None:
-    """The error in a packed offer, or None."""
+    """The validation error of a worker's packed list of games, or None if it is valid."""
     try:
         offer_of(packed)
     except ValueError as error:
@@ -93,13 +96,13 @@ def game_of(tables: Tables, work_type: str, class_key: str) -> GameRecord | None
 
 
 def anchor_of(tables: Tables, class_key: str) -> str | None:
-    """The agent that anchors the ratings of a registered game."""
+    """The agent whose fixed rating anchors the Elo scale of a registered game."""
     game = tables.games.get(game_name(class_key))
     return None if game is None else game.agents[0]
 
 
 def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
-    """Why a worker with this offer cannot play the game of a shape, or None."""
+    """The reason why a worker that offers the games in ``packed`` cannot play the game of a shape, or None."""
     work_type, name = shape[0], game_name(shape[1])
     offer = offer_of(packed)
     names = offer.names(work_type)
@@ -145,7 +148,7 @@ def offered_games(tables: Tables) -> frozenset[str]:
 
 
 def offers_of(tables: Tables) -> Offers:
-    """The combined offers of all registered workers."""
+    """The work types and games that the registered workers offer, combined."""
     if tables.offers is None:
         kinds = {(node.work_types, node.games) for node in tables.nodes.values() if node.is_worker}
         names: dict[str, frozenset[str] | None] = {}

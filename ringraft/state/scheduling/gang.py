@@ -1,24 +1,24 @@
 """Gang scheduling: items that need several workers at once.
 
-A claiming worker that could run a gang item makes an offer for it and is told to wait. The offers are stored in a
-gathering. When there are enough, one entry grants the item to all members, each with its own token. Each member
-receives its grant in its next claim, and its long poll is woken for that. There is one gathering at a time, so two
-gangs cannot each hold half of their workers. A gathering times out in log time.
+A claiming worker that could run a gang item makes an offer for it and waits. The offers are stored in a gang
+reservation (``GatheringRecord``). When there are enough, one entry grants the item to all members, each with its own
+token. Each member receives its grant in its next claim, and its long poll is woken for that. There is one gang
+reservation at a time, so two gangs cannot each hold half of their workers. A reservation times out in log time.
 
-A gathering is binding while enough workers are registered and up, and the submitter's lease quota is large enough. A
-worker that has offered to a binding gathering is granted nothing else, or a stream of single items would starve the
-gang. For the same reason, the submitter's leases are reserved for the gang as they become free.
+A reservation is binding while enough workers are registered and up, and the submitter's lease quota is large enough. A
+worker in a binding reservation is granted nothing else, or a stream of single items would starve the gang. For the same
+reason, the submitter's leases are reserved for the gang as they become free.
 
-A binding gathering that times out counts as its class's turn. It starts a cooldown of the same length, in which no
-gathering is binding and the item backs off. Gangs that never form therefore waste at most half of the workers' time. A
-gathering that starts among idle workers during the cooldown gets its full timeout afterwards. The shape that timed out
-then yields to gangs that have waited longer, and its next timeout is doubled to outlast long-running items.
+A binding reservation that times out counts as its class's turn. It starts a cooldown of the same length, in which no
+reservation is binding and the item backs off. Gangs that never form therefore waste at most half of the workers' time.
+A reservation that starts among idle workers during the cooldown gets its full timeout afterwards. The shape that timed
+out then yields to gangs that have waited longer, and its next timeout is doubled to outlast long-running items.
 
 A busy worker may offer too, and is granted nothing more until it is free. So a gang can form among workers that are
 never all idle at once. No more workers are reserved than the gang needs.
 
-A worker with preemptible work (``decide.preempt``) promises to stop it when it renews its leases. It does so only after
-all other members have offered or promised, so nothing is preempted for a gang that cannot form.
+A worker with preemptible work (``decide.preempt``) records a planned preemption when it renews its leases. It stops the
+work only after every other member has offered or planned one too, so nothing is preempted for a gang that cannot form.
 
 The members share one attempt: any member's failure, release or expiry ends it for all. Rank 0 supplies the item's
 progress, result and follow-up items. Another member's completion ends only its own lease.
@@ -38,7 +38,7 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import Tables
 
 OFFER_MS = 65_000
-"""How long an offer lasts without another claim from its node: longer than a claim's long poll."""
+"""How long a node stays in a gang reservation without claiming again: longer than a claim's long poll."""
 
 
 def size_of(shape: ShapeKey) -> int:
@@ -55,7 +55,7 @@ def may_offer(tables: Tables, item: Item, spare: FreeCapacity, work_types: tuple
 
 
 def valid_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
-    """The offers that have not expired and whose nodes are up, not drained and within their limits."""
+    """The offers to join a gang that have not expired and whose nodes are up, not drained and within their limits."""
     for offer in record.offers:
         node_id, _, until_log_ms = offer
         name = node_id.lower()
@@ -67,7 +67,7 @@ def valid_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterat
 
 
 def valid_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Promise]:
-    """The promises that have not expired and whose nodes are up and not drained."""
+    """The preemptions planned for a gang that have not expired and whose nodes are up and not drained."""
     for promise in record.promises:
         node = tables.nodes.get(promise[0])
         if promise[1] > log_ms and node is not None and node.is_up and promise[0] not in tables.drained:
@@ -75,9 +75,9 @@ def valid_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iter
 
 
 def has_place(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
-    """Whether the gathering can use this node: it has already offered, it is free, or offers are still missing.
+    """Whether the gang reservation can use this node: it has already offered, it is free, or workers are missing.
 
-    While the submitter's quota blocks the gang, a free node is used only if free offers are missing.
+    While the submitter's quota blocks the gang, a free node is used only if free workers are missing.
     """
     item = tables.items[record.work_id]
     if has_offered(record, spare.node_id):
@@ -106,7 +106,7 @@ def is_complete(tables: Tables, record: GatheringRecord, spare: FreeCapacity) ->
 
 
 def has_offered(record: GatheringRecord, node_id: str) -> bool:
-    """Whether a node (lower-case id) has made an offer."""
+    """Whether a node (lower-case id) has offered to join the gang."""
     return any(offer[0].lower() == node_id for offer in record.offers)
 
 

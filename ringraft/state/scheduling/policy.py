@@ -115,6 +115,7 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
         return f"{message} (worker.allow_code is off)"
     if not fitting and NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape[1]:
         return f"none of the {workers} registered workers offers {shape[0]} for game {game_name(shape[1])}"
+    # Stored text: "refused 2 by gpu, 1 by work_type" counts the workers by the first requirement that each one fails.
     message = ", ".join(f"{count} by {why}" for why, count in sorted(reasons.items()))
     if fitting:
         refused = f" (refused {message})" if message else ""
@@ -138,7 +139,7 @@ def eligible_workers(tables: Tables, shape: ShapeKey) -> int:
 
 
 def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
-    """The current gathering and its item; None if there is none, or if its type is paused or its config quarantined."""
+    """The current gang reservation and its item; None if there is none, or the item is paused or quarantined."""
     for record in tables.gatherings.values():
         item = tables.items[record.work_id]
         shape = item.spec.shape
@@ -148,13 +149,14 @@ def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
 
 
 def cooldown_until(tables: Tables) -> int:
-    """The log time at which the gang cooldown ends."""
+    """The log time until which no gang may reserve workers, after a gang timed out."""
     return max((record.until_log_ms for record in tables.rests.values()), default=0)
 
 
 def is_binding(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether a gathering for this shape reserves its workers: the gang can form, is past any cooldown and need not
-    yield.
+    """Whether a gang of this shape may keep its workers from other work.
+
+    It may if it can form, no cooldown is running, and it need not yield to another gang.
     """
     if cooldown_until(tables) > tables.log_ms or not can_form(tables, shape):
         return False
@@ -162,7 +164,7 @@ def is_binding(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def last_timeout_of(tables: Tables, shape: ShapeKey) -> GangTimeout | None:
-    """The last timeout of this shape, unless one of its gangs has formed since."""
+    """The last time that a gang of this shape timed out waiting for workers, unless one has formed since."""
     return next((one for rest in tables.rests.values() for one in rest.vain if one[0] == shape), None)
 
 
@@ -189,7 +191,7 @@ def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
-    """The index of the entry since which a shape's ready gangs have waited for a gathering."""
+    """The index of the entry since which a shape's ready gangs have waited to reserve workers."""
     vain, first = last_timeout_of(tables, key), shape.ready.top()
     assert first is not None
     return seq_at(first[0]) // SEQS_PER_ENTRY if vain is None else vain[1]
@@ -313,7 +315,7 @@ def share_of(tables: Tables, submitter: str, name: str) -> int | None:
 def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) -> int:
     """The number of leases left in a submitter's quota, which may be negative.
 
-    Leases reserved for a binding gathering are subtracted, unless ``gang`` is that gathering's shape.
+    Leases held back for a binding gang reservation are subtracted, unless ``gang`` is that gang's shape.
     """
     most = share_of(tables, submitter, "leases") if tables.shares else None
     if most is None:
@@ -333,7 +335,7 @@ def has_leases(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def account_of(tables: Tables, submitter: str) -> SubmitterRecord:
-    """A submitter's record. A new submitter starts at the global virtual clock."""
+    """A submitter's fair-share record. A new submitter starts at the global virtual clock."""
     return tables.submitters.get(submitter) or SubmitterRecord(submitter, tables.clock, tables.clock)
 
 

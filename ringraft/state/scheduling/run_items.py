@@ -18,11 +18,11 @@ from ringraft.state.records import ShapeKey, needs_code
 from ringraft.state.scheduling.games import NO_CODE, offer_of
 
 NO_SECRET = "secret"
-"""The refusal of a worker that lacks one of the item's secrets."""
+"""The reason given for a worker that lacks one of the item's secrets."""
 
 
 def run_requirements(requirements: bytes, secrets: Iterable[str]) -> bytes:
-    """Packed requirements with the mark of an authorised item."""
+    """Add ``code`` and ``secrets`` to packed requirements, which marks a ``run`` item as authorised."""
     names = sorted(set(secrets))
     marked = unpack_map(requirements) | {"code": True} | ({"secrets": names} if names else {})
     packed: bytes = msgpack.packb(dict(sorted(marked.items())))
@@ -40,7 +40,7 @@ def secrets_of(shape: ShapeKey) -> list[str]:
 
 @lru_cache(maxsize=4096)
 def run_refusal(requirements: bytes, packed_offer: bytes) -> str | None:
-    """Why a worker cannot execute such an item, or None. The worker must name the work type: a wildcard is no offer."""
+    """The reason why a worker cannot execute a ``run`` item, or None. The worker must list the work type explicitly."""
     offer = offer_of(packed_offer)
     if not offer.allows_code or RUN_TYPE not in offer.by_type:
         return NO_CODE
@@ -48,7 +48,7 @@ def run_refusal(requirements: bytes, packed_offer: bytes) -> str | None:
 
 
 def why_no_worker(shape: ShapeKey, workers: int, refusals: Iterable[str]) -> str | None:
-    """The explanation when code or secrets are all that keeps the registered workers from a ``run`` item."""
+    """Explain that no worker allows code or has a ``run`` item's secrets; None if there is any other obstacle."""
     codes = set(refusals)
     if not is_run_shape(shape) or not codes <= {NO_CODE, NO_SECRET}:
         return None
