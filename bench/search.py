@@ -24,7 +24,7 @@ from bench.claims import BATCH_ITEMS, LEASE_MS, Pending
 from chaos.machine import machine_line
 from ringraft.archive import derived
 from ringraft.archive.failures import failure_groups
-from ringraft.archive.row import seal, unseal
+from ringraft.archive.row import render_body, to_row
 from ringraft.archive.search import Query, Search
 from ringraft.archive.store import Archive
 from ringraft.state import commands as ops
@@ -45,7 +45,7 @@ async def fill(queue: Pending, archive: Archive) -> None:
             error = f"exit code 1: out of memory in step {token}"
             queue.do(ops.Complete(work_id, token) if number % 10 else ops.Fail(work_id, token, error, False))
         items = [queue.machine.tables.items[work_id] for work_id in claim["claimed"]]
-        await archive.store([seal(item, queue.machine.pack(item)) for item in items], [], queue.machine.index)
+        await archive.store([to_row(item, queue.machine.pack(item)) for item in items], [], queue.machine.index)
 
 
 async def archive_ms(archive: Archive, read: Callable[[sqlite3.Connection], Any]) -> float:
@@ -58,7 +58,7 @@ async def archive_ms(archive: Archive, read: Callable[[sqlite3.Connection], Any]
 
 
 async def measure(count: int, directory: Path) -> None:
-    queue, archive = Pending(count), Archive(directory / "state.db", unseal=unseal, derived=derived.TABLES)
+    queue, archive = Pending(count), Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
     await archive.open()
     await fill(queue, archive)
     gc.freeze()  # A node does the same with its state.

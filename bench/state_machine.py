@@ -25,7 +25,7 @@ import msgpack
 import psutil
 
 from chaos.machine import machine_line
-from ringraft.archive.row import seal
+from ringraft.archive.row import to_row
 from ringraft.node.gc import NEVER, PORTIONS, YOUNG
 from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import decode_entry, encode_entry
@@ -85,7 +85,7 @@ class Voter:
         done = tuple(ops.Complete(work_id, token, RESULT) for work_id, token in leases)
         self.run("complete", ops.CompleteBatch(done) if count > 1 else done[0])
         final = [self.machine.tables.items[work_id] for work_id, _ in leases]
-        self.timed("archive", lambda: [seal(item, self.machine.pack(item)) for item in final])
+        self.timed("archive", lambda: [to_row(item, self.machine.pack(item)) for item in final])
 
 
 def config(number: int) -> bytes:

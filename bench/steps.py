@@ -23,7 +23,7 @@ from bench.lifecycle import CONFIG
 from chaos.machine import machine_line
 from ringraft.api.server import strictjson
 from ringraft.api.server.verbs import Submission
-from ringraft.archive.row import seal
+from ringraft.archive.row import to_row
 from ringraft.auth.principals import Principal, Role
 from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.machine import StateMachine
@@ -84,7 +84,7 @@ class Run:
         done = [{"work_id": i["work_id"], "token": i["lease"]["token"], "result": {"ok": 1}} for i in held]
         self.call("complete_batch", {"items": done})
         final = [self._machine.tables.items[one["work_id"]] for one in done]
-        self.timed("build archive rows", lambda: [seal(item, self._machine.pack(item)) for item in final])
+        self.timed("build archive rows", lambda: [to_row(item, self._machine.pack(item)) for item in final])
 
     def hash_the_rest(self) -> None:
         self.timed("digest", self._machine.digest)

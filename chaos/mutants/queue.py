@@ -78,7 +78,7 @@ QUEUE = (
         "key_not_remembered",
         "an add does not record its idempotency key, so a retry adds again",
         "one effect per idempotency key",
-        (Edit("ringraft.state.decide.add:NewItems.remembered", "if births else None", "if not births else None"),),
+        (Edit("ringraft.state.decide.add:NewItems.key_lifetime", "if births else None", "if not births else None"),),
     ),
     Mutant(
         "renewal_without_effect",

@@ -70,14 +70,14 @@ class Backlog:
         *,
         state: Callable[[], Items],
         find: Callable[[str], Record | None],
-        seal: Callable[[Any], ArchiveRow],
+        to_row: Callable[[Any], ArchiveRow],
         pending_max: int = PENDING_MAX,
     ) -> None:
         """``find`` returns an item's current record, and ``to_row`` converts a record to a row."""
         self._archive = archive
         self._state = state
         self._find = find
-        self._seal = seal
+        self._to_row = to_row
         self._pending_max = pending_max
         self._pending: deque[tuple[int, str, Record | None]] = deque()
         self._scan: _Scan | None = None
@@ -159,11 +159,11 @@ class Backlog:
         state = self._state()
         batch = [self._pending[position] for position in range(min(BATCH_ITEMS, len(self._pending)))]
         newest = {work_id: record for _, work_id, record in batch}
-        final = [self._seal(record) for record in newest.values() if record is not None and record.is_final]
+        final = [self._to_row(record) for record in newest.values() if record is not None and record.is_final]
         reopened = [work_id for work_id, record in newest.items() if record is not None and not record.is_final]
         scan = self._scan
         page, scan_next = scan.page(state) if scan is not None else ([], scan)
-        final += [self._seal(record) for record in page]
+        final += [self._to_row(record) for record in page]
         through = self._through(len(batch), state.index) if scan_next is None else self._archive.archived_index
         await self._archive.store(final, reopened, through)
         # A rescan that began during the write has cleared the queue and replaced the scan.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from ringraft.archive.failures import FailureTable
 from ringraft.archive.progress import ProgressTables
 from ringraft.archive.results import ResultTable
-from ringraft.archive.row import unseal
+from ringraft.archive.row import render_body
 from ringraft.archive.store import DerivedTables
 from ringraft.archive.usage import UsageTables
 
-TABLES: tuple[DerivedTables, ...] = (ResultTable(unseal), FailureTable(), ProgressTables(), UsageTables())
+TABLES: tuple[DerivedTables, ...] = (ResultTable(render_body), FailureTable(), ProgressTables(), UsageTables())

@@ -27,7 +27,7 @@ FAILURES_MAX: Final = 100_000
 """One query counts at most this many failures, the newest."""
 
 VARIABLE: Final = re.compile(
-    r"(?P<kept>(?:exit code|signal|status) \d+)"
+    r"(?P<cause>(?:exit code|signal|status) \d+)"
     r"|/tmp/[^\s/'\"]+|0x[0-9a-f]+|\b(?=[a-f]*\d)[0-9a-f]{8,}\b"
     r"|(?:(?<!\w)-)?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?(?: ?(?:[kmgt]i?b|bytes)\b)?"
 )
@@ -38,12 +38,12 @@ def signature(error: str, *ids: str | None) -> str:
     """Hash an error without its variable parts. ``ids`` are the ids of the item and its node, which are ignored too."""
     text = error.lower()
     for name in filter(None, ids):
-        text = _without_word(text, name.lower())
-    pattern = VARIABLE.sub(lambda match: match["kept"] or "#", text)
+        text = _without_id(text, name.lower())
+    pattern = VARIABLE.sub(lambda match: match["cause"] or "#", text)
     return hashlib.sha256(pattern.encode(errors="replace")).hexdigest()[:SIGNATURE_CHARS]
 
 
-def _without_word(text: str, word: str) -> str:
+def _without_id(text: str, word: str) -> str:
     # A short id such as "a" is also an ordinary word; most short ids differ in digits only.
     return text.replace(word, "#") if len(word) > 3 and not word.isalpha() else text
 

@@ -48,7 +48,7 @@ CREATE TABLE IF NOT EXISTS result_bucket (bucket INTEGER PRIMARY KEY, count INTE
 CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER NOT NULL, replaced INTEGER NOT NULL);
 """
 MATCHES_AT_ONCE: Final = 5000
-CONFIGS_KEPT: Final = 64
+CACHED_CONFIGS_MAX: Final = 64
 """Number of configs whose ratings are cached."""
 DIGEST_MOD: Final = 1 << 256
 
@@ -64,8 +64,8 @@ class Bucket:
 class ResultTable:
     """Maintains the result tables inside the archive's transactions (``archive.store.DerivedTables``)."""
 
-    def __init__(self, unseal: Callable[[bytes], dict[str, Any]]) -> None:
-        self._unseal = unseal
+    def __init__(self, render_body: Callable[[bytes], dict[str, Any]]) -> None:
+        self._render_body = render_body
 
     def opened(self, connection: sqlite3.Connection) -> None:
         connection.executescript(SCHEMA)
@@ -74,7 +74,7 @@ class ResultTable:
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         found = [
-            result_of(self._unseal(row.body), row.finished_wall_ms)
+            result_of(self._render_body(row.body), row.finished_wall_ms)
             for row in rows
             if row.state == "COMPLETED" and row.work_type in WORK_TYPES
         ]
@@ -221,7 +221,7 @@ class Results:
             ") WHERE agent IS NOT NULL GROUP BY agent"
         )
         found = await self._archive.read(lambda connection: dict(connection.execute(sql, (config, config)).fetchall()))
-        if len(self._seen) >= CONFIGS_KEPT and config not in self._seen:
+        if len(self._seen) >= CACHED_CONFIGS_MAX and config not in self._seen:
             del self._seen[next(iter(self._seen))]
         self._seen[config] = version, found
         return found
@@ -262,7 +262,7 @@ class Results:
             found = await (
                 self._update_ladder(config, version[1], anchors) if is_ladder else self._rate(config, anchors)
             )
-            if len(self._known) >= CONFIGS_KEPT and config not in self._known:
+            if len(self._known) >= CACHED_CONFIGS_MAX and config not in self._known:
                 forgotten = next(iter(self._known))
                 del self._known[forgotten], self._anchors[forgotten]
                 self._ladders.pop(forgotten, None)

@@ -26,7 +26,7 @@ class ArchiveRow(NamedTuple):
     body: bytes
 
 
-def seal(item: Item, body: bytes) -> ArchiveRow:
+def to_row(item: Item, body: bytes) -> ArchiveRow:
     """Build the row of a finished item. ``body`` is the item as the state machine packs it."""
     new, end, grant = item.spec.new, item.end, item.grant
     assert end is not None, f"{item.spec.work_id} is not final"
@@ -40,6 +40,6 @@ def item_of(body: bytes) -> Item:
     return item
 
 
-def unseal(body: bytes) -> dict[str, Any]:
+def render_body(body: bytes) -> dict[str, Any]:
     """Render a row's body in the API's format."""
     return view.item(item_of(body))

@@ -118,11 +118,11 @@ class Archive:
     """Finished items by id and by finish time. The archive has no size limit, because it is the record of all work."""
 
     def __init__(
-        self, path: Path, *, unseal: Callable[[bytes], dict[str, Any]], derived: Sequence[DerivedTables] = ()
+        self, path: Path, *, render_body: Callable[[bytes], dict[str, Any]], derived: Sequence[DerivedTables] = ()
     ) -> None:
-        """``unseal`` renders the body of a row."""
+        """``render_body`` renders the body of a row."""
         self._path = path
-        self._unseal = unseal
+        self._render_body = render_body
         self._derived = derived
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-archive")
         self._connection: sqlite3.Connection | None = None
@@ -160,7 +160,7 @@ class Archive:
     async def item(self, work_id: str) -> dict[str, Any] | None:
         """The item as it was when it became final. Raises ArchiveBusy."""
         body = await self.read(lambda connection: _body(connection, work_id.lower()))
-        return None if body is None else self._unseal(body)
+        return None if body is None else self._render_body(body)
 
     async def history(
         self,
@@ -181,7 +181,7 @@ class Archive:
         after = parse_cursor(cursor) if cursor is not None else None
         count = max(1, min(limit, HISTORY_LIMIT_MAX))
         bodies, following = await self.read(lambda connection: _history(connection, filters, after, count))
-        return [self._unseal(body) for body in bodies], following
+        return [self._render_body(body) for body in bodies], following
 
     async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[dict[str, Any]], str | None]:
         """The first steps of the plans of one planner, paged like ``history``. Raises ArchiveBusy, BadCursor."""
@@ -189,7 +189,7 @@ class Archive:
         marker = msgpack.packb("planner") + msgpack.packb(planner)
         condition = (IS_FIRST_STEP, marker, marker)
         bodies, following = await self.read(lambda db: _history(db, {"work_type": "plan"}, after, limit, condition))
-        return [self._unseal(body) for body in bodies], following
+        return [self._render_body(body) for body in bodies], following
 
     async def newest_row(self) -> int:
         """Return the newest rowid, for use with ``page``. Raises ArchiveBusy."""

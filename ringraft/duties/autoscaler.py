@@ -37,7 +37,7 @@ PROGRAM_S: Final = 120.0
 """Timeout of the program. It should request machines and not wait for them to boot."""
 DEADLINE_S: Final = 2 * PROGRAM_S + 60.0
 """Timeout of one round, which calls the program at most twice."""
-COMING_S: Final = 86_400.0
+PENDING_WORKER_S: Final = 86_400.0
 """Time for which a requested worker that has not registered still counts, because it may be costing money."""
 
 
@@ -99,13 +99,13 @@ class Autoscaler:
         replica: StateHolder,
         consensus: Consensus,
         settings: ScalingSettings,
-        usual_s: float,
+        default_run_s: float,
         clock: Clock,
         leads: Callable[[], bool],
         members: Callable[[], Mapping[str, Member]] = dict,
         run: Callable[[Sequence[str]], Awaitable[None]] = run_program,
     ) -> None:
-        """``usual_s`` is the assumed run time of an item whose kind has never completed."""
+        """``default_run_s`` is the assumed run time of an item whose kind has never completed."""
         self._replica = replica
         self._consensus = consensus
         self._settings = settings
@@ -114,14 +114,14 @@ class Autoscaler:
         self._members = members
         self.every_s = settings.every_s
         self._run = run
-        self._runs = RunTimes(usual_s)
+        self._runs = RunTimes(default_run_s)
         self._acted_s: float | None = None
         """Time of the last add or drain, or the time at which this node became leader."""
         self._peaks: dict[str, Peak] = {}
         """Peak demand by GPU model."""
         self._asked_s: dict[str, float] = {}
         """Time of the last request for more workers, by GPU model."""
-        self._coming_s: deque[float] = deque()
+        self._requested_s: deque[float] = deque()
         """Request time of each worker that has not registered yet."""
         self._up: set[str] = set()
         """The workers that were up in the last round."""
@@ -141,7 +141,7 @@ class Autoscaler:
         if not self._leads():
             self.last, self._acted_s = {}, None
             self._peaks, self._asked_s, self._removal_requested_s = {}, {}, {}
-            self._coming_s.clear()
+            self._requested_s.clear()
             return
         settings, now_s = self._settings, self._clock.monotonic_s()
         if self._acted_s is None:
@@ -175,8 +175,8 @@ class Autoscaler:
     def _note_arrivals(self, now_s: float) -> None:
         up = {node.node_id for node in self._workers()}
         arrived, self._up = len(up - self._up), up
-        while self._coming_s and (arrived > 0 or now_s - self._coming_s[0] >= COMING_S):
-            self._coming_s.popleft()
+        while self._requested_s and (arrived > 0 or now_s - self._requested_s[0] >= PENDING_WORKER_S):
+            self._requested_s.popleft()
             arrived -= 1
 
     # Scaling up.
@@ -184,33 +184,33 @@ class Autoscaler:
     async def _undrain_needed(self) -> None:
         """Undrain nodes that are needed again. Only busy nodes qualify: the program may be removing the idle ones."""
         tables = self._replica.machine.tables
-        lacking = {name: one.workers - one.there for name, one in self.last.items()}
+        missing = {name: one.workers - one.there for name, one in self.last.items()}
         for name, record in list(tables.drained.items()):
             node = tables.nodes.get(name)
             if record.by != BY or name not in tables.indexes.leases or node is None or not node.is_up:
                 continue
             gpu, _ = gpu_of(node.capabilities)
-            if lacking.get(gpu, 0) > 0:
-                lacking[gpu] -= 1
+            if missing.get(gpu, 0) > 0:
+                missing[gpu] -= 1
                 log.info("a draining worker is needed again action=scale_take_back node=%s gpu=%s", node.node_id, gpu)
                 await self._propose(UndrainNode(node.node_id))
 
     async def _add(self, now_s: float) -> bool:
         """Request more workers of one GPU model. Return True if a request was made."""
-        lacking = {name: one.workers - one.there for name, one in self.last.items() if one.workers > one.there}
-        if not lacking:
+        missing = {name: one.workers - one.there for name, one in self.last.items() if one.workers > one.there}
+        if not missing:
             return False
         # Round robin, so that an unavailable GPU model does not block requests for the others.
-        name = min(lacking, key=lambda name: (self._asked_s.get(name, 0.0), -lacking[name], name))
+        name = min(missing, key=lambda name: (self._asked_s.get(name, 0.0), -missing[name], name))
         settings, one = self._settings, self.last[name]
-        coming = len(self._coming_s)
-        count = min(lacking[name], settings.step_max, settings.workers_max - len(self._workers()) - coming)
+        requested = len(self._requested_s)
+        count = min(missing[name], settings.step_max, settings.workers_max - len(self._workers()) - requested)
         was_full, self._is_full = self._is_full, count <= 0
         if self._is_full:
             log.log(
                 logging.DEBUG if was_full else logging.INFO,
                 "demand exceeds the maximum number of workers action=scale_full gpu=%s wanted=%d there=%d coming=%d"
-                " workers_max=%d", name, one.workers, one.there, coming, settings.workers_max,
+                " workers_max=%d", name, one.workers, one.there, requested, settings.workers_max,
             )  # fmt: skip
             return False
         log.info(
@@ -224,12 +224,12 @@ class Autoscaler:
         return True
 
     async def _ask_for(self, count: int, gpu: str, now_s: float) -> None:
-        self._coming_s.extend([now_s] * count)
+        self._requested_s.extend([now_s] * count)
         try:
             await self._call_program("add", str(count), gpu)
         except (ProgramFailed, OSError):
             for _ in range(count):
-                self._coming_s.pop()
+                self._requested_s.pop()
             raise
 
     # Scaling down.

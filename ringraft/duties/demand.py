@@ -23,7 +23,7 @@ from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
 from ringraft.state.records import Item
-from ringraft.state.scheduling.campaigns import mintable
+from ringraft.state.scheduling.campaigns import productive_campaigns
 from ringraft.state.scheduling.policy import is_drained, offered_classes
 from ringraft.state.tables import Tables
 
@@ -49,9 +49,9 @@ Offer = tuple[tuple[str, ...] | None, bytes]
 class RunTimes:
     """Mean time from start to completion, by work type and config."""
 
-    def __init__(self, usual_s: float) -> None:
-        """``usual_s`` is the assumed run time of a kind that has never completed."""
-        self._usual_s = usual_s
+    def __init__(self, default_run_s: float) -> None:
+        """``default_run_s`` is the assumed run time of a kind that has never completed."""
+        self._default_run_s = default_run_s
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
 
     def applied(self, tables: Tables, applied: Applied) -> None:
@@ -73,7 +73,7 @@ class RunTimes:
     def expected_s(self, kind: tuple[str, str]) -> float:
         """Return the expected run time of the next item of this kind."""
         known = self._means.get(kind)
-        return self._usual_s if known is None else known[0]
+        return self._default_run_s if known is None else known[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +105,7 @@ class GpuClass:
     offers: dict[Offer, None] = field(default_factory=dict)
     there: int = 0
     busy: int = 0
-    kept: int = 0
+    pinned: int = 0
     """Workers that stay needed because they run items which no target rate covers."""
     leases: float = 0.0
     """Leases on these workers. A GPU fraction counts as that fraction, here and in ``due`` and ``late``."""
@@ -145,8 +145,8 @@ class GpuClass:
             self.due += count
 
     def wanted(self) -> Wanted:
-        derived = self.kept + _whole(self.late / self.at_once)
-        return Wanted(max(derived, _whole((self.late + self.due) / self.at_once)), self.there)
+        derived = self.pinned + _round_up(self.late / self.at_once)
+        return Wanted(max(derived, _round_up((self.late + self.due) / self.at_once)), self.there)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,7 +172,7 @@ def survey(
     ``wait_s`` is the longest time that an item should wait. ``rates`` has the campaigns' units per hour, by
     ``TYPE/CONFIG``. ``unwell`` has the lower-case ids of unhealthy workers, which claim nothing and do not count.
     """
-    needs = [*islice(_queued(tables, runs, wait_s, wall_ms), SHAPES_MAX), *_rated(tables, rates)]
+    needs = [*islice(_queued(tables, runs, wait_s, wall_ms), SHAPES_MAX), *_for_target_rates(tables, rates)]
     return Survey(gpu_classes(tables, rates, unwell), nlargest(NEEDS_MAX, needs, key=lambda one: one.at_once))
 
 
@@ -192,7 +192,7 @@ def wanted(found: Survey) -> dict[str, Wanted]:
             count = min(left, classes[name].room(is_late=need.is_late) / size)
             classes[name].place(count * size, is_late=need.is_late)
             left -= count
-        asked = fitting[0] if fitting else _lacking(need, classes.values())
+        asked = fitting[0] if fitting else _model_to_request(need, classes.values())
         if left > 0 and asked is not None:
             more = classes.setdefault(asked, GpuClass(math.inf))
             more.place(left * more.size(need), is_late=need.is_late)
@@ -217,7 +217,7 @@ def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[st
         if held := tables.indexes.leases.get(node_id):
             one.busy += 1
             one.leases += sum(_size(tables.items[work_id].spec.new.requirements) for work_id in held)
-            one.kept += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
+            one.pinned += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
     return classes
 
 
@@ -268,14 +268,14 @@ def _since_wall_ms(item: Item) -> int:
     return max(since_ms, new.not_before_wall_ms or 0)
 
 
-def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
+def _for_target_rates(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
     """Yield the concurrency needed for each target rate. It is one worker until the speed has been measured."""
     units_us: dict[str, list[int]] = {key: [] for key in rates}
     for record in tables.paces.values() if rates else ():
         for work_type, class_key, unit_us in record.paces:
             if (key := f"{work_type}/{class_key}") in units_us:
                 units_us[key].append(unit_us)
-    for campaign in mintable(tables) if rates else ():
+    for campaign in productive_campaigns(tables) if rates else ():
         order = campaign.order
         # If several campaigns have the same type and config, the first represents them all.
         measured = units_us.pop(f"{order.work_type}/{order.class_key}", None)
@@ -285,7 +285,7 @@ def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
             yield Need(order.work_type, order.requirements, 1.0 if unit_s is None else rate * unit_s)
 
 
-def _lacking(need: Need, classes: Iterable[GpuClass]) -> str | None:
+def _model_to_request(need: Need, classes: Iterable[GpuClass]) -> str | None:
     """Return the GPU model to request, or None if a requirement other than the GPU excludes the workers."""
     reasons = {reason for one in classes for reason in one.refusals(need)}
     if reasons and ("gpu" not in reasons or reasons - {"gpu", "work_type"}):
@@ -299,6 +299,6 @@ def _lacking(need: Need, classes: Iterable[GpuClass]) -> str | None:
     return "-".join(part for part in parts if part) or ANY_GPU
 
 
-def _whole(workers: float) -> int:
+def _round_up(workers: float) -> int:
     """Round up, ignoring floating-point error."""
     return math.ceil(round(workers, 6))

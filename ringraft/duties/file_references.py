@@ -25,7 +25,7 @@ async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
 
     The scan is time-sliced and includes items added while it runs. It skips items up to ``after_seq``.
     """
-    found = set(_standing(tables))
+    found = set(_named_by_records(tables))
     until_s = time.perf_counter() + SLICE_S
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
@@ -34,10 +34,10 @@ async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
         if time.perf_counter() >= until_s:
             await asyncio.sleep(0)
             until_s = time.perf_counter() + SLICE_S
-    return found | set(_standing(tables))
+    return found | set(_named_by_records(tables))
 
 
-def _standing(tables: Tables) -> Iterable[str]:
+def _named_by_records(tables: Tables) -> Iterable[str]:
     yield from (sha256.hex() for sha256 in tables.pins)
     for lineage in tables.lineages.values():
         yield from (sha256.hex() for sha256 in (*lineage.models, *lineage.files))

@@ -27,9 +27,9 @@ log = logging.getLogger(__name__)
 BARRIER_S: Final = 5.0
 SETTLE_ROUNDS: Final = 3
 """A new leader waits at most this many rounds for all nodes to announce their files."""
-AWAY_S: Final = 600.0
+ABSENCE_GRACE_S: Final = 600.0
 """The replicas on an absent node count for this long, because most nodes return and copying is expensive."""
-LOOK_S: Final = 600.0
+COLLECT_EVERY_S: Final = 600.0
 """Interval between garbage collections."""
 DEADLINE_S: Final = 600.0
 """Timeout of one round. Scanning two million items takes a busy leader more than a minute."""
@@ -76,7 +76,7 @@ class FileReplicator:
         self._collected_s = clock.monotonic_s()
         self._collected_seq = -1
         """Sequence number of the newest item at the last garbage collection."""
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.last = Plan()
         """The plan of the last round."""
         self.last_s: float | None = None
@@ -103,12 +103,12 @@ class FileReplicator:
             self._catalog = None
             return
         if self.has_settled():
-            is_due = self._clock.monotonic_s() - self._collected_s >= LOOK_S
+            is_due = self._clock.monotonic_s() - self._collected_s >= COLLECT_EVERY_S
             await self.carry_out(collect_garbage=is_due)
 
     async def carry_out(self, *, collect_garbage: bool) -> Plan:
         """Make a plan and queue its orders. With ``collect_garbage``, also collect garbage, which scans every item."""
-        async with self._turn:
+        async with self._lock:
             catalog, newest = self.catalog, self._replica.machine.tables.items.newest_seq
             if collect_garbage:
                 # Cancel older deletions first: they could remove a replica that the new plan counts on.
@@ -125,13 +125,13 @@ class FileReplicator:
 
     async def preview(self) -> Plan:
         """Return the plan, including deletions, without carrying it out."""
-        async with self._turn:
+        async with self._lock:
             return await self._plan(collect_garbage=True)
 
     async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
         kept = await self._referenced() if collect_garbage else None
-        for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > AWAY_S]:
+        for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
             catalog.forget(node_id)
         for _ in catalog.sweep():
             await asyncio.sleep(0)
@@ -252,15 +252,15 @@ class FileReplicator:
         is_voter = announcement["node_id"].lower() in self._replica.machine.tables.voters
         is_known = catalog.take(announcement, now_s, is_voter=is_voter)
         copies, removals = catalog.orders(announcement["node_id"], now_s) if is_known else ((), ())
-        going: list[str] = []
+        removable: list[str] = []
         if removals:
             # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
             kept = await self._referenced(self._collected_seq)
-            going = [] if kept is None else self._is_removable(removals, kept)
+            removable = [] if kept is None else self._is_removable(removals, kept)
         return {
             "catalog": catalog.catalog_id,
             "is_known": is_known,
             "trainers": self.trainers(),
             "fetch": [{"sha256": one.sha256, "size_bytes": one.size_bytes, "from": one.source} for one in copies],
-            "remove": going,
+            "remove": removable,
         }

@@ -28,10 +28,10 @@ PROPOSE_S = 5.0
 RETRY_S = 0.2
 """Delay after a proposal that failed without an outcome."""
 
-TOO_EARLY = ("starting", "upgrading")
+UNSUPPORTED_CODES = ("starting", "upgrading")
 """Rejection codes for a command that not every voter supports yet."""
 
-AGREE_S = 0.5
+UNSUPPORTED_RETRY_S = 0.5
 """Retry interval after a command was rejected because not every voter supports it yet."""
 
 TICK_GAP_S = 0.005
@@ -40,12 +40,12 @@ TICK_GAP_S = 0.005
 WALL_RECHECK_S = 1.0
 """Wall-clock timers are rechecked this often, because that clock can jump. A recheck proposes nothing."""
 
-VERDICT_GAP_S = 0.1
+STATUS_GAP_S = 0.1
 """Node status changes within this interval are proposed together."""
 
-VERDICTS_PER_ROUND = 64
+STATUS_CHANGES_PER_ROUND = 64
 
-VERDICT_ROUND_S = 5.0
+STATUS_ROUND_S = 5.0
 """Interval at which node status is compared with the log. This finds nodes that never sent a heartbeat."""
 
 
@@ -132,7 +132,7 @@ class Duties:
         self._next_initial_command = next_initial_command
         self._is_leading = False
         self._rearm = asyncio.Event()
-        self._verdicts_changed = asyncio.Event()
+        self._members_changed = asyncio.Event()
         self._armed_for: tuple[int | None, int | None] = (None, None)
         replica.listen(self._applied)
 
@@ -204,8 +204,8 @@ class Duties:
         wait until all voters support it, as happens during bootstrap.
         """
         outcome = None
-        while outcome is None or (isinstance(outcome, Rejected) and outcome.code in TOO_EARLY):
-            await asyncio.sleep(0 if outcome is None else AGREE_S)
+        while outcome is None or (isinstance(outcome, Rejected) and outcome.code in UNSUPPORTED_CODES):
+            await asyncio.sleep(0 if outcome is None else UNSUPPORTED_RETRY_S)
             await self._catch_up()
             if self._replica.machine.is_configured:
                 self._warn_of_differences(self._replica.machine.limits)
@@ -249,29 +249,29 @@ class Duties:
 
     async def _follow_members(self) -> None:
         async for _ in self._membership.watch():
-            self._verdicts_changed.set()
+            self._members_changed.set()
 
     async def _record_node_status(self) -> None:
         """Keep the node status in the log in line with the failure detector."""
-        self._verdicts_changed.set()
+        self._members_changed.set()
         while True:
-            await _wait(self._verdicts_changed, VERDICT_ROUND_S)
-            self._verdicts_changed.clear()
+            await _wait(self._members_changed, STATUS_ROUND_S)
+            self._members_changed.clear()
             await self._catch_up()
             differing = status_changes(
                 self._membership.members(),
                 self._replica.machine.nodes(),
-                unheard_are_down=self._membership.has_listened(),
+                silent_are_down=self._membership.has_listened(),
             )
-            for verdict in differing[:VERDICTS_PER_ROUND]:
+            for change in differing[:STATUS_CHANGES_PER_ROUND]:
                 log.info(
                     "node is %s action=node_status node=%s incarnation=%d",
-                    "up" if verdict.up else "down", verdict.node_id, verdict.incarnation,
+                    "up" if change.up else "down", change.node_id, change.incarnation,
                 )  # fmt: skip
-            outcomes = await asyncio.gather(*(self._propose(verdict) for verdict in differing[:VERDICTS_PER_ROUND]))
-            if len(differing) > VERDICTS_PER_ROUND or None in outcomes:
-                self._verdicts_changed.set()
-            await asyncio.sleep(VERDICT_GAP_S)
+            outcomes = await asyncio.gather(*(self._propose(change) for change in differing[:STATUS_CHANGES_PER_ROUND]))
+            if len(differing) > STATUS_CHANGES_PER_ROUND or None in outcomes:
+                self._members_changed.set()
+            await asyncio.sleep(STATUS_GAP_S)
 
     async def _propose(self, op: Op) -> Outcome | None:
         """Return the outcome of a proposal. If it has none, pause and return None."""
@@ -284,26 +284,26 @@ class Duties:
 
 
 def status_changes(
-    members: Mapping[str, Member], nodes: Mapping[str, NodeRecord], *, unheard_are_down: bool
+    members: Mapping[str, Member], nodes: Mapping[str, NodeRecord], *, silent_are_down: bool
 ) -> list[NodeStatus]:
     """Return the status changes to propose.
 
     Suspect nodes are left alone. A node that left or never reported is down.
     """
-    heard = {member.node_id.lower(): member for member in members.values()}
+    seen = {member.node_id.lower(): member for member in members.values()}
     recorded = {record.node_id.lower(): record for record in nodes.values()}
     differing = []
-    for key, member in heard.items():
+    for key, member in seen.items():
         is_up = member.state is MemberState.ALIVE
         record = recorded.get(key)
         was_up = record is not None and record.is_up
         if member.state is not MemberState.SUSPECT and is_up != was_up:
             differing.append(NodeStatus(member.node_id, member.incarnation, is_up))
-    if unheard_are_down:
+    if silent_are_down:
         for key, record in recorded.items():
-            if record.is_up and key not in heard:
+            if record.is_up and key not in seen:
                 differing.append(NodeStatus(record.node_id, record.incarnation, False))
-    return sorted(differing, key=lambda verdict: verdict.node_id)
+    return sorted(differing, key=lambda change: change.node_id)
 
 
 async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:

@@ -22,7 +22,7 @@ from ringraft.state.records import ScheduleRecord
 
 log = logging.getLogger(__name__)
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """Polling interval. A schedule fires at most this late."""
 FIRES_MAX: Final = 64
 """Maximum firings per round. Each is its own log entry."""

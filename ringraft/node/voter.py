@@ -11,7 +11,7 @@ from pathlib import Path
 from ringraft.archive import derived
 from ringraft.archive.backlog import Backlog
 from ringraft.archive.results import Results
-from ringraft.archive.row import seal, unseal
+from ringraft.archive.row import render_body, to_row
 from ringraft.archive.store import ARCHIVE_FILE, Archive, ArchiveDamaged
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import StartRefused
@@ -33,7 +33,7 @@ from ringraft.duties.drain import DrainTransfer
 from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
 from ringraft.duties.leader import Duties
 from ringraft.duties.populator import Populator
-from ringraft.duties.scheduler import LOOK_S, Scheduler
+from ringraft.duties.scheduler import POLL_S, Scheduler
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import VoterMembership
 from ringraft.node.joining import differing_mode
@@ -120,13 +120,13 @@ class Voter:
         self._on_refused = on_refused
         self._limits = settings.limits()
         self._campaign = settings.campaign
-        self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, derived=derived.TABLES)
+        self.archive = Archive(data_dir / ARCHIVE_FILE, render_body=render_body, derived=derived.TABLES)
         self.results = Results(self.archive, lambda config: anchor_of(self.replica.machine.tables, config))
         self.backlog = Backlog(
             self.archive,
             state=lambda: self.replica.machine,
             find=lambda work_id: self.replica.machine.tables.item(work_id),
-            seal=lambda item: seal(item, self.replica.machine.pack(item)),
+            to_row=lambda item: to_row(item, self.replica.machine.pack(item)),
         )
         self.replica = Replica(
             machine=StateMachine(),
@@ -163,7 +163,7 @@ class Voter:
             replica=self.replica,
             consensus=self.consensus,
             settings=settings,
-            usual_s=self._campaign.item_s,
+            default_run_s=self._campaign.item_s,
             clock=self._clock,
             leads=self._leads,
             members=self._members,
@@ -328,7 +328,7 @@ class Voter:
         self._loops.every("queue_populator", self._campaign.populate_s, populator.run)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
-        self._loops.every("schedules", LOOK_S, scheduler.run)
+        self._loops.every("schedules", POLL_S, scheduler.run)
 
     def _leads(self) -> bool:
         return self.consensus.status().acting_leader_id == self._node_id

@@ -9,7 +9,7 @@ from ringraft.base.clock import Clock
 from ringraft.state.model import Applied
 from ringraft.state.view import rfc3339
 
-KEPT = 16
+ELECTIONS_MAX = 16
 
 
 class Elections:
@@ -17,7 +17,7 @@ class Elections:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._past: deque[dict[str, Any]] = deque(maxlen=KEPT)
+        self._past: deque[dict[str, Any]] = deque(maxlen=ELECTIONS_MAX)
         self._leader_id: str | None = None
         self._without_since_s: float | None = None
         self._seen: tuple[str, str, float] | None = None

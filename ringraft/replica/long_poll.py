@@ -86,28 +86,28 @@ class WaitingClaims:
     """All waiting claims, in order of arrival."""
 
     def __init__(self) -> None:
-        self._spots: dict[int, WaitingClaim] = {}
+        self._claims: dict[int, WaitingClaim] = {}
         self._arrivals = 0
 
     @property
     def any(self) -> bool:
-        return bool(self._spots)
+        return bool(self._claims)
 
     def __len__(self) -> int:
-        return len(self._spots)
+        return len(self._claims)
 
     @contextmanager
-    def park(self, op: Claim) -> Iterator[WaitingClaim]:
+    def register(self, op: Claim) -> Iterator[WaitingClaim]:
         """Register a waiting claim for the duration of the block. An unused wake-up goes to the next claim."""
         self._arrivals += 1
         number = self._arrivals
-        spot = WaitingClaim(op)
-        self._spots[number] = spot
+        claim = WaitingClaim(op)
+        self._claims[number] = claim
         try:
-            yield spot
+            yield claim
         finally:
-            del self._spots[number]
-            if spot.was_woken:
+            del self._claims[number]
+            if claim.was_woken:
                 self._wake_next()
 
     def applied(self, machine: Ready, applied: Applied, *, timers_fired: bool) -> None:
@@ -117,7 +117,7 @@ class WaitingClaims:
             if event.type in READYING_EVENTS:
                 credits += 1
             elif event.type in RESUMED_EVENTS:
-                credits += len(self._spots)
+                credits += len(self._claims)
             elif event.type == "GANG_GATHERING":
                 credits += event.data["size"]
             elif event.type == "GANG_FORMED":
@@ -130,30 +130,30 @@ class WaitingClaims:
 
     def pass_on(self, machine: Ready, op: Claim) -> None:
         """After a successful claim, wake another if more work of its kind is ready."""
-        if self._spots and machine.could_claim(op):
+        if self._claims and machine.could_claim(op):
             self.sweep(machine, 1)
 
     def sweep(self, machine: Ready, credits: int) -> None:
         """Wake up to ``credits`` claims that could get work, longest-waiting first. Unused credits are dropped."""
-        for spot in self._spots.values():
+        for claim in self._claims.values():
             if credits <= 0:
                 break
-            if spot.is_asleep and machine.could_claim(spot.op):
-                spot.wake()
+            if claim.is_asleep and machine.could_claim(claim.op):
+                claim.wake()
                 credits -= 1
 
     def wake_all(self) -> None:
         """Wake every claim."""
-        for spot in self._spots.values():
-            spot.wake()
+        for claim in self._claims.values():
+            claim.wake()
 
     def _wake_node(self, node_id: str) -> None:
-        for spot in self._spots.values():
-            if spot.op.node_id.lower() == node_id.lower():
-                spot.wake()
+        for claim in self._claims.values():
+            if claim.op.node_id.lower() == node_id.lower():
+                claim.wake()
 
     def _wake_next(self) -> None:
-        for spot in self._spots.values():
-            if spot.is_asleep:
-                spot.wake()
+        for claim in self._claims.values():
+            if claim.is_asleep:
+                claim.wake()
                 return

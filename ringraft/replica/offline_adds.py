@@ -167,12 +167,12 @@ class LocalAdds:
                 await asyncio.to_thread(self._path(old).unlink, True)
                 self._forget(old)
 
-    async def told(self, add: LocalAdd) -> None:
+    async def mark_published(self, add: LocalAdd) -> None:
         """Record that the add's outcome was published."""
-        told = replace(add, was_told=True)
+        published = replace(add, was_told=True)
         async with self._disk:
-            await self._write(told)
-            self._held[told.number] = told
+            await self._write(published)
+            self._held[published.number] = published
 
     async def remove(self, add: LocalAdd) -> None:
         """Delete an add that the cluster accepted. After a crash at this point it is sent once more."""

@@ -179,7 +179,7 @@ class Replica:
 
     def prepare(self) -> Iterator[None]:
         """Bring the state's digest up to date, in small steps."""
-        return self.machine.hash_slowly()
+        return self.machine.hash_in_steps()
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a consistent snapshot of the current state, in slices."""
@@ -249,7 +249,7 @@ class Replica:
         assert isinstance(op, Claim)
         loop = asyncio.get_running_loop()
         until_s = loop.time() + wait_s
-        with _Waiting(self), self._waiting_claims.park(op) as spot:
+        with _Waiting(self), self._waiting_claims.register(op) as waiting:
             pause_s = 0.0
             while may_wait(outcome):
                 remaining_s = until_s - loop.time()
@@ -257,10 +257,10 @@ class Replica:
                     return outcome
                 # Work may have become ready while this claim was in flight, when it could not be woken.
                 if self.machine.could_claim(op):
-                    await spot.woken(min(remaining_s, pause_s))
-                elif not await spot.woken(remaining_s):
+                    await waiting.woken(min(remaining_s, pause_s))
+                elif not await waiting.woken(remaining_s):
                     return outcome
-                spot.claiming()
+                waiting.claiming()
                 outcome = await self.submit(command, deadline_s=deadline_s)
                 pause_s = RECLAIM_PAUSE_S
             # The entry that woke this claim may have made more items ready than the claim took.

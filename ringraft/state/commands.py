@@ -547,7 +547,7 @@ class HoldCampaigns:
 
 @record
 class SetFactors:
-    """Replace the leader-computed scheduling weights of all work types and configs. Result: ``{status: set, count}``."""
+    """Replace the leader-computed weights of all work types and configs. Result: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int], ...] = ()
     configs: tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...] = ()
@@ -555,7 +555,7 @@ class SetFactors:
 
 @record
 class SetCurriculum:
-    """Set the curriculum weights of configs, 0 to 1000; None removes one. Result: ``{status, count}``."""
+    """Set curriculum weights by config, 0 to 1000; None removes one. Result: ``{status, count}``."""
 
     configs: tuple[tuple[str, int | None], ...]
 

@@ -24,9 +24,9 @@ MODULUS = 1 << 256
 
 BUFFERED_MAX = 2048
 """The most buffered item changes, and likewise other changes. Hashing that many takes about 30 ms."""
-FOLD_STEP = 128
+FLUSH_ITEMS = 128
 """Items hashed per step: about a millisecond."""
-FOLD_RECORDS = 16
+FLUSH_RECORDS = 16
 """Other records hashed per step. The idempotency record of a batch can have 60 KiB."""
 
 
@@ -73,20 +73,20 @@ class Digest:
         """Hash the oldest changes beyond ``BUFFERED_MAX``, because the buffer keeps replaced records in memory."""
         # A few more than necessary, so that the next entries need not hash anything.
         if len(self._items) > BUFFERED_MAX:
-            self._fold_items(_taken_out(self._items, len(self._items) - BUFFERED_MAX + FOLD_RECORDS))
+            self._flush_items(_pop_oldest(self._items, len(self._items) - BUFFERED_MAX + FLUSH_RECORDS))
         if len(self._records) > BUFFERED_MAX:
-            self._fold_records(_taken_out(self._records, len(self._records) - BUFFERED_MAX + FOLD_RECORDS))
+            self._flush_records(_pop_oldest(self._records, len(self._records) - BUFFERED_MAX + FLUSH_RECORDS))
 
-    def fold_slowly(self) -> Iterator[None]:
+    def flush_in_steps(self) -> Iterator[None]:
         """Hash the changes buffered so far into the sum, in steps. More may be buffered between steps."""
-        for _ in range(0, len(self._items), FOLD_STEP):
-            self._fold_items(_taken_out(self._items, FOLD_STEP))
+        for _ in range(0, len(self._items), FLUSH_ITEMS):
+            self._flush_items(_pop_oldest(self._items, FLUSH_ITEMS))
             yield
-        for _ in range(0, len(self._records), FOLD_RECORDS):
-            self._fold_records(_taken_out(self._records, FOLD_RECORDS))
+        for _ in range(0, len(self._records), FLUSH_RECORDS):
+            self._flush_records(_pop_oldest(self._records, FLUSH_RECORDS))
             yield
 
-    def fold_packed(self, item: Item, spec: bytes, packed: bytes) -> None:
+    def flush_packed(self, item: Item, spec: bytes, packed: bytes) -> None:
         """Hash the buffered change of ``item``, if any, reusing its encodings ``spec`` and ``packed``."""
         buffered = self._items.get(item.spec.seq)
         if buffered is None or buffered[1] is not item:
@@ -97,19 +97,19 @@ class Digest:
         if old is not None and old.spec is not item.spec:
             self._sum += _hash(spec) - _hash(pack_spec(old.spec))
 
-    def fold(self, clock: bytes) -> None:
+    def flush(self, clock: bytes) -> None:
         """Hash all buffered changes into the sum. ``clock`` encodes the values that change with every entry."""
         if self._items:
-            self._fold_items(self._items.values())
+            self._flush_items(self._items.values())
             self._items.clear()
         if self._records:
-            self._fold_records(self._records.values())
+            self._flush_records(self._records.values())
             self._records.clear()
         clock_hash = _hash(clock)
         self._sum = (self._sum + clock_hash - self._clock_hash) % MODULUS
         self._clock_hash = clock_hash
 
-    def _fold_items(self, changes: Collection[tuple[Item | None, Item | None]]) -> None:
+    def _flush_items(self, changes: Collection[tuple[Item | None, Item | None]]) -> None:
         # Running each stage over all items is faster than running all stages per item.
         gone = [pack_item(old) for old, _ in changes if old is not None]
         gone += [
@@ -122,7 +122,7 @@ class Digest:
         for new, spec in zip(added, specs, strict=True):
             self._on_spec(new, spec)
 
-    def _fold_records(self, changes: Collection[tuple[Record | None, Record | None]]) -> None:
+    def _flush_records(self, changes: Collection[tuple[Record | None, Record | None]]) -> None:
         gone = [pack_record(old) for old, _ in changes if old is not None]
         come = [pack_record(new) for _, new in changes if new is not None]
         self._sum += sum(map(_hash, come)) - sum(map(_hash, gone))
@@ -133,7 +133,7 @@ class Digest:
         return sha256(head + self._sum.to_bytes(32, "big")).hexdigest()
 
 
-def _taken_out(buffered: dict[Any, T], count: int) -> list[T]:
+def _pop_oldest(buffered: dict[Any, T], count: int) -> list[T]:
     """Remove and return the oldest buffered changes."""
     return [buffered.pop(name) for name in list(islice(buffered, count))]
 

@@ -40,7 +40,7 @@ SPELLINGS = (
     # As vGPU profiles name the card: ``GRID A100D-40C``, ``H100XM-80C``.
     (re.compile(r"^(a100(?=dx?$)|h100(?=xm$)).*"), r"\1"),
 )
-SXM_UNLESS_SAID = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200", "gb300")
+SXM_BY_DEFAULT = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200", "gb300")
 """Models whose SXM modules have no form factor in their name."""
 SEVERAL_FORMS = ("p100", "v100", "a100", "a800", "h100")
 """Models whose bare name does not imply a form factor."""
@@ -113,4 +113,4 @@ def is_named(wanted_name: str, name: str, vram_gb: float) -> bool:
 def _forms_of(gpu: GpuName) -> frozenset[str]:
     if gpu.forms or gpu.model in SEVERAL_FORMS:
         return gpu.forms
-    return frozenset({"sxm" if gpu.model in SXM_UNLESS_SAID else "pcie"})
+    return frozenset({"sxm" if gpu.model in SXM_BY_DEFAULT else "pcie"})

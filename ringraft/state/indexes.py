@@ -130,7 +130,7 @@ class Indexes:
         """lower-case node id -> gang items that were granted to it and that it has not claimed yet."""
         self.counts: dict[tuple[str, str], int] = {}
         """(work_type, substate) -> number of items."""
-        self.minted: dict[str, dict[str, None]] = {}
+        self.campaign_items: dict[str, dict[str, None]] = {}
         """campaign id -> ids of its live items."""
         self.open_campaigns: dict[ClassKey, int] = {}
         """class -> number of campaigns that have not ended."""
@@ -150,7 +150,7 @@ class Indexes:
         # A class and its shapes refer to each other. Emptying this dictionary breaks the cycle.
         yield from (of_class.shapes for of_class in self.classes.values())
         yield from (self.unique, self.groups, self.dependents, self.leases)
-        yield from self.minted.values()
+        yield from self.campaign_items.values()
 
     # -- items -------------------------------------------------------------------------------------------------
 
@@ -264,7 +264,7 @@ class Indexes:
         if spec.new.unique_key is not None:
             self.unique[spec.new.unique_key] = spec.id
         if spec.minted is not None:
-            self.minted.setdefault(spec.minted[0], {})[spec.id] = None
+            self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
@@ -287,9 +287,9 @@ class Indexes:
         if spec.new.unique_key is not None:
             del self.unique[spec.new.unique_key]
         if spec.minted is not None:
-            del self.minted[spec.minted[0]][spec.id]
-            if not self.minted[spec.minted[0]]:
-                del self.minted[spec.minted[0]]
+            del self.campaign_items[spec.minted[0]][spec.id]
+            if not self.campaign_items[spec.minted[0]]:
+                del self.campaign_items[spec.minted[0]]
         for name in spec.dependencies:
             waiting = self.dependents[name]
             del waiting[bisect_left(waiting, (spec.seq, spec.id))]

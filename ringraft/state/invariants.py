@@ -12,7 +12,7 @@ from ringraft.state.decide.config import CONFIGS_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.decide.credential import TOKENS_MAX
 from ringraft.state.decide.drain import DRAINED_MAX
-from ringraft.state.decide.file import LINEAGES_MAX, MODELS_KEPT, PINS_MAX
+from ringraft.state.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
 from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
@@ -39,7 +39,7 @@ def check(machine: StateMachine) -> None:
     check_locks(tables)
     check_paused(tables)
     check_weights(tables)
-    check_kept(tables)
+    check_record_tables(tables)
     check_faults(tables)
     check_voters(tables)
     check_campaigns(tables)
@@ -150,9 +150,9 @@ def check_weights(tables: Tables) -> None:
         assert record.weight != WEIGHT_DEFAULT, f"{record.name} stores the default weight"
 
 
-def check_kept(tables: Tables) -> None:
-    for kind, kept in tables.by_kind.items():
-        for name, record in kept.items():
+def check_record_tables(tables: Tables) -> None:
+    for kind, table in tables.by_kind.items():
+        for name, record in table.items():
             assert RECORD_IDS[type(record)](record) == (kind, name), (
                 f"the {kind} record {record} is stored under {name}"
             )
@@ -160,14 +160,14 @@ def check_kept(tables: Tables) -> None:
     assert len(tables.tokens) <= TOKENS_MAX, "too many tokens"
     assert len(tables.pins) <= PINS_MAX, "too many pins"
     assert len(tables.lineages) <= LINEAGES_MAX, "too many configs with models"
-    assert all(0 < len(one.models) <= MODELS_KEPT for one in tables.lineages.values()), (
+    assert all(0 < len(one.models) <= MODEL_HISTORY_MAX for one in tables.lineages.values()), (
         "a lineage has too few or too many models"
     )
     assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
     assert len(tables.node_limits) <= NODE_LIMITS_MAX, "too many node limits"
-    assert len(tables.gatherings) <= 1, "two gangs are reserving workers at once"
-    for name, record in tables.gatherings.items():
+    assert len(tables.gang_reservations) <= 1, "two gangs are reserving workers at once"
+    for name, record in tables.gang_reservations.items():
         assert tables.items[name].is_ready, f"{name} has a gang reservation but is not ready"
         size = tables.items[name].spec.new.gang_size
         assert record.offers or record.promises, f"{name} has a gang reservation without any workers"
@@ -236,23 +236,34 @@ def check_indexes(tables: Tables) -> None:
         fresh.replace_lock(name, lock)
     for name, node in tables.nodes.items():
         fresh.replace_node(name, node)
-    for kind, kept_records in tables.by_kind.items():
-        for name, kept_record in kept_records.items():
-            fresh.follow(kind, name, None, kept_record)
-    kept = tables.indexes
-    assert not kept.changed_classes, "an installation was not finished"
+    for kind, records in tables.by_kind.items():
+        for name, stored in records.items():
+            fresh.follow(kind, name, None, stored)
+    current = tables.indexes
+    assert not current.changed_classes, "an installation was not finished"
     for name in ("log_timers", "wall_timers", "key_timers", "lock_timers", "node_timers"):
-        assert list(getattr(kept, name).walk()) == list(getattr(fresh, name).walk()), f"{name} differs from its records"
-    by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys", "minted")
-    for name in (*by_items, "live_of", "leased_of", "loads", "unclaimed_grants", "open_campaigns", "rules"):
-        assert getattr(kept, name) == getattr(fresh, name), f"{name} differs from its records"
-    counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (kept, fresh))
+        assert list(getattr(current, name).walk()) == list(getattr(fresh, name).walk()), (
+            f"{name} differs from its records"
+        )
+    by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys")
+    for name in (
+        *by_items,
+        "campaign_items",
+        "live_of",
+        "leased_of",
+        "loads",
+        "unclaimed_grants",
+        "open_campaigns",
+        "rules",
+    ):
+        assert getattr(current, name) == getattr(fresh, name), f"{name} differs from its records"
+    counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (current, fresh))
     assert counted == recounted, "the counts of groups differ from their records"
-    assert _shapes(kept) == _shapes(fresh), "the ready items differ from their records"
-    ready_gangs = {key for key, shape in kept.shapes.items() if key[5] and shape.ready}
-    assert kept.gangs.keys() == ready_gangs, "gangs that are ready differ from their shapes"
+    assert _shapes(current) == _shapes(fresh), "the ready items differ from their records"
+    ready_gangs = {key for key, shape in current.shapes.items() if key[5] and shape.ready}
+    assert current.gangs.keys() == ready_gangs, "gangs that are ready differ from their shapes"
     ready = sum(1 for item in tables.items.values() if substate_of(item) == "Ready")
-    assert ready == sum(len(shape.ready) for shape in kept.shapes.values()), "ready items are not all in a shape"
+    assert ready == sum(len(shape.ready) for shape in current.shapes.values()), "ready items are not all in a shape"
 
 
 def _shapes(indexes: Indexes) -> dict[Any, Any]:

@@ -111,7 +111,7 @@ class StateMachine:
         decision: Decision | Rejected = self._guarded(decider, op, at)
         if isinstance(decision, Rejected):
             return decision
-        if key is not None and decision.remembered is not None:
+        if key is not None and decision.key_lifetime is not None:
             limit = self._tables.limits.keys_max
             if len(self._tables.keys) >= limit and (key.principal, key.key) not in self._tables.keys:
                 message = f"keys_max of {limit} idempotency keys is reached: wait, or send without a key"
@@ -153,8 +153,8 @@ class StateMachine:
         tables, indexes = self._tables, self._tables.indexes
         left = tables.limits.timers_per_entry
         left = self._fire(indexes.log_timers, at.log_ms, time.item_due, at, left)
-        for work_id, gathering in list(tables.gatherings.items()):
-            if gathering.until_log_ms <= at.log_ms:
+        for work_id, reservation in list(tables.gang_reservations.items()):
+            if reservation.until_log_ms <= at.log_ms:
                 decision = self._guarded(gang.time_out, work_id, at)
                 if isinstance(decision, Decision):
                     self._install(decision, at)
@@ -200,7 +200,7 @@ class StateMachine:
         tables = self._tables
         indexes = tables.indexes
         finished: list[str] = []
-        turned: list[campaign.Change] = []
+        ended_or_retried: list[campaign.Change] = []
         for work_id, new in decision.items.items():
             old = tables.items.swap(work_id, new)
             if new is old:
@@ -208,7 +208,7 @@ class StateMachine:
             self._digest.touch_item(old, new)
             if new is not None:
                 if tables.campaigns and old is not None and (old.end is None) != (new.end is None):
-                    turned.append((old, new))
+                    ended_or_retried.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
             indexes.replace(old, new)
@@ -220,11 +220,11 @@ class StateMachine:
         if decision.records:
             self._put_records(decision.records)
         if indexes.changed_classes:
-            self._keep_classes()
+            self._sync_class_records()
         if decision.keys or decision.nodes or decision.voters or decision.agenda or decision.locks:
             self._put_others(decision, at)
-        if tables.gatherings or tables.places:
-            self._drop_obsolete_holds()
+        if tables.gang_reservations or tables.preempt_reservations:
+            self._drop_obsolete_reservations()
         if finished and (indexes.dependents or tables.version < time.BATCH_DEPENDENTS_SINCE):
             for one in time.to_settle(tables, finished):
                 self._put("agenda", tables.agenda, one.order, one)
@@ -233,8 +233,8 @@ class StateMachine:
         if decision.epoch or decision.mode or decision.membership or decision.limits:
             self._put_settings(decision, at)
         self._emit(decision.events, at)
-        if turned:
-            followed = self._guarded(campaign.follow, turned, at)
+        if ended_or_retried:
+            followed = self._guarded(campaign.follow, ended_or_retried, at)
             if not isinstance(followed, Rejected):
                 self._install(followed, at)
 
@@ -275,11 +275,11 @@ class StateMachine:
             self._digest.touch("limits", tables.limits, decision.limits)
             tables.limits, tables.is_configured = decision.limits, True
 
-    def _drop_obsolete_holds(self) -> None:
-        for work_id in gang.obsolete_gatherings(self._tables):
-            self._put("gathering", self._tables.gatherings, work_id, None)
+    def _drop_obsolete_reservations(self) -> None:
+        for work_id in gang.obsolete_gang_reservations(self._tables):
+            self._put("gathering", self._tables.gang_reservations, work_id, None)
         for node_id in preempt.obsolete_reservations(self._tables):
-            self._put("place", self._tables.places, node_id, None)
+            self._put("place", self._tables.preempt_reservations, node_id, None)
 
     def _put_voters(self, decision: Decision, at: EntryContext) -> None:
         tables = self._tables
@@ -300,7 +300,7 @@ class StateMachine:
             self._emit([("VERSION_AGREED", {"version": version})], at)
         self.voter_table = tables.voter_table()
 
-    def _keep_classes(self) -> None:
+    def _sync_class_records(self) -> None:
         """Create and remove class records. A class exists while it has live items or a campaign.
 
         A new class starts at its submitter's current virtual time.
@@ -328,13 +328,13 @@ class StateMachine:
             self._put("submitter", tables.submitters, submitter, record)
         return record
 
-    def _put(self, kind: str, kept: dict[Any, Any], name: object, record: Record | None) -> None:
+    def _put(self, kind: str, table: dict[Any, Any], name: object, record: Record | None) -> None:
         """Store a record in its table, or remove it if ``record`` is None."""
-        self._digest.touch((kind, name), kept.get(name), record)
+        self._digest.touch((kind, name), table.get(name), record)
         if record is None:
-            del kept[name]
+            del table[name]
         else:
-            kept[name] = record
+            table[name] = record
 
     def _emit(self, pending: Iterable[PendingEvent], at: EntryContext) -> None:
         for name, data in pending:
@@ -348,8 +348,8 @@ class StateMachine:
             return
         # A snapshot in progress must see the changes of each entry separately.
         for frozen in self._snapshots:
-            frozen.keep(digest)
-        digest.fold(snapshot.pack_clock(self._tables))
+            frozen.save_old_versions(digest)
+        digest.flush(snapshot.pack_clock(self._tables))
 
     # -- snapshots ---------------------------------------------------------------------------------------------
 
@@ -417,17 +417,17 @@ class StateMachine:
 
     def digest(self) -> str:
         """SHA-256 over (index, log time, sum of the records' hashes): equal on all nodes at equal index."""
-        self._digest.fold(snapshot.pack_clock(self._tables))
+        self._digest.flush(snapshot.pack_clock(self._tables))
         return self._digest.hexdigest(self._tables.index, self._tables.log_ms)
 
-    def hash_slowly(self) -> Iterator[None]:
+    def hash_in_steps(self) -> Iterator[None]:
         """Hash the buffered changes in steps of about a millisecond, so that ``digest`` is cheap afterwards."""
-        return self._digest.fold_slowly()
+        return self._digest.flush_in_steps()
 
     def pack(self, item: Item) -> bytes:
         """Encode one item for the archive (see ``snapshot.unpack_one``). The digest reuses the encoding."""
         spec, packed = pack_spec(item.spec), pack_item(item)
-        self._digest.fold_packed(item, spec, packed)
+        self._digest.flush_packed(item, spec, packed)
         return snapshot.join_one(self._tables.version, spec, packed)
 
     def next_due(self) -> tuple[int | None, int | None]:

@@ -30,7 +30,7 @@ from ringraft.state.model import (
 )
 from ringraft.state.training import unpacked_map
 
-Minted = tuple[str, int, int]
+CampaignRef = tuple[str, int, int]
 """(lower-case campaign id, ``CampaignRecord.born``, units): the campaign that created an item, and the item's size."""
 
 ACTIVE, PAUSED = "ACTIVE", "PAUSED"
@@ -300,7 +300,7 @@ class ItemSpec:
     new: NewItem
     parent: str | None
     created_wall_ms: int
-    minted: Minted | None = None
+    minted: CampaignRef | None = None
     """The campaign that created the item, if any."""
     submitter: Annotated[str, Since(5)] = ""
     """The submitter whose share and quota the item counts against; empty for the cluster, campaigns and schedules."""
@@ -600,7 +600,7 @@ class NodeLimitRecord:
     limit: int
 
 
-Promise = tuple[str, int, bool]
+PlannedPreemption = tuple[str, int, bool]
 """(lower-case node id, expiry in log time, whether it was carried out): a node's plan to preempt work for a gang."""
 
 
@@ -616,7 +616,7 @@ class GatheringRecord:
     until_log_ms: int
     offers: tuple[Offer, ...]
     """Oldest first."""
-    promises: Annotated[tuple[Promise, ...], Since(5)] = ()
+    promises: Annotated[tuple[PlannedPreemption, ...], Since(5)] = ()
 
 
 GangTimeout = tuple[ShapeKey, int, int]

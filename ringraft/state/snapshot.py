@@ -86,8 +86,8 @@ class FrozenState:
         self.others += tables.classes.values()
         self.others += tables.agenda.values()
         self.others += tables.locks.values()
-        for kept in tables.by_kind.values():
-            self.others += kept.values()
+        for table in tables.by_kind.values():
+            self.others += table.values()
         self._tables = tables
         self._last = tables.items.newest_seq
         self._at = -1
@@ -100,7 +100,7 @@ class FrozenState:
         """The old versions of changed keys; None for a key that is new."""
         self._are_keys_taken = False
 
-    def keep(self, digest: Digest) -> None:
+    def save_old_versions(self, digest: Digest) -> None:
         """Save the old versions of the records that the last entry changed."""
         for seq, (old_item, new_item) in digest.touched_items():
             if old_item is not None and self._at < seq <= self._last:
@@ -117,17 +117,17 @@ class FrozenState:
     def page(self) -> list[tuple[int, Item | bytes]]:
         """The next items, oldest first and as ``Items.stored_after`` yields them; empty at the end."""
         page: list[tuple[int, Item | bytes]] = []
-        gone, kept = self._gone, self._items
+        gone, saved = self._gone, self._items
         walk = self._tables.items.stored_after(self._at)
         stored = next(walk, None)
         while len(page) < PAGE_ITEMS:
             seq = self._last + 1 if stored is None else stored[0]
             if gone and gone[0] < seq:
                 self._at = heappop(gone)
-                page.append((self._at, kept.pop(self._at)))
+                page.append((self._at, saved.pop(self._at)))
             elif stored is not None and seq <= self._last:
                 self._at = seq
-                page.append((seq, kept.pop(seq)) if seq in kept else stored)
+                page.append((seq, saved.pop(seq)) if seq in saved else stored)
                 stored = next(walk, None)
             else:
                 break
@@ -139,13 +139,13 @@ class FrozenState:
         Call this after the items. Keys have no order to resume, so they are listed at once.
         """
         self._are_keys_taken = True
-        kept = self._keys
+        saved = self._keys
         for record in list(self._tables.keys.values()):
             key_id = (record.principal, record.key)
-            was = kept.pop(key_id) if key_id in kept else record
+            was = saved.pop(key_id) if key_id in saved else record
             if was is not None:
                 yield was
-        yield from (was for was in kept.values() if was is not None)
+        yield from (was for was in saved.values() if was is not None)
 
 
 def slices(frozen: FrozenState) -> Iterator[bytes]:
@@ -212,7 +212,7 @@ class Reader:
         self._halves: list[tuple[Place, list[Any]]] = []
         """Alternating specs and items that have been read but not yet installed."""
         self._newest = -1
-        self._taken_with: str | None = None
+        self._expected_digest: str | None = None
 
     def take(self, chunk: bytes) -> Iterator[None]:
         """Read the next chunk, yielding after every ``STEP_VALUES`` values. Raises CodecError."""
@@ -228,13 +228,13 @@ class Reader:
         """Finish reading. Raises CodecError unless the input was exactly one intact snapshot."""
         if self._unpacker.tell() != self._fed:
             raise CodecError("the snapshot is truncated inside a value")
-        if self._taken_with is None:
+        if self._expected_digest is None:
             raise CodecError("the snapshot is truncated before its end marker")
         tables = self._tables
         self.digest.add(pack_record(tables.limits))
-        self.digest.fold(pack_clock(tables))
-        if self.digest.hexdigest(tables.index, tables.log_ms) != self._taken_with:
-            why = f"the snapshot's records do not match its digest {self._taken_with}"
+        self.digest.flush(pack_clock(tables))
+        if self.digest.hexdigest(tables.index, tables.log_ms) != self._expected_digest:
+            why = f"the snapshot's records do not match its digest {self._expected_digest}"
             raise CodecError(why)
         tables.indexes.changed_classes.clear()
 
@@ -251,7 +251,7 @@ class Reader:
         if self._number == 0:
             self._count = _load_header(tables, value)
             return
-        if self._taken_with is not None:
+        if self._expected_digest is not None:
             raise CodecError("the snapshot has data after its end marker")
         if type(value) is not list or not value or type(value[0]) is not str:
             raise CodecError(f"{path_of(where)} is not a record")
@@ -265,7 +265,7 @@ class Reader:
         if kind == "end":
             if len(value) != 2 or type(value[1]) is not str or len(tables.items) != self._count:
                 raise CodecError(f"the snapshot has {len(tables.items)} items, but its header says {self._count}")
-            self._taken_with = value[1]
+            self._expected_digest = value[1]
         else:
             self._take_record(record_from_list(value, where))
 

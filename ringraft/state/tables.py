@@ -119,7 +119,8 @@ class Tables:
         "faults",
         "formation_id",
         "games",
-        "gatherings",
+        "gang_cooldowns",
+        "gang_reservations",
         "held",
         "index",
         "indexes",
@@ -138,8 +139,7 @@ class Tables:
         "paces",
         "paused",
         "pins",
-        "places",
-        "rests",
+        "preempt_reservations",
         "satisfiable",
         "schedules",
         "shares",
@@ -195,16 +195,16 @@ class Tables:
         """The configs that have fast failures or are in quarantine."""
         self.submitters: dict[str, SubmitterRecord] = {}
         self.shares: dict[str, ShareRecord] = {}
-        self.gatherings: dict[str, GatheringRecord] = {}
+        self.gang_reservations: dict[str, GatheringRecord] = {}
         """By lower-case work id. There is at most one, so that two gangs cannot each hold half of their workers."""
-        self.rests: dict[str, RestRecord] = {}
+        self.gang_cooldowns: dict[str, RestRecord] = {}
         """At most one record: the newest gang cooldown, even if it has ended."""
         self.campaigns: dict[str, CampaignRecord] = {}
         """By lower-case id, like ``tallies`` and ``schedules``."""
         self.tallies: dict[str, TallyRecord] = {}
         self.paces: dict[str, PaceRecord] = {}
-        """By lower-case node id, like ``places``."""
-        self.places: dict[str, PlaceRecord] = {}
+        """By lower-case node id, like ``preempt_reservations``."""
+        self.preempt_reservations: dict[str, PlaceRecord] = {}
         self.held: dict[str, HeldRecord] = {}
         """One record while campaigns are throttled."""
         self.factors: dict[tuple[str, str], FactorRecord] = {}
@@ -244,9 +244,9 @@ class Tables:
             "fault": self.faults,
             "submitter": self.submitters,
             "share": self.shares,
-            "gathering": self.gatherings,
-            "rest": self.rests,
-            "place": self.places,
+            "gathering": self.gang_reservations,
+            "rest": self.gang_cooldowns,
+            "place": self.preempt_reservations,
             "campaign": self.campaigns,
             "tally": self.tallies,
             "pace": self.paces,
@@ -356,5 +356,5 @@ class Decision(Struct, gc=False):
     mode: str | None = None
     membership: str | None = None
     limits: Limits | None = None
-    remembered: KeyRecord | None = None
+    key_lifetime: KeyRecord | None = None
     """The lifetime of the command's idempotency record. ``machine`` fills in the key and the answer."""

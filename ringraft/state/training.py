@@ -70,7 +70,7 @@ def trained_model(result: Any, artifacts: Any) -> bytes | None:
     return sha256_of(given) or next(by_name, None)
 
 
-def judgement(config: Any, model: bytes, *, is_of_campaign: bool) -> dict[str, Any] | None:
+def evaluation_config(config: Any, model: bytes, *, is_of_campaign: bool) -> dict[str, Any] | None:
     """The config of the plan that evaluates and promotes a trained model; None if the training requests none.
 
     A campaign's trainings are evaluated unless their ``judge`` is null. Other trainings need an explicit ``judge``.

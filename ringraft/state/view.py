@@ -15,10 +15,10 @@ from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STAT
 from ringraft.state.records import Item, member_on, needs_code
 from ringraft.state.tables import Tables
 
-PAGE_LOOKS_MAX = 10_000
+PAGE_SCAN_MAX = 10_000
 """The most items examined for one page."""
-DECODE_LOOKS = 4
-"""An item that has to be decoded counts as this many more toward ``PAGE_LOOKS_MAX``."""
+DECODE_COST = 4
+"""An item that has to be decoded counts as this many more toward ``PAGE_SCAN_MAX``."""
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -185,16 +185,16 @@ def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tupl
             raise ValueError(f"{cursor!r} is not a valid cursor: use next_cursor from the previous page")
         after = int(cursor)
     found: list[Item] = []
-    looks = 0
+    examined = 0
     for seq, one in _candidates(tables, wanted, after):
-        if len(found) >= limit or looks >= PAGE_LOOKS_MAX:
+        if len(found) >= limit or examined >= PAGE_SCAN_MAX:
             return found, str(after)
-        after, looks = seq, looks + 1
+        after, examined = seq, examined + 1
         if isinstance(one, bytes):
             # An encoded item is PENDING and in no group (see ``items``).
             if wanted.state not in (None, PENDING) or wanted.grouped or wanted.arrays:
                 continue
-            one, looks = unpack_untouched(one), looks + DECODE_LOOKS
+            one, examined = unpack_untouched(one), examined + DECODE_COST
         if wanted.takes(one) and (wanted.arrays is None or wanted.arrays == _is_in_array(tables, one)):
             found.append(one)
     return found, None

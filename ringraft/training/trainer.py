@@ -18,7 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from ringraft.base.atomic_file import write_durably
-from ringraft.state.training import judgement
+from ringraft.state.training import evaluation_config
 from ringraft.training.agents import load_game, return_scale
 from ringraft.training.boards import Board, board_of
 from ringraft.training.learner import learner_for
@@ -161,7 +161,7 @@ def gauntlet_plan(task: Task, model: str) -> dict[str, Any] | None:
 
     From command version 6, voters add this plan for any trainer. Older voters do not.
     """
-    fields = judgement(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
+    fields = evaluation_config(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
     if fields is None:
         return None
     then = plan_item(task.work_id, task.work_id, fields)

@@ -24,7 +24,7 @@ from ringraft.api.app import SERVICE, build_app
 from ringraft.api.server.service import Service
 from ringraft.archive import derived
 from ringraft.archive.results import Results
-from ringraft.archive.row import unseal
+from ringraft.archive.row import render_body
 from ringraft.archive.store import Archive
 from ringraft.archive.usage import Usage
 from ringraft.auth.principals import Credentials
@@ -455,7 +455,9 @@ class FakeCluster:
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
             )
-            node.shelf = Archive(Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=derived.TABLES)
+            node.shelf = Archive(
+                Path(self.folder.name) / f"{node_id}.db", render_body=render_body, derived=derived.TABLES
+            )
             await node.shelf.open()
             node.archive.read = node.shelf.read
             node.usage = Usage(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.archive.row import seal
+from ringraft.archive.row import to_row
 from tests.api.fake_node import Asker, FakeNode
 
 
@@ -31,5 +31,5 @@ async def archive(node: FakeNode) -> None:
     """Do what a voter's backlog does."""
     machine = node.replica.machine
     items = list(machine.tables.items.values())
-    final = [seal(item, machine.pack(item)) for item in items if item.is_final]
+    final = [to_row(item, machine.pack(item)) for item in items if item.is_final]
     await node.shelf.store(final, [item.spec.work_id for item in items if not item.is_final], machine.index)

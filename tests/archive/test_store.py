@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from ringraft.archive.backlog import Backlog
-from ringraft.archive.row import seal, unseal
+from ringraft.archive.row import render_body, to_row
 from ringraft.archive.store import Archive, ArchiveBusy, ArchiveDamaged, BadCursor
 from ringraft.state.commands import Add, Claim, Complete
 from ringraft.state.encoding.fields import CodecError
@@ -33,7 +33,7 @@ def item(work_id, second=0, **fields):
 
 @pytest.fixture
 async def archive(tmp_path):
-    archive = Archive(tmp_path / "state.db", unseal=json.loads)
+    archive = Archive(tmp_path / "state.db", render_body=json.loads)
     await archive.open()
     yield archive
     await archive.close()
@@ -56,7 +56,7 @@ async def test_a_disk_that_does_not_read_is_no_fault_of_the_program(archive):
 
 
 async def test_what_is_asked_after_the_close_is_refused(tmp_path):
-    archive = Archive(tmp_path / "state.db", unseal=json.loads)
+    archive = Archive(tmp_path / "state.db", render_body=json.loads)
     await archive.open()
     closing = asyncio.create_task(archive.close())
     await asyncio.sleep(0)
@@ -69,11 +69,11 @@ async def test_what_is_asked_after_the_close_is_refused(tmp_path):
 
 
 async def test_the_archive_survives_its_process(tmp_path):
-    first = Archive(tmp_path / "state.db", unseal=json.loads)
+    first = Archive(tmp_path / "state.db", render_body=json.loads)
     await first.open()
     await first.store([item("a")], [], 7)
     await first.close()
-    second = Archive(tmp_path / "state.db", unseal=json.loads)
+    second = Archive(tmp_path / "state.db", render_body=json.loads)
     await second.open()
     assert second.archived_index == 7
     assert await second.item("a") is not None
@@ -121,7 +121,7 @@ async def test_a_cursor_of_somebody_else_is_refused(archive):
 async def test_a_file_that_is_no_database_is_refused_by_name(tmp_path):
     (tmp_path / "state.db").write_bytes(b"something else entirely" * 100)
     with pytest.raises(ArchiveDamaged, match=r"state\.db"):
-        await Archive(tmp_path / "state.db", unseal=json.loads).open()
+        await Archive(tmp_path / "state.db", render_body=json.loads).open()
 
 
 async def test_a_file_of_a_later_version_is_refused(tmp_path):
@@ -129,11 +129,13 @@ async def test_a_file_of_a_later_version_is_refused(tmp_path):
         connection.execute("PRAGMA user_version=99")
     connection.close()
     with pytest.raises(ArchiveDamaged, match="schema 99"):
-        await Archive(tmp_path / "state.db", unseal=json.loads).open()
+        await Archive(tmp_path / "state.db", render_body=json.loads).open()
 
 
 def backlog_of(archive, machine, **options):
-    return Backlog(archive, state=lambda: machine, find=machine.record, seal=lambda one: sealed(one.fields), **options)
+    return Backlog(
+        archive, state=lambda: machine, find=machine.record, to_row=lambda one: sealed(one.fields), **options
+    )
 
 
 def machine_of(index, **states):
@@ -258,8 +260,8 @@ def test_a_sealed_item_is_read_as_it_was():
     result = msgpack.packb({"games": 7})
     machine.apply(3, Entry(1002, 2002, Epoch(0, 1), (Command(Complete("game-1", token, result)),)))
     item = machine.tables.item("game-1")
-    row = seal(item, machine.pack(item))
+    row = to_row(item, machine.pack(item))
     assert row[:6] == ("game-1", "COMPLETED", "selfplay", "g", "w1", 2002)
-    assert unseal(row.body) == machine.item("game-1")
+    assert render_body(row.body) == machine.item("game-1")
     with pytest.raises(CodecError):
-        unseal(row.body[:-1])
+        render_body(row.body[:-1])

@@ -182,7 +182,7 @@ class Notes:
         return Applied(tuple(outcomes), ())
 
     def prepare(self) -> Iterator[None]:
-        return self.machine.hash_slowly()
+        return self.machine.hash_in_steps()
 
     def snapshot(self) -> Iterator[bytes]:
         notes, log_ms = list(self.notes), self.log_ms

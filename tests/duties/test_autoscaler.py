@@ -13,7 +13,7 @@ import pytest
 from ringraft.base.clock import ManualClock
 from ringraft.config import load_settings
 from ringraft.duties import autoscaler
-from ringraft.duties.autoscaler import BY, COMING_S, Autoscaler, ProgramFailed, ProgramHung, run_program
+from ringraft.duties.autoscaler import BY, PENDING_WORKER_S, Autoscaler, ProgramFailed, ProgramHung, run_program
 from ringraft.duties.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
@@ -161,7 +161,8 @@ class Rented:
 
     def successor(self) -> Autoscaler:
         """The one of a voter that leads from now on."""
-        return Autoscaler(replica=self.log, consensus=self.log, settings=self.settings, usual_s=600, clock=self.clock,
+        return Autoscaler(replica=self.log, consensus=self.log, settings=self.settings, default_run_s=600,
+                          clock=self.clock,
                       leads=lambda: self.leads, run=self.run)  # type: ignore[arg-type]  # fmt: skip
 
     async def run(self, words: Sequence[str]) -> None:
@@ -212,7 +213,7 @@ async def test_machines_that_never_come_are_not_asked_for_without_end() -> None:
     assert await rented.after(100) == ["rent add 1 rtx4090"], "one has come, and another has gone"
     rented.fault = ProgramHung("for long")
     with pytest.raises(ProgramHung):
-        await rented.after(COMING_S)
+        await rented.after(PENDING_WORKER_S)
     assert rented.told == ["rent add 2 rtx4090"], "nobody will come after a day"
     rented.fault = None
     assert [await rented.after(100) for _ in range(3)] == [["rent add 2 rtx4090"], ["rent add 1 rtx4090"], []], (

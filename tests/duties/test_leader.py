@@ -109,7 +109,7 @@ async def test_limits_whose_outcome_is_unknown_are_not_entered_twice():
 
 @pytest.mark.parametrize("code", ["starting", "upgrading"])
 async def test_limits_that_the_voters_do_not_know_yet_are_entered_when_they_do(code, monkeypatch):
-    monkeypatch.setattr(duties, "AGREE_S", 0)
+    monkeypatch.setattr(duties, "UNSUPPORTED_RETRY_S", 0)
     async with leader() as (replica, log, _):
         await eventually(lambda: replica.machine.is_configured)
         replica.machine.is_configured = False
@@ -182,14 +182,14 @@ async def test_verdicts_enter_the_log_once():
 
 def test_suspicion_is_no_verdict():
     up = {"w1": NodeRecord("w1", 1, is_up=True)}
-    assert status_changes({"W1": member("W1", MemberState.SUSPECT)}, up, unheard_are_down=True) == []
-    assert status_changes({"w1": member("w1", MemberState.LEFT)}, up, unheard_are_down=True) == [
+    assert status_changes({"W1": member("W1", MemberState.SUSPECT)}, up, silent_are_down=True) == []
+    assert status_changes({"w1": member("w1", MemberState.LEFT)}, up, silent_are_down=True) == [
         NodeStatus("w1", 1, False)
     ]
 
 
 def test_a_node_that_was_never_heard_is_down_after_the_grace_only():
     up = {"w1": NodeRecord("w1", 4, is_up=True)}
-    assert status_changes({}, up, unheard_are_down=False) == []
-    assert status_changes({}, up, unheard_are_down=True) == [NodeStatus("w1", 4, False)]
-    assert status_changes({"w2": member("w2", MemberState.DEAD)}, {}, unheard_are_down=True) == []
+    assert status_changes({}, up, silent_are_down=False) == []
+    assert status_changes({}, up, silent_are_down=True) == [NodeStatus("w1", 4, False)]
+    assert status_changes({"w2": member("w2", MemberState.DEAD)}, {}, silent_are_down=True) == []

@@ -1,7 +1,7 @@
 """The last elections, as people see them."""
 
 from ringraft.base.clock import ManualClock
-from ringraft.replica.elections import KEPT, Elections
+from ringraft.replica.elections import ELECTIONS_MAX, Elections
 from ringraft.state.model import Applied, Event
 
 
@@ -39,5 +39,5 @@ def test_elections_of_a_replayed_log_are_bounded():
     elections = Elections(ManualClock())
     for term in range(1, 100):
         elections.applied(elected("n1", term))
-    assert len(elections.views()) == KEPT
+    assert len(elections.views()) == ELECTIONS_MAX
     assert elections.views()[0]["reason"] is None

@@ -35,7 +35,7 @@ async def test_what_was_kept_is_there_after_a_death(tmp_path: Path) -> None:
     assert again.listed() == adds.listed()
     assert [(one.key, one.state) for one in again.listed()] == [("b", "refused"), ("c", "queued")]
     assert again.next() == again.listed()[0], "its end was not told"
-    await again.told(again.listed()[0])
+    await again.mark_published(again.listed()[0])
     assert (await opened(tmp_path)).next() == taken[2]
     assert (await again.take(add("d"))).number == 4
 

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.checkpoint import NOTICE_MS
+from ringraft.state.decide.checkpoint import SAVE_DELAY_MS
 from ringraft.state.decide.preempt import PREEMPT_AFTER_MS
 from ringraft.state.encoding import codec
 from ringraft.state.model import Limits
@@ -62,7 +62,7 @@ def test_a_checkpoint_survives_a_snapshot():
 
 def test_a_timed_out_item_is_held_until_its_worker_has_saved_or_is_gone():
     queue, token = running(timeout_ms=1000, grace_ms=60_000)
-    assert queue.claim(step_ms=1000) == queue.claim(step_ms=NOTICE_MS - 1) == []
+    assert queue.claim(step_ms=1000) == queue.claim(step_ms=SAVE_DELAY_MS - 1) == []
     queue.done(ops.SaveCheckpoint("a", token, hold_ms=15_000))
     assert queue.claim(step_ms=14_999) == []
     queue.done(save(token, progress=msgpack.packb(7), hold_ms=0))

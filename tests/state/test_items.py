@@ -82,7 +82,7 @@ def test_a_page_decodes_only_candidates_and_a_bounded_number_of_them(monkeypatch
     decoded: list[bytes] = []
     unpack = view.unpack_untouched
     monkeypatch.setattr(view, "unpack_untouched", lambda spec: decoded.append(spec) or unpack(spec))
-    monkeypatch.setattr(view, "PAGE_LOOKS_MAX", 50)
+    monkeypatch.setattr(view, "PAGE_SCAN_MAX", 50)
     assert queue.machine.items(state="FAILED", cursor=None, limit=100) == ([], None)
     assert decoded == []
     page, cursor = queue.machine.items(state="PENDING", cursor=None, limit=100)

@@ -47,7 +47,7 @@ def test_what_is_no_file_is_not_pinned(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_newest_models_of_a_config_and_the_newest_set_are_known() -> None:
     queue = Queue()
-    for model in range(1, file.MODELS_KEPT + 3):
+    for model in range(1, file.MODEL_HISTORY_MAX + 3):
         train(queue, model, 100 + model, 200)
     train(queue, 50, 7, class_key="hex5_2p")
     train(queue, 5, 9)

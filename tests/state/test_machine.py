@@ -203,7 +203,7 @@ def test_an_item_has_the_shape_of_the_contract() -> None:
 def test_an_item_far_behind_is_told_so_without_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
     one = newest()
     apply(one, ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "1"), items(4))
-    monkeypatch.setattr(explain, "POSITION_LOOKS_MAX", 2)
+    monkeypatch.setattr(explain, "POSITION_SCAN_MAX", 2)
     for name, position, told in (
         ("w1-0", 0, ("Ready", "it is next: the first suitable worker that claims work gets it")),
         ("w1-2", 2, ("LowerPriority", "2 items of its class go first")),

@@ -60,15 +60,15 @@ def test_when_changes_are_hashed_makes_no_difference(log: list[Entry], noted_max
         other = newest()
         for index, entry in enumerate(sent, 1):
             other.apply(index, entry)
-        patch.setattr(digest, "FOLD_STEP", noted_max + 1)
-        patch.setattr(digest, "FOLD_RECORDS", noted_max + 1)
+        patch.setattr(digest, "FLUSH_ITEMS", noted_max + 1)
+        patch.setattr(digest, "FLUSH_RECORDS", noted_max + 1)
         slow, hashing = newest(), iter(())
         for index, entry in enumerate(sent, 1):
             slow.apply(index, entry)
             # A step between two entries, so that more is noted on the way.
             if next(hashing, entry) is entry:
-                hashing = slow.hash_slowly()
-        for _ in slow.hash_slowly():
+                hashing = slow.hash_in_steps()
+        for _ in slow.hash_in_steps():
             pass
     asked, packed = newest(), newest()
     for index, entry in enumerate(sent, 1):

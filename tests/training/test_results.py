@@ -59,7 +59,7 @@ async def told(path: Path, batches: list[list[ArchiveRow]]) -> tuple[str, list[G
     """What a log says after these batches, with a restart before each, and asked for ratings in between."""
     archive, results = None, None
     for batch in [*batches, []]:
-        archive = Archive(path, unseal=json.loads, derived=(ResultTable(json.loads),))
+        archive = Archive(path, render_body=json.loads, derived=(ResultTable(json.loads),))
         await archive.open()
         results = Results(archive)
         await archive.store(batch, [], 1)
@@ -99,11 +99,11 @@ async def test_a_log_is_made_anew_from_the_archive(tmp_path: Path) -> None:
         "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 3, "draws": 0, "losses": 1},
         "config": {"board_type": "hex5", "candidate": MODEL, "opponent": "random"},
     }  # fmt: skip
-    before = Archive(tmp_path / "state.db", unseal=json.loads)
+    before = Archive(tmp_path / "state.db", render_body=json.loads)
     await before.open()
     await before.store([sealed(item)], [], 1)
     await before.close()
-    after = Archive(tmp_path / "state.db", unseal=json.loads, derived=(ResultTable(json.loads),))
+    after = Archive(tmp_path / "state.db", render_body=json.loads, derived=(ResultTable(json.loads),))
     await after.open()
     results = Results(after)
     [found] = (await results.history(None, None, 10))[0]

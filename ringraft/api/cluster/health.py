@@ -165,7 +165,7 @@ def _lines(found: list[Check]) -> Reply:
 async def status(call: Call) -> Reply:
     """Return an overview of the cluster."""
     if call.service.has_log:
-        await in_slices(call.node.replica.machine.hash_slowly(), call.node.clock, SLICE_MS)
+        await in_slices(call.node.replica.machine.hash_in_steps(), call.node.clock, SLICE_MS)
     return Reply(cluster_status(call))
 
 

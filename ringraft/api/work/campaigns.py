@@ -328,7 +328,7 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
         "item_units": order.item_units,
         "items": {
             "minted": tally.minted,
-            "live": len(tables.indexes.minted.get(record.campaign_id.lower(), ())),
+            "live": len(tables.indexes.campaign_items.get(record.campaign_id.lower(), ())),
             "completed": tally.completed,
             "failed": tally.failed,
         },

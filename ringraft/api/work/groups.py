@@ -13,7 +13,7 @@ from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import NAME, Boolean, Field, Integer, String
 from ringraft.state.groups import ARRAY_ITEMS_MIN, Group
 from ringraft.state.model import WorkState
-from ringraft.state.view import PAGE_LOOKS_MAX, rfc3339
+from ringraft.state.view import PAGE_SCAN_MAX, rfc3339
 
 PAGE_DEFAULT, PAGE_MAX = 100, 1000
 START = -(2**63)
@@ -29,7 +29,7 @@ async def groups(call: Call) -> Reply:
     following = counts.after(-int(query["cursor"]) if "cursor" in query else START)
     found: list[dict[str, Any]] = []
     cursor = None
-    for group in islice(following, PAGE_LOOKS_MAX):
+    for group in islice(following, PAGE_SCAN_MAX):
         cursor = str(-group.position)
         if query.get("arrays", group.is_array) == group.is_array:
             found.append(_view(group))

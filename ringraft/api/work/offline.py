@@ -184,7 +184,7 @@ class OfflineAdds:
         if status in BUSY_STATUS:
             await asyncio.sleep(PAUSE_S)
         else:
-            await self._adds.told(add)
+            await self._adds.mark_published(add)
 
     async def _send(
         self, verb: Verb, body: dict[str, Any], op: Op, principal: Principal, key: str | None

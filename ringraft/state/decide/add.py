@@ -46,7 +46,7 @@ def add(tables: Tables, op: ops.Add, at: EntryContext) -> Decision | Rejected:
         planned.items,
         planned.events,
         added=len(planned.items),
-        remembered=planned.remembered(),
+        key_lifetime=planned.key_lifetime(),
     )
 
 
@@ -67,7 +67,7 @@ def add_batch(tables: Tables, op: ops.AddBatch, at: EntryContext) -> Decision | 
         planned.items,
         planned.events,
         added=len(planned.items),
-        remembered=planned.remembered(),
+        key_lifetime=planned.key_lifetime(),
     )
 
 
@@ -150,7 +150,7 @@ class NewItems:
             self._settle(fresh)
         return fault
 
-    def remembered(self) -> KeyRecord | None:
+    def key_lifetime(self) -> KeyRecord | None:
         births = tuple([item.spec.seq for item in self.items.values() if item is not None])
         return KeyRecord("", "", b"", b"", births=births) if births else None
 
@@ -168,7 +168,7 @@ class NewItems:
         at = self._at
         position = at.added + len(self.items)
         assert position < SEQS_PER_ENTRY
-        work_id = new.work_id if new.work_id is not None else self._mint(position)
+        work_id = new.work_id if new.work_id is not None else self._generate_id(position)
         seq = at.index * SEQS_PER_ENTRY + position
         spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, None, self._submitter, self._trace)
         item = Item(spec, PENDING)
@@ -177,7 +177,7 @@ class NewItems:
             self._unique[new.unique_key] = spec.id
         return item
 
-    def _mint(self, position: int) -> str:
+    def _generate_id(self, position: int) -> str:
         base = name = f"{self._id_prefix}{position:x}"
         suffix = 0
         while name in self.items or name in self._tables.items:

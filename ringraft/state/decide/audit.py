@@ -17,15 +17,15 @@ AUDIT_MAX = 1000
 DETAIL_CHARS_MAX = 512
 
 RESET_ITEMS = 1000
-RESET_LOOKS = 8192
+RESET_SCAN_MAX = 8192
 """The most items that one ``ResetQueue`` command cancels, and the most that it examines."""
 
 
 def note(tables: Tables, op: ops.Audit, at: EntryContext) -> Decision | Rejected:
-    kept = tables.audit
-    number = next(reversed(kept)) + 1 if kept else 1
+    trail = tables.audit
+    number = next(reversed(trail)) + 1 if trail else 1
     record = AuditRecord(number, at.wall_ms, op.by, op.action, op.detail[:DETAIL_CHARS_MAX], op.node_id, op.request_id)
-    over = [("audit", one) for one in list(kept)[: max(0, len(kept) + 1 - AUDIT_MAX)]]
+    over = [("audit", one) for one in list(trail)[: max(0, len(trail) + 1 - AUDIT_MAX)]]
     return Decision(Done({"number": number}), records={**dict.fromkeys(over), ("audit", number): record})
 
 
@@ -34,8 +34,8 @@ def reset_queue(tables: Tables, op: ops.ResetQueue, at: EntryContext) -> Decisio
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     after_seq, is_whole = op.after_seq, True
-    for looks, item in enumerate(tables.items.after(op.after_seq)):
-        if len(items) >= RESET_ITEMS or looks >= RESET_LOOKS:
+    for examined, item in enumerate(tables.items.after(op.after_seq)):
+        if len(items) >= RESET_ITEMS or examined >= RESET_SCAN_MAX:
             is_whole = False
             break
         after_seq = item.spec.seq

@@ -13,7 +13,7 @@ import msgpack
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import full
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.item import cancelled
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
@@ -51,7 +51,7 @@ PACES_MAX = 16
 ERROR_CHARS_MAX = 200
 """Length of the error excerpt stored with a campaign. The item has the full text."""
 
-FEED = "selfplay"
+SELFPLAY_TYPE = "selfplay"
 """The work type whose completed items supply new games to training campaigns."""
 
 Change = tuple[Item | None, Item | None]
@@ -89,7 +89,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
         events=[("CAMPAIGN_CREATED", {"campaign_id": campaign_id, "work_type": order.work_type})],
         records=records,
         added=1,
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -98,7 +98,7 @@ def _oldest_ended(tables: Tables) -> str | None:
     ended = [
         (record.changed_wall_ms, record.born, name)
         for name, record in tables.campaigns.items()
-        if record.has_ended and not tables.indexes.minted.get(name)
+        if record.has_ended and not tables.indexes.campaign_items.get(name)
     ]
     return min(ended)[2] if ended else None
 
@@ -172,7 +172,7 @@ def _set_state(
         return found
     answer = Done({"status": status, "campaign_id": found.campaign_id})
     if found.state == state:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     name = campaign_id.lower()
     return Decision(
         answer,
@@ -182,7 +182,7 @@ def _set_state(
             # Reset the count of consecutive failures, or the campaign would pause again at once.
             ("tally", name): replace(tables.tallies[name], failures=0),
         },
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -201,7 +201,7 @@ def set_target(tables: Tables, op: ops.SetTarget, at: EntryContext) -> Decision 
         Done({"status": "set", "campaign_id": found.campaign_id}),
         events=[emitted, *events],
         records={("campaign", name): changed},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -217,7 +217,7 @@ def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rej
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = [(f"CAMPAIGN_{state}", {"campaign_id": found.campaign_id, "why": op.why})]
     why = f"its campaign {found.campaign_id} has ended"
-    live = [tables.items[work_id] for work_id in tables.indexes.minted.get(name, ())]
+    live = [tables.items[work_id] for work_id in tables.indexes.campaign_items.get(name, ())]
     # Sort by age, because the index's order differs after a restore.
     for item in sorted(live, key=lambda one: one.spec.seq):
         if item.spec.minted is not None and item.spec.minted[1] == found.born:
@@ -228,7 +228,7 @@ def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rej
         items,
         events,
         records={("campaign", name): ended},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -261,10 +261,10 @@ def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decis
     for old, new in changes:
         if old is None or new is None:
             continue
-        if new.state is WorkState.COMPLETED and old.end is None and new.spec.new.work_type == FEED:
+        if new.state is WorkState.COMPLETED and old.end is None and new.spec.new.work_type == SELFPLAY_TYPE:
             counts.feed(new)
         if new.spec.minted is not None and (old.end is None) != (new.end is None):
-            counts.turned(new, *new.spec.minted)
+            counts.count_state_change(new, *new.spec.minted)
     return counts.decision()
 
 
@@ -277,7 +277,7 @@ class _Counts:
         self._tallies: dict[str, TallyRecord] = {}
         self._paces: dict[str, PaceRecord] = {}
 
-    def turned(self, item: Item, name: str, born: int, units: int) -> None:
+    def count_state_change(self, item: Item, name: str, born: int, units: int) -> None:
         """Count a campaign item that became final or was retried."""
         campaign, tally = self._tables.campaigns.get(name), self._tally(name)
         if campaign is None or tally is None or campaign.born != born:
@@ -292,7 +292,7 @@ class _Counts:
             tally = replace(tally, done=done, completed=completed, failures=0, newest_wall_ms=newest_wall_ms, error="")
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)
             if campaign.order.games is not None and self._tables.version >= GAMES_SINCE:
-                tally = replace(tally, error=_unjudged(item))
+                tally = replace(tally, error=_missing_model_warning(item))
             if campaign.order.sprt is not None:
                 tally = _with_games(tally, item)
             self._pace(item, units)
@@ -361,7 +361,7 @@ def _result_of(item: Item) -> dict[str, Any]:
     return unpacked_map(item.end.result) if item.end is not None else {}
 
 
-def _unjudged(training: Item) -> str:
+def _missing_model_warning(training: Item) -> str:
     """A warning if a campaign's completed training produced no model to evaluate; otherwise empty."""
     assert training.end is not None
     if trained_model(unpacked(training.end.result), unpacked(training.end.artifacts)) is not None:

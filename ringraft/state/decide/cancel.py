@@ -27,7 +27,7 @@ def already_final(item: Item) -> Rejected:
     return Rejected("already_final", message, members={"state": item.state.value})
 
 
-def remembered_if(tables: Tables, at: EntryContext, count: int) -> KeyRecord | None:
+def key_lifetime_if_changed(tables: Tables, at: EntryContext, count: int) -> KeyRecord | None:
     """The idempotency record of a command that changed ``count`` items; None if it changed none."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms) if count else None
 
@@ -46,7 +46,10 @@ def cancel(tables: Tables, op: ops.Cancel, at: EntryContext) -> Decision | Rejec
             events.append(event)
     count = len(items)
     return Decision(
-        Done({"status": "cancelled", "count": count}), items, events, remembered=remembered_if(tables, at, count)
+        Done({"status": "cancelled", "count": count}),
+        items,
+        events,
+        key_lifetime=key_lifetime_if_changed(tables, at, count),
     )
 
 
@@ -87,7 +90,10 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
             events.append(("WORK_RETRIED", item_event_data(item.spec)))
     count = len(items)
     return Decision(
-        Done({"status": "retried", "count": count}), items, events, remembered=remembered_if(tables, at, count)
+        Done({"status": "retried", "count": count}),
+        items,
+        events,
+        key_lifetime=key_lifetime_if_changed(tables, at, count),
     )
 
 

@@ -14,7 +14,7 @@ from ringraft.state.scheduling.policy import backoff_ms
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 CHECKPOINT_FILES_MAX = 256
-NOTICE_MS = 5_000
+SAVE_DELAY_MS = 5_000
 """Delay before a stopped item is granted again, in which its worker may ask for more time to save a checkpoint."""
 BACKED_OFF = ("timeout", "retry")
 """The lease outcomes that are followed by a back-off."""
@@ -43,20 +43,20 @@ def save(tables: Tables, op: ops.SaveCheckpoint, at: EntryContext) -> Decision |
     if op.progress is not None:
         item = item._replace(progress=op.progress)
     if op.hold_ms is not None and op.hold_ms > 0:
-        item = held_back(item, at, min(op.hold_ms, limits.lease_max_ms))
+        item = delayed(item, at, min(op.hold_ms, limits.lease_max_ms))
     elif op.hold_ms is not None and item.wake_log_ms is not None:
         delay_ms = backoff_ms(limits, item.attempt, at.index, item.spec.id) if grant.verdict in BACKED_OFF else 1
-        item = held_back(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
+        item = delayed(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
     return Decision(Done({"status": "saved"}), {item.spec.id: item})
 
 
-def held_back(item: Item, at: EntryContext, delay_ms: int) -> Item:
+def delayed(item: Item, at: EntryContext, delay_ms: int) -> Item:
     """The item, delayed for at least ``delay_ms`` if it is PENDING."""
     if item.state is not WorkState.PENDING or (item.wake_log_ms or 0) >= at.log_ms + delay_ms:
         return item
     return item._replace(wake_log_ms=at.log_ms + delay_ms, wake_wall_ms=at.wall_ms + delay_ms)
 
 
-def with_notice(item: Item, at: EntryContext) -> Item:
+def with_save_delay(item: Item, at: EntryContext) -> Item:
     """Delay the next grant of an item that the cluster has just stopped, if its program may still save a checkpoint."""
-    return held_back(item, at, NOTICE_MS) if item.checkpoint is not None or item.spec.new.grace_ms else item
+    return delayed(item, at, SAVE_DELAY_MS) if item.checkpoint is not None or item.spec.new.grace_ms else item

@@ -13,13 +13,13 @@ from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
-from ringraft.state.scheduling.campaigns import Minter, could_mint
+from ringraft.state.scheduling.campaigns import CampaignItemFactory, could_create_campaign_item
 from ringraft.state.scheduling.fair_share import FairQueue
 from ringraft.state.scheduling.games import offer_fault, with_late_game
 from ringraft.state.scheduling.gang import (
     has_offered,
-    has_place,
     is_complete,
+    is_needed_for_gang,
     may_offer,
     member_with,
     size_of,
@@ -27,7 +27,7 @@ from ringraft.state.scheduling.gang import (
 from ringraft.state.scheduling.policy import (
     DRAINING,
     FreeCapacity,
-    gathering,
+    current_gang_reservation,
     has_room,
     is_allowed,
     is_binding,
@@ -54,7 +54,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         return Decision(Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)}))
     spare = spare_of(tables, op)
     count = min(op.max_items, limits.claim_items_max, room, TOKENS_PER_ENTRY - at.grants)
-    if count > 0 and (tables.indexes.unclaimed_grants or tables.gatherings or tables.places):
+    if count > 0 and (tables.indexes.unclaimed_grants or tables.gang_reservations or tables.preempt_reservations):
         decision = (
             gang.collect(tables, op, at)
             # An item reserved by preemption goes before gangs. Otherwise a gang that was preempted on this node would
@@ -64,8 +64,8 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         )
         if decision is not None:
             return decision
-    mint = Minter(tables, op, at, spare)
-    turns = FairQueue(tables, op.work_types, spare, mint.join, lambda shape: gang_may_take_turn(tables, shape))
+    factory = CampaignItemFactory(tables, op, at, spare)
+    turns = FairQueue(tables, op.work_types, spare, factory.join, lambda shape: gang_may_take_turn(tables, shape))
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     # The fair queue counts an item against ``spare`` before the item has a token. A shared GPU's id needs the token, so
@@ -74,7 +74,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     expires_log_ms, expires_wall_ms = at.log_ms + lease_ms, at.wall_ms + lease_ms
     for token, name in enumerate(turns.take_up_to(count), first_token):
-        made = mint.items.get(name)
+        made = factory.items.get(name)
         item = made or tables.items[name]
         if item.spec.new.gang_size:
             if items:
@@ -102,11 +102,11 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         events,
         turns.classes(),
         nodes=postpone_expiry(tables, spare.node_id, at),
-        added=len(mint.items),
+        added=len(factory.items),
         grants=len(items),
         clock=turns.clock(),
-        records={**turns.submitters(), **mint.records(), **gang.withdraw(tables, spare.node_id)},
-        remembered=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + limits.key_grace_ms, leases=leases),
+        records={**turns.submitters(), **factory.records(), **gang.withdraw(tables, spare.node_id)},
+        key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + limits.key_grace_ms, leases=leases),
     )
 
 
@@ -114,7 +114,7 @@ def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
     """Whether gangs of this shape may be scheduled: their reservation would be binding, and no other one is."""
     if not is_binding(tables, shape):
         return False
-    found = gathering(tables)
+    found = current_gang_reservation(tables)
     return found is None or not is_binding(tables, found[1].spec.shape)
 
 
@@ -125,11 +125,11 @@ def _join(
 
     With ``is_bound``, make the offer only if the gang's reservation is binding.
     """
-    found = gathering(tables)
+    found = current_gang_reservation(tables)
     if found is None or (is_bound and not is_binding(tables, found[1].spec.shape)):
         return None
     record, item = found
-    if not may_offer(tables, item, spare, op.work_types) or not has_place(tables, record, spare):
+    if not may_offer(tables, item, spare, op.work_types) or not is_needed_for_gang(tables, record, spare):
         return None
     return gang.offer(tables, item, op, spare, lease_ms, at)
 
@@ -138,7 +138,7 @@ def _offer_when_idle(
     tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
 ) -> Decision | None:
     """Offer a node that gets no other work to a gang, even if too few workers are registered for that gang."""
-    if gathering(tables) is not None:
+    if current_gang_reservation(tables) is not None:
         return _join(tables, op, spare, lease_ms, at, is_bound=False)
     may_come = partial(is_allowed, tables)
     turns = FairQueue(tables, op.work_types, spare, lambda queues: queues.items(), may_come, only_gangs=True)
@@ -203,14 +203,18 @@ def could_claim(tables: Tables, op: ops.Claim) -> bool:
     spare = spare_of(tables, op)
     if any(_asks_for(tables, op, work_id) for work_id in tables.indexes.unclaimed_grants.get(spare.node_id, ())):
         return True
-    found, may_join = gathering(tables), False
-    if found is not None and may_offer(tables, found[1], spare, op.work_types) and has_place(tables, found[0], spare):
+    found, may_join = current_gang_reservation(tables), False
+    if (
+        found is not None
+        and may_offer(tables, found[1], spare, op.work_types)
+        and is_needed_for_gang(tables, found[0], spare)
+    ):
         may_join = not has_offered(found[0], spare.node_id) or is_complete(tables, found[0], spare)
         if is_binding(tables, found[1].spec.shape):
             return may_join
     return (
         may_join
-        or could_mint(tables, op, spare)
+        or could_create_campaign_item(tables, op, spare)
         or any(
             spare.refuses(shape) is None and spare.fits(shape)
             for key, of_class in offered_classes(tables, op.work_types)

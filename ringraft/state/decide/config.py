@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import ConfigRecord, End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE
@@ -23,7 +23,7 @@ from ringraft.state.training import game_files, unpacked
 GAMES = "selfplay"
 """The work type whose completed items are new games."""
 
-JUDGED_BY = "plan"
+PLAN_TYPE = "plan"
 """The work type whose completed items may promote a model."""
 
 MODEL_BYTES = 32
@@ -53,8 +53,8 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
         record = replace(record, games_wall_ms=end.wall_ms)
     files = game_files(unpacked(end.result), unpacked(end.artifacts)) if tables.version >= GAMES_SINCE else []
     if files:
-        kept = min(FILES_MAX, max(tables.limits.training_window, len(files)))
-        record = replace(record, files=tuple(dict.fromkeys((*record.files, *files)))[-kept:])
+        window = min(FILES_MAX, max(tables.limits.training_window, len(files)))
+        record = replace(record, files=tuple(dict.fromkeys((*record.files, *files)))[-window:])
     return {} if record is known else _with(tables, record)
 
 
@@ -73,7 +73,7 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext)
     The result's ``promote`` is ``{model, over}``, both SHA-256 in hex. ``over`` is null for a config's first model.
     """
     class_key = item.spec.new.class_key
-    if item.spec.new.work_type != JUDGED_BY or not class_key or not result or tables.version < CONFIGS_SINCE:
+    if item.spec.new.work_type != PLAN_TYPE or not class_key or not result or tables.version < CONFIGS_SINCE:
         return None
     given = _promotion_of(result)
     if given is None:
@@ -92,7 +92,7 @@ def promote(tables: Tables, op: ops.PromoteModel, at: EntryContext) -> Decision 
     found = _promote(tables, op.class_key, op.model, "", at)
     if isinstance(found, Rejected):
         return found
-    found.remembered = remembered(tables, at)
+    found.key_lifetime = key_lifetime(tables, at)
     return found
 
 
@@ -108,13 +108,13 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
     if bool(known.model) != bool(model):
-        records |= _unpaced(tables, class_key)
+        records |= _without_speeds(tables, class_key)
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
     return Decision(answer, events=events, records=records)
 
 
-def _unpaced(tables: Tables, class_key: str) -> dict[RecordId, Any]:
+def _without_speeds(tables: Tables, class_key: str) -> dict[RecordId, Any]:
     """Discard the measured self-play speeds of a config, because games with a model are many times slower."""
     key = GAMES, class_key
     return {

@@ -6,7 +6,7 @@ Pausing a type only stops new grants. Revoking its leases would discard hours of
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.cancel import already_final, chosen_items, remembered_if
+from ringraft.state.decide.cancel import already_final, chosen_items, key_lifetime_if_changed
 from ringraft.state.decide.item import item_event_data
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Item, KeyRecord, PausedRecord, WeightRecord
@@ -46,29 +46,33 @@ def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decis
             items[item.spec.id] = item._replace(set_priority=override)
             events.append(("WORK_PRIORITY_CHANGED", item_event_data(item.spec) | {"priority": op.priority}))
     count = len(items)
-    return Decision(Done({"status": "set", "count": count}), items, events, remembered=remembered_if(tables, at, count))
+    return Decision(
+        Done({"status": "set", "count": count}), items, events, key_lifetime=key_lifetime_if_changed(tables, at, count)
+    )
 
 
 def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "paused", "work_type": op.work_type})
     if op.work_type in tables.paused:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if len(tables.paused) >= PAUSED_TYPES_MAX:
         message = f"{PAUSED_TYPES_MAX} work types are paused, which is the limit: resume one first"
         return Rejected("conflict", message)
     record = PausedRecord(op.work_type, at.wall_ms)
     events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
     return Decision(
-        answer, events=events, records={("paused", op.work_type): record}, remembered=remembered(tables, at)
+        answer, events=events, records={("paused", op.work_type): record}, key_lifetime=key_lifetime(tables, at)
     )
 
 
 def resume_type(tables: Tables, op: ops.ResumeType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "resumed", "work_type": op.work_type})
     if op.work_type not in tables.paused:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     events = (("WORK_TYPE_RESUMED", {"work_type": op.work_type}),)
-    return Decision(answer, events=events, records={("paused", op.work_type): None}, remembered=remembered(tables, at))
+    return Decision(
+        answer, events=events, records={("paused", op.work_type): None}, key_lifetime=key_lifetime(tables, at)
+    )
 
 
 def set_weights(tables: Tables, op: ops.SetWeights, at: EntryContext) -> Decision | Rejected:
@@ -93,9 +97,9 @@ def set_weights(tables: Tables, op: ops.SetWeights, at: EntryContext) -> Decisio
     events = (("WORK_WEIGHTS_CHANGED", data),) if changed else ()
     answer = Done({"status": "set", "count": len(changed)})
     records = {("weight", key): one for key, one in changed.items()}
-    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
-def remembered(tables: Tables, at: EntryContext) -> KeyRecord:
+def key_lifetime(tables: Tables, at: EntryContext) -> KeyRecord:
     """The idempotency record of a control command. It stops a late repeat from undoing a newer command."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import TokenRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
@@ -31,7 +31,7 @@ def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | 
     if known is not None:
         if (known.sha256, known.role, known.node_id) != (op.sha256, op.role, op.node_id):
             return Rejected("conflict", f"a different token already has the id {op.token_id}: choose another token_id")
-        return Decision(_created(known), remembered=remembered(tables, at))
+        return Decision(_created(known), key_lifetime=key_lifetime(tables, at))
     over = [one.token_id for one in tables.tokens.values() if is_expired(one, at.wall_ms)][:EXPIRED_PER_CREATE]
     if len(tables.tokens) - len(over) >= TOKENS_MAX:
         return Rejected("conflict", f"there are {TOKENS_MAX} tokens, which is the limit: revoke one first")
@@ -42,7 +42,7 @@ def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | 
     events = (
         ("TOKEN_CREATED", {"token_id": op.token_id, "role": op.role, "node_id": op.node_id or None, "by": op.by}),
     )
-    return Decision(_created(record), events=events, records=records, remembered=remembered(tables, at))
+    return Decision(_created(record), events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
 def revoke(tables: Tables, op: ops.RevokeToken, at: EntryContext) -> Decision | Rejected:
@@ -50,7 +50,9 @@ def revoke(tables: Tables, op: ops.RevokeToken, at: EntryContext) -> Decision | 
         return Rejected("not_found", f"there is no token {op.token_id}; it may have been revoked before")
     events = (("TOKEN_REVOKED", {"token_id": op.token_id, "by": op.by}),)
     answer = Done({"status": "revoked", "token_id": op.token_id})
-    return Decision(answer, events=events, records={("token", op.token_id): None}, remembered=remembered(tables, at))
+    return Decision(
+        answer, events=events, records={("token", op.token_id): None}, key_lifetime=key_lifetime(tables, at)
+    )
 
 
 def is_expired(token: TokenRecord, wall_ms: int) -> bool:

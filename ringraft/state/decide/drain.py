@@ -6,7 +6,7 @@ The drain is replicated, so it survives the node's restart and every leader sees
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import DrainedRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
@@ -21,12 +21,12 @@ def drain(tables: Tables, op: ops.DrainNode, at: EntryContext) -> Decision | Rej
         return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
     answer, name = Done({"status": "drained", "node_id": known}), known.lower()
     if name in tables.drained:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if len(tables.drained) >= DRAINED_MAX:
         return Rejected("conflict", f"{DRAINED_MAX} nodes are drained, which is the limit: undrain one first")
     record = DrainedRecord(known, at.wall_ms, op.by)
     events = (("NODE_DRAINED", {"node_id": known, "by": op.by}),)
-    return Decision(answer, events=events, records={("drained", name): record}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("drained", name): record}, key_lifetime=key_lifetime(tables, at))
 
 
 def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision | Rejected:
@@ -36,10 +36,10 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
         known = original_id(tables, op.node_id)
         if known is None:
             return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
-        return Decision(Done({"status": "undrained", "node_id": known}), remembered=remembered(tables, at))
+        return Decision(Done({"status": "undrained", "node_id": known}), key_lifetime=key_lifetime(tables, at))
     answer = Done({"status": "undrained", "node_id": drained.node_id})
     events = (("NODE_UNDRAINED", {"node_id": drained.node_id}),)
-    return Decision(answer, events=events, records={("drained", name): None}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("drained", name): None}, key_lifetime=key_lifetime(tables, at))
 
 
 def original_id(tables: Tables, node_id: str) -> str | None:

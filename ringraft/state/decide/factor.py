@@ -6,7 +6,7 @@ The leader computes weights from data outside the log and proposes them as comma
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import WEIGHT_MAX, WEIGHTS_MAX, remembered
+from ringraft.state.decide.control import WEIGHT_MAX, WEIGHTS_MAX, key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import FactorRecord, HeldRecord
 from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
@@ -51,11 +51,11 @@ def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: EntryContext) -> D
         for name, weight in op.configs
     }
     changed = {key: record for key, record in given.items() if tables.factors.get(key) != record}
-    kept = sum(1 for of, _ in tables.factors.keys() | changed.keys() if of == "curriculum")
-    if kept > WEIGHTS_MAX:
-        return Rejected("conflict", f"there would be {kept} configs in the curriculum: at most {WEIGHTS_MAX}")
+    count = sum(1 for of, _ in tables.factors.keys() | changed.keys() if of == "curriculum")
+    if count > WEIGHTS_MAX:
+        return Rejected("conflict", f"there would be {count} configs in the curriculum: at most {WEIGHTS_MAX}")
     answer = Done({"status": "set", "count": len(changed)})
-    return Decision(answer, records=_named(changed), remembered=remembered(tables, at))
+    return Decision(answer, records=_named(changed), key_lifetime=key_lifetime(tables, at))
 
 
 def _named(changed: dict[tuple[str, str], FactorRecord | None]) -> dict[RecordId, FactorRecord | None]:

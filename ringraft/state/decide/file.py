@@ -6,7 +6,7 @@ A file that an item refers to is protected while the item exists, and needs no r
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import Item, LineageRecord, PinRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
@@ -16,7 +16,7 @@ from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpa
 PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
-MODELS_KEPT = 10
+MODEL_HISTORY_MAX = 10
 """The newest models of each config that are protected from garbage collection, for rollback and as opponents."""
 SET_FILES_MAX = 4096
 LINEAGES_MAX = 1000
@@ -35,10 +35,10 @@ def pin(tables: Tables, op: ops.PinFile, at: EntryContext) -> Decision | Rejecte
     if known is None and len(tables.pins) >= PINS_MAX:
         return Rejected("conflict", f"{PINS_MAX} files are pinned, which is the limit: unpin one first")
     if known is not None and known.note == op.note:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     record = PinRecord(op.sha256, op.note, op.by, at.wall_ms)
     events = (("FILE_PINNED", {"sha256": op.sha256.hex(), "by": op.by}),)
-    return Decision(answer, events=events, records={("pin", op.sha256): record}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("pin", op.sha256): record}, key_lifetime=key_lifetime(tables, at))
 
 
 def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
@@ -46,7 +46,7 @@ def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rej
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})
     events = (("FILE_UNPINNED", {"sha256": op.sha256.hex()}),)
-    return Decision(answer, events=events, records={("pin", op.sha256): None}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("pin", op.sha256): None}, key_lifetime=key_lifetime(tables, at))
 
 
 def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:
@@ -68,7 +68,7 @@ def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> di
         oldest = min(tables.lineages.values(), key=lambda one: (one.newest_wall_ms, one.class_key))
         records["lineage", oldest.class_key] = None
     records["lineage", key] = LineageRecord(
-        key, (*models, model)[-MODELS_KEPT:], tuple(file for file in files if file is not None), at.wall_ms
+        key, (*models, model)[-MODEL_HISTORY_MAX:], tuple(file for file in files if file is not None), at.wall_ms
     )
     return records
 

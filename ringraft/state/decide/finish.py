@@ -10,7 +10,7 @@ from msgspec import structs
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import Fault, NewItems, refusal
-from ringraft.state.decide.config import GAMES, JUDGED_BY, promoted, with_games
+from ringraft.state.decide.config import GAMES, PLAN_TYPE, promoted, with_games
 from ringraft.state.decide.file import TRAINING, model_of, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
@@ -27,11 +27,11 @@ from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Reje
 from ringraft.state.records import End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
-from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, evaluation_config, unpacked
 
 COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
-TRAINING_TYPES = frozenset({GAMES, TRAINING, JUDGED_BY})
+TRAINING_TYPES = frozenset({GAMES, TRAINING, PLAN_TYPE})
 """The work types whose results can add games, add a model or promote one."""
 
 
@@ -46,12 +46,12 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     if not may_finish(item) and not (item.state is PENDING and grant.verdict == PREEMPTED):
         return wrong_state(item, "the result is no longer wanted: claim again")
     if item.members and op.token != grant.token:
-        return _own_part(item, op, at)
+        return _complete_member(item, op, at)
     faults = payload_faults(op, tables.limits)
     feeds_training = item.spec.new.work_type in TRAINING_TYPES
     model = model_of(tables, item, op.result, op.artifacts) if feeds_training else None
     if model is not None and op.then is None:
-        op = replace(op, then=_judging_plan(tables, item, model))
+        op = replace(op, then=_evaluation_plan(tables, item, model))
     planned: NewItems | None = None
     if op.spawn or op.then is not None:
         planned = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
@@ -92,12 +92,12 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     return Decision(_completed(end), items, events + planned.events, added=len(planned.items), records=records)
 
 
-def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
+def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
     """The plan item that evaluates a training's model and promotes it if it wins; None if none is requested."""
     class_key = item.spec.new.class_key
     if not class_key or tables.version < GAMES_SINCE:
         return None
-    config = judgement(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
+    config = evaluation_config(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
     if config is None:
         return None
     game = tables.games.get(game_name(class_key))
@@ -108,7 +108,7 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
     elif isinstance(name := config.get("board_type"), str) and has_own_executor(tables, "evaluation", name):
         config["source"] = "executor"
     return NewItem(
-        JUDGED_BY,
+        PLAN_TYPE,
         msgpack.packb(dict(sorted(config.items()))),
         priority=PLAN_PRIORITY,
         max_attempts=PLAN_ATTEMPTS,
@@ -118,7 +118,7 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
     )
 
 
-def _own_part(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
+def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
     """Complete the share of a gang member other than rank 0. The member's lease ends and the item continues."""
     if op.spawn or op.then is not None:
         message = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
@@ -149,7 +149,7 @@ def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejec
         items[item.spec.id] = Item(item.spec, COMPLETED, end=end)
         events += [("WORK_ADDED", item_event_data(item.spec)), ("WORK_COMPLETED", item_event_data(item.spec))]
         answer |= {"state": str(COMPLETED), "warnings": []}
-    return Decision(Done(answer), items, events, added=len(items), remembered=planned.remembered())
+    return Decision(Done(answer), items, events, added=len(items), key_lifetime=planned.key_lifetime())
 
 
 def may_finish(item: Item) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.quarantine import after_new_version
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected
@@ -23,7 +23,7 @@ def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejecte
     known = tables.games.get(op.name)
     if known is not None and known.bundle == op.bundle:
         answer = Done({"status": "exists", "name": op.name, "version": known.version})
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if known is None and len(tables.games) >= GAMES_MAX:
         return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
     version = 1 if known is None else known.version + 1
@@ -33,7 +33,7 @@ def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejecte
         Done({"status": "added", "name": op.name, "version": version}),
         events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
         records={("game", op.name): record, **faults},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -59,7 +59,7 @@ def remove(tables: Tables, op: ops.RemoveGame, at: EntryContext) -> Decision | R
         Done({"status": "removed", "name": op.name}),
         events=[("GAME_REMOVED", {"name": op.name, "by": op.by})],
         records={("game", op.name): None},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 

@@ -46,7 +46,7 @@ COOLDOWN_SINCE = 5
 Before, two gangs that never formed could alternate and starve all other work.
 """
 
-GATHER_MS_MAX = 900_000
+RESERVATION_TIMEOUT_MS_MAX = 900_000
 """Upper bound of a gang reservation's timeout as it doubles. Most items are sized to take ten minutes."""
 
 YIELD_FACTOR = 2
@@ -61,7 +61,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_
 
     A non-binding gang reservation for another item is dropped.
     """
-    record, records = open_gathering(tables, item, at)
+    record, records = open_gang_reservation(tables, item, at)
     own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
     others = [one for one in valid_offers(tables, record, at.log_ms) if one[0].lower() != op.node_id.lower()]
     size = size_of(item.spec.shape)
@@ -75,26 +75,28 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_
         others.remove(busy[-1])
     # A free node has nothing left to preempt, but a preemption that it has already carried out stays on record.
     is_busy = not spare.has(item.spec.shape)
-    promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
-    records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
+    preemptions = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
+    records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=preemptions)
     answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
-    return Decision(answer, events=gathering_events(tables, item, (*others, own)), records=records)
+    return Decision(answer, events=gang_reservation_events(tables, item, (*others, own)), records=records)
 
 
-def open_gathering(
+def open_gang_reservation(
     tables: Tables, item: Item, at: EntryContext
 ) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
     """The item's gang reservation, started now if necessary, and the removal of any other (non-binding) one."""
-    found = tables.gatherings.get(item.spec.id)
+    found = tables.gang_reservations.get(item.spec.id)
     if found is not None:
         return found, {}
-    until_log_ms = max(at.log_ms, cooldown_until(tables)) + gather_ms(tables, item)
-    return GatheringRecord(item.spec.id, until_log_ms, ()), {("gathering", name): None for name in tables.gatherings}
+    until_log_ms = max(at.log_ms, cooldown_until(tables)) + reservation_timeout_ms(tables, item)
+    return GatheringRecord(item.spec.id, until_log_ms, ()), {
+        ("gathering", name): None for name in tables.gang_reservations
+    }
 
 
-def gathering_events(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
+def gang_reservation_events(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
     """The event for a gang reservation that starts now; none if it exists already."""
-    if item.spec.id in tables.gatherings:
+    if item.spec.id in tables.gang_reservations:
         return ()
     size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
     return (("GANG_GATHERING", {**item_event_data(item.spec), "size": size, "nodes": nodes}),)
@@ -134,8 +136,8 @@ def _granted_to_all(
     turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))
     records: dict[RecordId, Any] = {} if submitter is None else {("submitter", submitter.name): submitter}
     if last_timeout_of(tables, item.spec.shape) is not None:
-        [rest] = tables.rests.values()
-        records["rest", ""] = replace(rest, vain=_others(rest.vain, item))
+        [cooldown] = tables.gang_cooldowns.values()
+        records["rest", ""] = replace(cooldown, vain=_other_timeouts(cooldown.vain, item))
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
         {item.spec.id: granted},
@@ -144,7 +146,7 @@ def _granted_to_all(
         grants=len(members),
         clock=clock,
         records=records,
-        remembered=remembered_grant(tables, item, token, at),
+        key_lifetime=grant_key_lifetime(tables, item, token, at),
     )
 
 
@@ -196,13 +198,15 @@ def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
         assert member is not None
         claimed, _ = renewed(item, member.token, at)
         answer = Done({"claimed": [item.spec.work_id], "tokens": [member.token], "reasons": {}})
-        return Decision(answer, {item.spec.id: claimed}, remembered=remembered_grant(tables, item, member.token, at))
+        return Decision(
+            answer, {item.spec.id: claimed}, key_lifetime=grant_key_lifetime(tables, item, member.token, at)
+        )
     return None
 
 
 def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | None]:
     """Remove a node (lower-case id) from the gang reservation, because it was granted other work."""
-    for work_id, record in tables.gatherings.items():
+    for work_id, record in tables.gang_reservations.items():
         if has_offered(record, node_id):
             left = tuple(one for one in record.offers if one[0].lower() != node_id)
             is_over = not left and not record.promises
@@ -215,45 +219,47 @@ def time_out(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
     If the reservation was binding, it counts as the class's turn and starts a cooldown of the same length.
     """
-    item, record = tables.items[work_id], tables.gatherings[work_id]
-    gathered_ms, shape = gather_ms(tables, item), item.spec.shape
+    item, record = tables.items[work_id], tables.gang_reservations[work_id]
+    timeout_ms, shape = reservation_timeout_ms(tables, item), item.spec.shape
     nodes = [one[0] for one in valid_offers(tables, record, at.log_ms)]
     events = (("GANG_TIMED_OUT", {**item_event_data(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
     records: dict[RecordId, Any] = {("gathering", work_id): None}
     if tables.version < COOLDOWN_SINCE or not can_form(tables, shape) or yields_to_others(tables, shape):
-        back = _back(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
+        back = _backed_off(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
         return Decision(Done({}), {work_id: back}, events, records=records)
     turn, clock, submitter = after_grant(tables, class_of_shape(shape))
     if submitter is not None:
         records["submitter", submitter.name] = submitter
-    before = [one for rest in tables.rests.values() for one in _others(rest.vain, item)]
-    vain = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, gathered_ms))[-TIMEOUTS_MAX:]
-    records["rest", ""] = RestRecord(at.log_ms + gathered_ms, at.log_ms + (1 + YIELD_FACTOR) * gathered_ms, vain)
+    before = [one for cooldown in tables.gang_cooldowns.values() for one in _other_timeouts(cooldown.vain, item)]
+    timeouts = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, timeout_ms))[
+        -TIMEOUTS_MAX:
+    ]
+    records["rest", ""] = RestRecord(at.log_ms + timeout_ms, at.log_ms + (1 + YIELD_FACTOR) * timeout_ms, timeouts)
     return Decision(
-        Done({}), {work_id: _back(item, gathered_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
+        Done({}), {work_id: _backed_off(item, timeout_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
     )
 
 
-def gather_ms(tables: Tables, item: Item) -> int:
+def reservation_timeout_ms(tables: Tables, item: Item) -> int:
     """How long a gang may reserve workers. This doubles after each timeout of its shape, to outlast long items."""
-    vain, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
-    return first_ms if vain is None else max(first_ms, min(2 * vain[2], GATHER_MS_MAX))
+    last, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
+    return first_ms if last is None else max(first_ms, min(2 * last[2], RESERVATION_TIMEOUT_MS_MAX))
 
 
-def _others(vain: tuple[GangTimeout, ...], item: Item) -> tuple[GangTimeout, ...]:
-    return tuple(one for one in vain if one[0] != item.spec.shape)
+def _other_timeouts(timeouts: tuple[GangTimeout, ...], item: Item) -> tuple[GangTimeout, ...]:
+    return tuple(one for one in timeouts if one[0] != item.spec.shape)
 
 
-def _back(item: Item, pause_ms: int, at: EntryContext) -> Item:
+def _backed_off(item: Item, pause_ms: int, at: EntryContext) -> Item:
     return item._replace(wake_log_ms=at.log_ms + pause_ms, wake_wall_ms=at.wall_ms + pause_ms)
 
 
-def obsolete_gatherings(tables: Tables) -> list[str]:
+def obsolete_gang_reservations(tables: Tables) -> list[str]:
     """The ids of the items that have a gang reservation but are gone or no longer ready."""
-    return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
+    return [name for name in tables.gang_reservations if (item := tables.items.get(name)) is None or not item.is_ready]
 
 
-def remembered_grant(tables: Tables, item: Item, token: int, at: EntryContext) -> KeyRecord:
+def grant_key_lifetime(tables: Tables, item: Item, token: int, at: EntryContext) -> KeyRecord:
     """The idempotency record of a claim that was granted one lease."""
     until_log_ms = at.log_ms + tables.limits.key_grace_ms
     return KeyRecord("", "", b"", b"", until_log_ms=until_log_ms, leases=((item.spec.id, token),))

@@ -25,9 +25,11 @@ def replay(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outc
 
 def key_record(decision: Decision, key: Key) -> KeyRecord:
     """The record to store under a command's idempotency key."""
-    life = decision.remembered
-    assert life is not None
+    lifetime = decision.key_lifetime
+    assert lifetime is not None
     assert isinstance(decision.outcome, Done)
     # A repeated claim or lock request is answered from the current grants, so its answer is not stored.
-    answer = b"" if life.leases or life.lock else pack_value(decision.outcome.value)
-    return KeyRecord(key.principal, key.key, key.body, answer, life.until_log_ms, life.births, life.leases, life.lock)
+    answer = b"" if lifetime.leases or lifetime.lock else pack_value(decision.outcome.value)
+    return KeyRecord(
+        key.principal, key.key, key.body, answer, lifetime.until_log_ms, lifetime.births, lifetime.leases, lifetime.lock
+    )

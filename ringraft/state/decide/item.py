@@ -137,7 +137,7 @@ def after_failed_attempt(
     history = history_with(item, at, limits, outcome, reason)
     attempt = attempt_number(item)
     if is_last or attempt >= item.spec.new.max_attempts:
-        verdict = "failed" if verb else outcome
+        lease_outcome = "failed" if verb else outcome
         end = End(at.wall_ms, at.log_ms + limits.retention_ms, verb, grant.token if verb else None)
         return Item(
             item.spec,
@@ -145,7 +145,7 @@ def after_failed_attempt(
             attempt,
             None,
             None,
-            grant._replace(verdict=verdict),
+            grant._replace(verdict=lease_outcome),
             item.progress,
             reason,
             history,
@@ -158,14 +158,14 @@ def after_failed_attempt(
         back = item._replace(attempt=attempt, grant=grant._replace(verdict=outcome), history=history, error=reason)
         return place(back, PENDING, at)
     delay_ms = backoff_ms(limits, attempt, at.index, item.spec.id)
-    verdict = "retry" if verb else outcome
+    lease_outcome = "retry" if verb else outcome
     return Item(
         item.spec,
         PENDING,
         attempt,
         at.log_ms + delay_ms,
         at.wall_ms + delay_ms,
-        grant._replace(verdict=verdict, verdict_wall_ms=at.wall_ms + delay_ms),
+        grant._replace(verdict=lease_outcome, verdict_wall_ms=at.wall_ms + delay_ms),
         item.progress,
         reason,
         history,

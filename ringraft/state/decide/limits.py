@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import fields, replace
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.voter import try_again
 from ringraft.state.model import Done, Limits, Rejected, later_fields
 from ringraft.state.records import ConfiguredRecord
@@ -14,7 +14,7 @@ from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 LIMIT_MAX = 1 << 50
 """Upper bound of every limit, so that sums of a few stay below 2**53."""
 
-MAY_BE_OFF = frozenset({"preempt_margin"})
+ZERO_DISABLES = frozenset({"preempt_margin"})
 """Limits for which 0 means disabled."""
 
 CONFIGURED_SINCE = 5
@@ -44,16 +44,16 @@ def change_limits(tables: Tables, op: ops.ChangeLimits, at: EntryContext) -> Dec
     events = (("LIMITS_CHANGED", {"limits": changes}),)
     answer = Done({"status": "set", "count": len(changes)})
     if not changes:
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     records = changed_settings(tables, at)
-    return Decision(answer, events=events, limits=limits, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, limits=limits, records=records, key_lifetime=key_lifetime(tables, at))
 
 
 def _refused(limits: Limits) -> Rejected | None:
     faults = []
     for one in fields(limits):
         value = getattr(limits, one.name)
-        least = 0 if one.name in MAY_BE_OFF else 1
+        least = 0 if one.name in ZERO_DISABLES else 1
         if not least <= value <= LIMIT_MAX:
             faults.append((f"/limits/{one.name}", f"{value} is not from {least} to {LIMIT_MAX}"))
     if not limits.lease_min_ms <= limits.lease_default_ms <= limits.lease_max_ms:

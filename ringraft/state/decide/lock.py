@@ -30,7 +30,11 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
     lock = LockRecord(op.name, op.holder, token, op.ttl_ms, at.log_ms + op.ttl_ms, op.lease_id, at.wall_ms)
     events = (_event("LOCK_GRANTED", lock),)
     return Decision(
-        _granted(lock, at), events=events, locks={op.name: lock}, grants=1, remembered=_key(tables, at, op.name, token)
+        _granted(lock, at),
+        events=events,
+        locks={op.name: lock},
+        grants=1,
+        key_lifetime=_key(tables, at, op.name, token),
     )
 
 
@@ -50,7 +54,7 @@ def _replay_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, a
             "renew it to change its TTL"
         )
         return Rejected("idempotency_mismatch", message)
-    return Decision(_granted(held, at), remembered=_key(tables, at, held.name, held.token))
+    return Decision(_granted(held, at), key_lifetime=_key(tables, at, held.name, held.token))
 
 
 def replay(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Rejected:
@@ -82,13 +86,13 @@ def renew(tables: Tables, op: ops.LockRenew, at: EntryContext) -> Decision | Rej
 def release(tables: Tables, op: ops.LockRelease, at: EntryContext) -> Decision | Rejected:
     if op.name not in tables.locks and 0 < op.token < at.index * TOKENS_PER_ENTRY:
         # Already released or expired. A repeat whose first answer was lost must not get an error.
-        return Decision(_released(op.name, op.holder, op.token), remembered=_key(tables, at))
+        return Decision(_released(op.name, op.holder, op.token), key_lifetime=_key(tables, at))
     lock = _own(tables, op, at)
     if isinstance(lock, Rejected):
         return lock
     done = _released(lock.name, lock.holder, lock.token)
     events = (_event("LOCK_RELEASED", lock),)
-    return Decision(done, events=events, locks={lock.name: None}, remembered=_key(tables, at))
+    return Decision(done, events=events, locks={lock.name: None}, key_lifetime=_key(tables, at))
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:

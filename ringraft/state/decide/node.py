@@ -25,7 +25,7 @@ MEMBERSHIP_MODES = ("http", "swim", "hybrid")
 
 RETIRES_SINCE = 5
 """Since this version, nodes that stay down are forgotten."""
-GONE_LOOKS_MAX = 64
+DOWN_NODE_SCAN_MAX = 64
 """The most down nodes that are examined to make room for a new node."""
 
 
@@ -77,7 +77,7 @@ def _known(
     name, limit = record.node_id.lower(), tables.limits.nodes_max
     if name in tables.nodes or len(tables.nodes) < limit:
         return Decision(answer, items, events, nodes={name: record})
-    gone = _longest_gone(tables)
+    gone = _longest_down(tables)
     if gone is None:
         return full("nodes_max", limit, "no known node is down and can be forgotten")
     nodes, paces, event = _forgotten(tables, gone)
@@ -88,10 +88,10 @@ def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
     return at.log_ms + tables.limits.retention_ms if tables.version >= RETIRES_SINCE else None
 
 
-def _longest_gone(tables: Tables) -> str | None:
+def _longest_down(tables: Tables) -> str | None:
     """The lower-case id of the node that has been down longest, among those that may be forgotten."""
     if tables.version >= RETIRES_SINCE:
-        for entry in islice(tables.indexes.node_timers.walk(), GONE_LOOKS_MAX):
+        for entry in islice(tables.indexes.node_timers.walk(), DOWN_NODE_SCAN_MAX):
             if _may_forget(tables, entry[-1]):
                 return str(entry[-1])
     return None

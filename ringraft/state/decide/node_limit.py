@@ -6,7 +6,7 @@ They count leases, not the node's own load reports: an overloaded node may repor
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import NodeLimitRecord
 from ringraft.state.scheduling.policy import EVERY_NODE
@@ -40,4 +40,4 @@ def set_limits(tables: Tables, op: ops.SetNodeLimits, at: EntryContext) -> Decis
     events = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": listed}),) if changed else ()
     records = {("node_limit", key): record for key, record in changed.items()}
     answer = Done({"status": "set", "count": len(changed)})
-    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))

@@ -20,21 +20,27 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.checkpoint import with_notice
-from ringraft.state.decide.gang import gathering_events, offer, open_gathering, remembered_grant, withdraw
+from ringraft.state.decide.checkpoint import with_save_delay
+from ringraft.state.decide.gang import (
+    gang_reservation_events,
+    grant_key_lifetime,
+    offer,
+    open_gang_reservation,
+    withdraw,
+)
 from ringraft.state.decide.item import lease_event_data, requeued
 from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import priority_at
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
 from ringraft.state.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
 from ringraft.state.scheduling.games import with_late_game
-from ringraft.state.scheduling.gang import OFFER_MS, is_free, size_of, valid_offers, valid_promises
+from ringraft.state.scheduling.gang import OFFER_MS, is_free, size_of, valid_offers, valid_planned_preemptions
 from ringraft.state.scheduling.policy import (
     FreeCapacity,
     after_grant,
     can_form,
     cooldown_until,
-    gathering,
+    current_gang_reservation,
     has_room,
     is_binding,
     is_drained,
@@ -64,7 +70,7 @@ def has_checkpoint(item: Item) -> bool:
     return item.checkpoint is not None or bool(unpacked_map(item.progress).get("files"))
 
 
-def able_to_yield(renewed: Iterable[Item | None]) -> list[Item]:
+def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     """The running items that have a checkpoint, lowest priority first; gangs after single-worker items."""
     running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
     return sorted(running, key=lambda one: (one.priority, size_of(one.spec.shape), -one.spec.seq))
@@ -84,7 +90,7 @@ def _lowest_for_one(
     tables: Tables, node: NodeRecord, running: list[Item], at: EntryContext
 ) -> tuple[Item, Item] | None:
     """The node's lowest-priority running item that blocks a more urgent single-worker item, and that waiting item."""
-    places = {one.work_id for one in tables.places.values() if one.until_log_ms > at.log_ms}
+    places = {one.work_id for one in tables.preempt_reservations.values() if one.until_log_ms > at.log_ms}
     if len(places) >= RESERVATIONS_MAX:
         return None
     waiting = _waiting_for(tables, node, running[0].priority + tables.limits.preempt_margin, at)
@@ -122,7 +128,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
     """
     if cooldown_until(tables) > at.log_ms:
         return None
-    found = gathering(tables)
+    found = current_gang_reservation(tables)
     if found is not None and is_binding(tables, found[1].spec.shape):
         items = [found[1]]
     else:
@@ -152,16 +158,16 @@ def make_room(
     margin, node = tables.limits.preempt_margin, tables.nodes.get(op.node_id.lower())
     if not margin or node is None or is_drained(tables, op.node_id):
         return None
-    place = tables.places.get(op.node_id.lower())
-    running = able_to_yield(renewed.values())
+    place = tables.preempt_reservations.get(op.node_id.lower())
+    running = preemptible(renewed.values())
     if not running or (place is not None and place.until_log_ms > at.log_ms):
         return None
     found = _lowest_for_one(tables, node, running, at)
     gang = _gang_for(tables, node, running[0].priority + margin, at)
     if gang is not None and (found is None or gang.priority >= found[1].priority):
-        promised = _promise(tables, node, running, gang, at)
-        if promised is not None:
-            lowest, records, events = promised
+        planned = _plan_preemption(tables, node, running, gang, at)
+        if planned is not None:
+            lowest, records, events = planned
             decision = Decision(Done({"leases": answers}), renewed, events, records=records)
             return decision if lowest is None else _preempted(tables, decision, lowest, gang, at)
     if found is None:
@@ -171,7 +177,7 @@ def make_room(
     return _preempted(tables, decision, *found, at)
 
 
-def _promise(
+def _plan_preemption(
     tables: Tables, node: NodeRecord, running: list[Item], gang: Item, at: EntryContext
 ) -> tuple[Item | None, dict[RecordId, Any], tuple[PendingEvent, ...]] | None:
     """Record that a node will preempt its lower-priority work for a gang; None if the node cannot help the gang.
@@ -179,9 +185,9 @@ def _promise(
     Returns the item to preempt now (only if all other members are ready), the records and the events.
     """
     name, lowest = node.node_id.lower(), next((one for one in running if yields_to(tables, node, one, gang)), None)
-    record, records = open_gathering(tables, gang, at)
+    record, records = open_gang_reservation(tables, gang, at)
     free = {one[0].lower() for one in valid_offers(tables, record, at.log_ms) if is_free(tables, one[0], gang)}
-    valid = list(valid_promises(tables, record, at.log_ms))
+    valid = list(valid_planned_preemptions(tables, record, at.log_ms))
     own = next((one for one in valid if one[0] == name), None)
     others = [one for one in valid if one is not own]
     missing = size_of(gang.spec.shape) - len(free.union(one[0] for one in others))
@@ -189,15 +195,15 @@ def _promise(
         return None, {}, ()
     if lowest is None or name in free or missing < 1:
         return None
-    promises = (*others, (name, at.log_ms + OFFER_MS, missing == 1))
-    records["gathering", gang.spec.id] = replace(record, promises=promises)
-    return lowest if missing == 1 else None, records, gathering_events(tables, gang, record.offers)
+    preemptions = (*others, (name, at.log_ms + OFFER_MS, missing == 1))
+    records["gathering", gang.spec.id] = replace(record, promises=preemptions)
+    return lowest if missing == 1 else None, records, gang_reservation_events(tables, gang, record.offers)
 
 
 def _preempted(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
     """Change a renewal so that it preempts ``lowest`` in favour of ``waiting``."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
-    back = with_notice(requeued(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
+    back = with_save_delay(requeued(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
     answers = [
         {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == lowest.spec.id else one
         for one in renewal.outcome.value["leases"]
@@ -213,7 +219,7 @@ def claim_reserved(
     tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
 ) -> Decision | None:
     """Grant the item for which the claiming node preempted work; None if there is none or it cannot be granted now."""
-    place = tables.places.get(spare.node_id)
+    place = tables.preempt_reservations.get(spare.node_id)
     if place is None or place.until_log_ms <= at.log_ms:
         return None
     item = tables.items[place.work_id]
@@ -241,7 +247,7 @@ def claim_reserved(
         grants=1,
         clock=clock,
         records=records,
-        remembered=remembered_grant(tables, item, token, at),
+        key_lifetime=grant_key_lifetime(tables, item, token, at),
     )
 
 
@@ -249,6 +255,6 @@ def obsolete_reservations(tables: Tables) -> list[str]:
     """The nodes whose preemption reservation has expired, or whose reserved item is no longer ready."""
     return [
         node_id
-        for node_id, place in tables.places.items()
+        for node_id, place in tables.preempt_reservations.items()
         if place.until_log_ms <= tables.log_ms or (item := tables.items.get(place.work_id)) is None or not item.is_ready
     ]

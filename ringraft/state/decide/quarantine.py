@@ -8,7 +8,7 @@ they share nothing but their work type.
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import FaultRecord, Item
 from ringraft.state.scheduling.games import STAGE_TYPES, game_name, game_of
@@ -78,4 +78,4 @@ def lift(tables: Tables, op: ops.LiftQuarantine, at: EntryContext) -> Decision |
         return Rejected("not_found", f"{op.work_type}/{op.class_key} is not in quarantine")
     data = {"work_type": op.work_type, "config": op.class_key}
     answer, events = Done({"status": "lifted", **data}), (("CONFIG_QUARANTINE_LIFTED", data),)
-    return Decision(answer, events=events, records={("fault", key): None}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("fault", key): None}, key_lifetime=key_lifetime(tables, at))

@@ -12,7 +12,7 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import NewItems, full
-from ringraft.state.decide.control import remembered
+from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.item import cancelled
 from ringraft.state.model import Done, NewItem, Rejected, WorkState
 from ringraft.state.records import SEQS_PER_ENTRY, Item, ScheduleOrder, ScheduleRecord
@@ -49,7 +49,7 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
         events=[("SCHEDULE_CREATED", {"schedule_id": schedule_id})],
         records={("schedule", schedule_id.lower()): record},
         added=1,
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -77,7 +77,7 @@ def resume(tables: Tables, op: ops.ResumeSchedule, at: EntryContext) -> Decision
     found = tables.schedules.get(op.schedule_id.lower())
     if found is not None and not found.is_paused:
         answer = Done({"status": "resumed", "schedule_id": found.schedule_id})
-        return Decision(answer, remembered=remembered(tables, at))
+        return Decision(answer, key_lifetime=key_lifetime(tables, at))
     return _change(tables, op.schedule_id, at, "resumed", is_paused=False, due_wall_ms=op.due_wall_ms)
 
 
@@ -89,7 +89,7 @@ def _change(tables: Tables, schedule_id: str, at: EntryContext, status: str, **c
         Done({"status": status, "schedule_id": found.schedule_id}),
         events=[(f"SCHEDULE_{status.upper()}", {"schedule_id": found.schedule_id})],
         records={("schedule", schedule_id.lower()): replace(found, **changes)},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -101,7 +101,7 @@ def delete(tables: Tables, op: ops.DeleteSchedule, at: EntryContext) -> Decision
         Done({"status": "deleted", "schedule_id": found.schedule_id}),
         events=[("SCHEDULE_DELETED", {"schedule_id": found.schedule_id})],
         records={("schedule", op.schedule_id.lower()): None},
-        remembered=remembered(tables, at),
+        key_lifetime=key_lifetime(tables, at),
     )
 
 
@@ -131,7 +131,7 @@ def run(tables: Tables, op: ops.RunSchedule, at: EntryContext) -> Decision | Rej
     if found is None:
         return Rejected("not_found", f"there is no schedule {op.schedule_id}")
     decision = _add(tables, found, at)
-    decision.remembered = remembered(tables, at)
+    decision.key_lifetime = key_lifetime(tables, at)
     return decision
 
 

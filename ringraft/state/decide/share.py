@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.control import WEIGHT_MAX, remembered
+from ringraft.state.decide.control import WEIGHT_MAX, key_lifetime
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected
 from ringraft.state.records import ShareRecord
 from ringraft.state.scheduling.policy import OPERATOR
@@ -41,4 +41,4 @@ def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision 
     events = (("SHARES_CHANGED", {"submitters": [name or OPERATOR for name in changed]}),) if changed else ()
     answer = Done({"status": "set", "count": len(changed)})
     records = {("share", name): one for name, one in changed.items()}
-    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN
-from ringraft.state.decide.checkpoint import with_notice
+from ringraft.state.decide.checkpoint import with_save_delay
 from ringraft.state.decide.item import (
     after_failed_attempt,
     cancelled,
@@ -43,7 +43,7 @@ def next_due(tables: Tables) -> tuple[int | None, int | None]:
         if tables.version >= RETIRES_SINCE:
             all_timers.append(indexes.node_timers)
         tops = [top[0] for timers in all_timers if (top := timers.top()) is not None]
-        tops += [gathering.until_log_ms for gathering in tables.gatherings.values()]
+        tops += [one.until_log_ms for one in tables.gang_reservations.values()]
         log_ms = max(min(tops), tables.log_ms) if tops else None
     wall_top = indexes.wall_timers.top()
     return log_ms, None if wall_top is None else int(wall_top[0])
@@ -55,14 +55,14 @@ def is_any_due(tables: Tables, at: EntryContext) -> bool:
     for timers in (indexes.log_timers, indexes.key_timers, indexes.lock_timers, indexes.node_timers):
         if timers.size and (top := timers.top()) is not None and top[0] <= at.log_ms:
             return True
-    return bool(tables.gatherings) or ((top := indexes.wall_timers.top()) is not None and top[0] <= at.wall_ms)
+    return bool(tables.gang_reservations) or ((top := indexes.wall_timers.top()) is not None and top[0] <= at.wall_ms)
 
 
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """Fire an item's timer: lease expiry, timeout, end of a back-off, or retirement."""
     item = tables.items[work_id]
     if item.is_leased:
-        return _lease_over(tables, item, at)
+        return _end_overdue_lease(tables, item, at)
     if item.end is not None:
         return _retire(tables, item)
     return _wake(item, at)
@@ -77,7 +77,7 @@ def _wake(item: Item, at: EntryContext) -> Decision:
     return Decision(Done({}), {item.spec.id: place(item, WorkState.PENDING, at)})
 
 
-def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
+def _end_overdue_lease(tables: Tables, item: Item, at: EntryContext) -> Decision:
     grant, limits = item.grant, tables.limits
     assert grant is not None
     data = lease_event_data(item.spec, grant)
@@ -85,7 +85,9 @@ def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
     if timeout_ms is not None and grant.started_log_ms is not None:
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
-            after = with_notice(after_failed_attempt(item, at, limits, "timeout", reason=reason, is_delayed=True), at)
+            after = with_save_delay(
+                after_failed_attempt(item, at, limits, "timeout", reason=reason, is_delayed=True), at
+            )
             return _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
     reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
     if item.state is WorkState.RUNNING:

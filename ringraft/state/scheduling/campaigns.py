@@ -92,7 +92,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Fr
             yield campaign
 
 
-def could_mint(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
+def could_create_campaign_item(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
     """Whether any campaign would create an item for this claim."""
     if not tables.campaigns or len(tables.items) >= tables.limits.items_max:
         return False
@@ -105,7 +105,7 @@ def could_mint(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
     )
 
 
-def mintable(tables: Tables) -> Iterator[CampaignRecord]:
+def productive_campaigns(tables: Tables) -> Iterator[CampaignRecord]:
     """The campaigns that could create an item now for a suitable node, ignoring throttling."""
     if len(tables.items) >= tables.limits.items_max:
         return
@@ -119,12 +119,16 @@ def mintable(tables: Tables) -> Iterator[CampaignRecord]:
 
 def competing(tables: Tables) -> Iterable[CampaignRecord]:
     """The campaigns that compete with queued items for grants; none while campaigns are throttled."""
-    return () if tables.held else mintable(tables)
+    return () if tables.held else productive_campaigns(tables)
 
 
 def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
     """The campaigns that could create an item now, but whose items no registered worker can run."""
-    return [one for one in mintable(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
+    return [
+        one
+        for one in productive_campaigns(tables)
+        if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None
+    ]
 
 
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
@@ -149,7 +153,7 @@ def has_shape(tables: Tables, order: CampaignOrder) -> bool:
     return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 
 
-class Minter:
+class CampaignItemFactory:
     """Creates campaign items for one claim. It changes no state; the claim's decision installs the results."""
 
     def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: FreeCapacity) -> None:
@@ -278,23 +282,23 @@ class Minter:
 class CampaignQueue:
     """A class's ready items combined with its campaigns. It has the interface of ``fair_share.ClassQueue``."""
 
-    __slots__ = ("_campaigns", "_mint", "_queue")
+    __slots__ = ("_campaigns", "_factory", "_queue")
 
-    def __init__(self, mint: Minter, queue: ClassQueue | None, campaigns: list[CampaignRecord]) -> None:
-        self._mint = mint
+    def __init__(self, factory: CampaignItemFactory, queue: ClassQueue | None, campaigns: list[CampaignRecord]) -> None:
+        self._factory = factory
         self._queue = queue
         self._campaigns = campaigns
 
     def take(self) -> str:
         """The id of the next item by priority. At equal priority, queued items go before new campaign items."""
-        best = self._mint.best(self._campaigns)
+        best = self._factory.best(self._campaigns)
         if best is None or (self._queue and self._queue.priority() >= best.order.priority):
             assert self._queue is not None
             return self._queue.take()
-        return self._mint.make(best)
+        return self._factory.make(best)
 
     def __bool__(self) -> bool:
-        return bool(self._queue) or self._mint.best(self._campaigns) is not None
+        return bool(self._queue) or self._factory.best(self._campaigns) is not None
 
 
 def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:

@@ -11,7 +11,13 @@ from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME
-from ringraft.state.scheduling.gang import has_place, may_offer, size_of, valid_offers, valid_promises
+from ringraft.state.scheduling.gang import (
+    is_needed_for_gang,
+    may_offer,
+    size_of,
+    valid_offers,
+    valid_planned_preemptions,
+)
 from ringraft.state.scheduling.policy import (
     DRAINING,
     OPERATOR,
@@ -19,8 +25,8 @@ from ringraft.state.scheduling.policy import (
     cooldown_until,
     cost_of,
     cost_of_submitter,
+    current_gang_reservation,
     due_at,
-    gathering,
     has_leases,
     has_room,
     is_binding,
@@ -39,10 +45,10 @@ from ringraft.state.scheduling.run_items import why_no_worker
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
-POSITION_LOOKS_MAX = 10_000
+POSITION_SCAN_MAX = 10_000
 """The most ready items that are counted to find an item's position. Beyond it, the position is unknown."""
 
-PAIR_LOOKS_MAX = 10_000
+PAIR_CHECKS_MAX = 10_000
 """The most (worker, shape) pairs that one answer compares to find competing classes."""
 
 NAMES_SHOWN = 3
@@ -70,7 +76,7 @@ REASON_ORDER = (
 )
 """All reasons, in order of precedence."""
 
-NODE_LOOKS_MAX = 2_000
+NODE_CHECKS_MAX = 2_000
 """The most (worker, shape) pairs that ``pending_by_reason`` examines, at about 2 µs each."""
 
 
@@ -78,7 +84,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
     """Count the waiting items by the first reason why they wait, using only the indexes.
 
     A campaign that no worker can run counts as one item. Of the items that a worker could take now, one in the class
-    that is due counts as Ready. Shapes beyond ``NODE_LOOKS_MAX`` count as if workers were free.
+    that is due counts as Ready. Shapes beyond ``NODE_CHECKS_MAX`` count as if workers were free.
     """
     found = dict.fromkeys(REASON_ORDER[1:], 0)
     substates = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
@@ -87,14 +93,14 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
             found["QueuePaused"] += count
         elif substate in substates:
             found[substates[substate]] += count
-    looks_left, free = NODE_LOOKS_MAX, Counter[ClassKey]()
+    checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key[0] in tables.paused:
             continue
         code = "Held" if tables.faults and is_quarantined(tables, key) else None
-        if code is None and looks_left > 0:
-            code, looks = _blocked_by(tables, key, unhealthy)
-            looks_left -= looks
+        if code is None and checks_left > 0:
+            code, examined = _blocked_by(tables, key, unhealthy)
+            checks_left -= examined
         if code is None and not has_leases(tables, key):
             code = "QuotaExceeded"
         if code is None and size_of(key):
@@ -115,22 +121,22 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
 def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) -> tuple[str | None, int]:
     """The reason why no worker can take this shape now (None if one can), and the number of workers examined."""
     codes: set[str] = set()
-    held = _held_for_a_gang(tables, None) if tables.gatherings and not size_of(shape) else None
-    looks = 0
+    held = _held_for_a_gang(tables, None) if tables.gang_reservations and not size_of(shape) else None
+    examined = 0
     for node in tables.nodes.values():
         if node.is_worker:
-            looks += 1
+            examined += 1
             code = _rejection(tables, shape, node, held, unhealthy)
             if code is None:
-                return None, looks
+                return None, examined
             codes.add(code)
     if codes <= UNOFFERED:
-        return "NoMatchingWorker", looks
+        return "NoMatchingWorker", examined
     if not codes & TEMPORARY:
-        return "Unsatisfiable", looks
+        return "Unsatisfiable", examined
     if codes & {BUSY, GANG}:
-        return "WorkersBusy" if BUSY in codes else "GangWait", looks
-    return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", looks
+        return "WorkersBusy" if BUSY in codes else "GangWait", examined
+    return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
 def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers) -> dict[str, Any]:
@@ -210,8 +216,8 @@ def _lease_reason(tables: Tables, one: Item) -> str:
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
         return f"{message} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
-    is_kept = any(tables.items[name].spec.submitter == shape[6] for name in tables.gatherings)
-    how = "all in use or reserved for its gang" if is_kept else "all in use"
+    is_reserved = any(tables.items[name].spec.submitter == shape[6] for name in tables.gang_reservations)
+    how = "all in use or reserved for its gang" if is_reserved else "all in use"
     return f"{message}, {how}: wait for one to end, or raise the quota"
 
 
@@ -294,9 +300,9 @@ def _worker_reasons(
             for word, of in (("down", DOWN), ("drained", DRAINING))
             if (names := [node_id for node_id, code in rejections.items() if code == of])
         ]
-        sick = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
-        states += [f"unhealthy: {_listed(sick)}"] if sick else []
-        advice = "undrain one" if DRAINING in codes else "repair one" if sick else "restart one"
+        problems = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
+        states += [f"unhealthy: {_listed(problems)}"] if problems else []
+        advice = "undrain one" if DRAINING in codes else "repair one" if problems else "restart one"
         yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
 
@@ -315,22 +321,22 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
     size = size_of(one.spec.shape)
     if not size:
         return
-    record = tables.gatherings.get(one.spec.id)
+    record = tables.gang_reservations.get(one.spec.id)
     offers = [] if record is None else [offer[0] for offer in valid_offers(tables, record, tables.log_ms)]
     message = f"it needs {size} workers at once and has {len(offers)}"
     if record is not None:
         left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
         message += f" ({_listed(offers)})" if offers else ""
-        promises = sum(1 for *_, is_done in valid_promises(tables, record, tables.log_ms) if not is_done)
-        message += f", {promises} would preempt lower-priority work for it" if promises else ""
+        preempting = sum(1 for *_, is_done in valid_planned_preemptions(tables, record, tables.log_ms) if not is_done)
+        message += f", {preempting} would preempt lower-priority work for it" if preempting else ""
         yield "GangWait", f"{message}; the reservation times out in {left_s:g} s"
         return
-    others = [tables.items[name].spec.work_id for name in tables.gatherings]
-    rest_ms = cooldown_until(tables) - tables.log_ms
+    others = [tables.items[name].spec.work_id for name in tables.gang_reservations]
+    cooldown_ms = cooldown_until(tables) - tables.log_ms
     if others:
         message += f": the gang of {others[0]} is reserving workers first"
-    elif rest_ms > 0:
-        message += f": a gang timed out, and workers can be reserved again in {rest_ms / 1000:g} s"
+    elif cooldown_ms > 0:
+        message += f": a gang timed out, and workers can be reserved again in {cooldown_ms / 1000:g} s"
     elif yields_to_others(tables, one.spec.shape):
         message += ": a gang like it timed out before, so another gang goes first"
     yield "GangWait", message
@@ -339,7 +345,7 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 def _order_reasons(position: int | None) -> Iterator[Reason]:
     """The LowerPriority reason: the items that are ahead of the item in its class."""
     if position is None:
-        yield "LowerPriority", f"more than {POSITION_LOOKS_MAX} items of its class go first"
+        yield "LowerPriority", f"more than {POSITION_SCAN_MAX} items of its class go first"
     elif position == 1:
         yield "LowerPriority", "1 item of its class goes first"
     elif position > 1:
@@ -370,13 +376,13 @@ def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> li
     earlier = sorted(due for key in offered.keys() | minting.keys() if (due := due_at(tables, key)) < own_due)
     competitors: list[ClassKey] = []
     others: set[str] = set()
-    looks_left = PAIR_LOOKS_MAX
+    checks_left = PAIR_CHECKS_MAX
     for *_, key in earlier:
         if key[2] in others:
             continue
         shapes = [*offered.get(key, ()), *minting.get(key, ())]
-        looks_left -= len(shapes) * len(fitting)
-        if looks_left < 0:
+        checks_left -= len(shapes) * len(fitting)
+        if checks_left < 0:
             break
         if any(_can_take(tables, shape, fitting) for shape in shapes):
             competitors.append(key)
@@ -389,10 +395,10 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
     own = class_of_shape(one.spec.shape)
     own_cost, turns = cost_of(tables, own), 0.0
     ready_of: dict[str, int] = {}
-    looks_left = PAIR_LOOKS_MAX
+    checks_left = PAIR_CHECKS_MAX
     for key, of_class in offered_classes(tables, None):
-        looks_left -= len(of_class.shapes) * len(fitting)
-        if looks_left < 0:
+        checks_left -= len(of_class.shapes) * len(fitting)
+        if checks_left < 0:
             break
         if key != own and any(_can_take(tables, shape, fitting) for shape in of_class.shapes):
             if key[2] == own[2]:
@@ -427,7 +433,7 @@ def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> l
 
 def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[str, str]:
     """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
-    held = _held_for_a_gang(tables, one) if tables.gatherings else None
+    held = _held_for_a_gang(tables, one) if tables.gang_reservations else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
     codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unhealthy) for node in workers}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
@@ -458,25 +464,25 @@ def _rejection(
 
 def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
     """The lower-case ids of the nodes that are reserved for a gang other than ``one``."""
-    found = gathering(tables)
+    found = current_gang_reservation(tables)
     if found is None or found[1] is one or not is_binding(tables, found[1].spec.shape):
         return set()
     return {
         name
         for name, node in tables.nodes.items()
         if may_offer(tables, found[1], spare := FreeCapacity(tables, name, node.capabilities), node.work_types)
-        and has_place(tables, found[0], spare)
+        and is_needed_for_gang(tables, found[0], spare)
     }
 
 
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
-    """The number of ready items ahead of the item in its class; None above ``POSITION_LOOKS_MAX``.
+    """The number of ready items ahead of the item in its class; None above ``POSITION_SCAN_MAX``.
 
     Items that none of its suitable workers can run are not counted, unless there are no such workers or too many.
     """
     own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
-    do_ask = 0 < len(fitting) * len(shapes) <= PAIR_LOOKS_MAX
+    do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
     ahead = 0
     for key, shape in shapes.items():
         if do_ask and not _can_take(tables, key, fitting):
@@ -485,6 +491,6 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
             if place >= own:
                 break
             ahead += 1
-            if ahead > POSITION_LOOKS_MAX:
+            if ahead > POSITION_SCAN_MAX:
                 return None
     return ahead

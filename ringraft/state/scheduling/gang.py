@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringraft.state.records import GatheringRecord, Item, Member, Offer, Promise, ShapeKey
+from ringraft.state.records import GatheringRecord, Item, Member, Offer, PlannedPreemption, ShapeKey
 from ringraft.state.scheduling.policy import (
     FreeCapacity,
     has_leases,
@@ -66,15 +66,15 @@ def valid_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterat
             yield offer
 
 
-def valid_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Promise]:
+def valid_planned_preemptions(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[PlannedPreemption]:
     """The preemptions planned for a gang that have not expired and whose nodes are up and not drained."""
-    for promise in record.promises:
-        node = tables.nodes.get(promise[0])
-        if promise[1] > log_ms and node is not None and node.is_up and promise[0] not in tables.drained:
-            yield promise
+    for planned in record.promises:
+        node = tables.nodes.get(planned[0])
+        if planned[1] > log_ms and node is not None and node.is_up and planned[0] not in tables.drained:
+            yield planned
 
 
-def has_place(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
+def is_needed_for_gang(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
     """Whether the gang reservation can use this node: it has already offered, it is free, or workers are missing.
 
     While the submitter's quota blocks the gang, a free node is used only if free workers are missing.

@@ -138,9 +138,9 @@ def eligible_workers(tables: Tables, shape: ShapeKey) -> int:
     return memo[shape]
 
 
-def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
+def current_gang_reservation(tables: Tables) -> tuple[GatheringRecord, Item] | None:
     """The current gang reservation and its item; None if there is none, or the item is paused or quarantined."""
-    for record in tables.gatherings.values():
+    for record in tables.gang_reservations.values():
         item = tables.items[record.work_id]
         shape = item.spec.shape
         if shape[0] not in tables.paused and not is_quarantined(tables, shape):
@@ -150,7 +150,7 @@ def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
 
 def cooldown_until(tables: Tables) -> int:
     """The log time until which no gang may reserve workers, after a gang timed out."""
-    return max((record.until_log_ms for record in tables.rests.values()), default=0)
+    return max((record.until_log_ms for record in tables.gang_cooldowns.values()), default=0)
 
 
 def is_binding(tables: Tables, shape: ShapeKey) -> bool:
@@ -165,7 +165,7 @@ def is_binding(tables: Tables, shape: ShapeKey) -> bool:
 
 def last_timeout_of(tables: Tables, shape: ShapeKey) -> GangTimeout | None:
     """The last time that a gang of this shape timed out waiting for workers, unless one has formed since."""
-    return next((one for rest in tables.rests.values() for one in rest.vain if one[0] == shape), None)
+    return next((one for cooldown in tables.gang_cooldowns.values() for one in cooldown.vain if one[0] == shape), None)
 
 
 def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
@@ -173,16 +173,18 @@ def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
 
     The shape yields only for a limited time, because the other gang's workers might never claim.
     """
-    vain = last_timeout_of(tables, shape)
-    if vain is None or all(rest.others_until_log_ms <= tables.log_ms for rest in tables.rests.values()):
+    timeout = last_timeout_of(tables, shape)
+    if timeout is None or all(
+        cooldown.others_until_log_ms <= tables.log_ms for cooldown in tables.gang_cooldowns.values()
+    ):
         return False
-    for record in tables.gatherings.values():
+    for record in tables.gang_reservations.values():
         # A gang that has already preempted work does not yield, because the preempted item may be such an older gang.
         if tables.items[record.work_id].spec.shape == shape and any(is_done for *_, is_done in record.promises):
             return False
     return any(
         key != shape
-        and _waits_since(tables, key, other) < vain[1]
+        and _waits_since(tables, key, other) < timeout[1]
         and key[0] not in tables.paused
         and not is_quarantined(tables, key)
         and can_form(tables, key)
@@ -192,9 +194,9 @@ def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
 
 def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
     """The index of the entry since which a shape's ready gangs have waited to reserve workers."""
-    vain, first = last_timeout_of(tables, key), shape.ready.top()
+    timeout, first = last_timeout_of(tables, key), shape.ready.top()
     assert first is not None
-    return seq_at(first[0]) // SEQS_PER_ENTRY if vain is None else vain[1]
+    return seq_at(first[0]) // SEQS_PER_ENTRY if timeout is None else timeout[1]
 
 
 def can_form(tables: Tables, shape: ShapeKey) -> bool:
@@ -321,7 +323,7 @@ def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) ->
     if most is None:
         return TOKENS_PER_ENTRY
     left = most - tables.indexes.leased_of.get(submitter, 0)
-    found = gathering(tables)
+    found = current_gang_reservation(tables)
     if found is not None:
         shape = found[1].spec.shape
         if shape[6] == submitter and shape != gang and is_binding(tables, shape):

@@ -12,7 +12,7 @@ from ringraft.state.view import unpacked
 DEMANDS_MAX = 20
 """The most shapes in one answer; those with the most items are listed."""
 
-PAIR_LOOKS_MAX = 10_000
+PAIR_CHECKS_MAX = 10_000
 """The most uncached (shape, worker) pairs that one call examines. A later call continues with the rest."""
 
 
@@ -21,13 +21,13 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 
     Paused and quarantined items are excluded. Shapes that have not been examined yet are included.
     """
-    count, looks_left = 0, PAIR_LOOKS_MAX
+    count, checks_left = 0, PAIR_CHECKS_MAX
     for class_key, of_class in offered_classes(tables, None):
         if class_key[2] != submitter:
             continue
         for key, shape in of_class.shapes.items():
-            looks_left -= 0 if key in tables.satisfiable else len(tables.nodes)
-            is_known = looks_left >= 0 or key in tables.satisfiable
+            checks_left -= 0 if key in tables.satisfiable else len(tables.nodes)
+            is_known = checks_left >= 0 or key in tables.satisfiable
             if not is_known or unsatisfiable_because(tables, key) is None:
                 count += len(shape.ready)
     return count
@@ -36,14 +36,14 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
     """The ready shapes and the campaigns that no registered worker can run, those with the most items first."""
     found: list[dict[str, Any]] = []
-    looks_left = PAIR_LOOKS_MAX
+    checks_left = PAIR_CHECKS_MAX
     for key, shape in tables.indexes.shapes.items():
         work_type, class_key, requirements, target_node, excluded_nodes, *_ = key
         if not shape.ready or work_type in tables.paused:
             continue
         if key not in tables.satisfiable:
-            looks_left -= len(tables.nodes)
-            if looks_left < 0:
+            checks_left -= len(tables.nodes)
+            if checks_left < 0:
                 continue
         reason = unsatisfiable_because(tables, key)
         if reason is not None:

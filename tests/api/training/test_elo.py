@@ -12,7 +12,7 @@ import pytest
 from ringraft.api.training import elo, elo_sync
 from ringraft.archive import results as results_module
 from ringraft.archive.results import Results
-from ringraft.archive.row import seal
+from ringraft.archive.row import to_row
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
@@ -49,7 +49,7 @@ async def archive(*nodes: FakeNode) -> None:
         machine = node.replica.machine
         final = [item for item in machine.tables.items.values() if item.state in FINAL]
         assert node.shelf is not None
-        await node.shelf.store([seal(item, machine.pack(item)) for item in final], [], machine.index)
+        await node.shelf.store([to_row(item, machine.pack(item)) for item in final], [], machine.index)
 
 
 async def done(ask: Asker, item: dict[str, Any], result: dict[str, Any]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ringraft.archive.row import seal
+from ringraft.archive.row import to_row
 from ringraft.training.planning import PLANNERS
 from ringraft.training.steps import FinishedItem
 from tests.api.fake_node import Asker, FakeCluster
@@ -134,7 +134,7 @@ async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: Fak
         async def rows(path: str = "/gauntlet/list") -> list[tuple[str, str]]:
             await ask.get("/work/status?consistency=linearizable")
             final = [item for item in machine.tables.items.after(-1) if item.is_final]
-            await node.archive.add([seal(item, machine.pack(item)) for item in final])
+            await node.archive.add([to_row(item, machine.pack(item)) for item in final])
             status, page, _ = await ask.get(path)
             assert status == 200, page
             return [(row["id"], row["state"]) for row in page["items"]]

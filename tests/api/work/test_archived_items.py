@@ -8,7 +8,7 @@ import pytest
 
 from ringraft.api.admin import archive_sync
 from ringraft.api.admin.archive_sync import ArchiveSync
-from ringraft.archive.row import ArchiveRow, seal
+from ringraft.archive.row import ArchiveRow, to_row
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.model import FINAL
@@ -42,7 +42,7 @@ async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:
             await ask.post("/work/add", {"work_type": "selfplay", "work_id": f"i{n}"})
             await ask.post("/work/cancel", {"work_id": f"i{n}"})
     machine = cluster.nodes["n1"].replica.machine
-    return [seal(item, machine.pack(item)) for item in machine.tables.items.values() if item.state in FINAL]
+    return [to_row(item, machine.pack(item)) for item in machine.tables.items.values() if item.state in FINAL]
 
 
 async def test_a_new_voter_reads_what_had_retired_before_it(cluster: FakeCluster) -> None:

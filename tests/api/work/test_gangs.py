@@ -49,7 +49,7 @@ async def test_a_gang_that_waits_says_who_is_missing() -> None:
         assert (body["items"], body["reasons"]) == ([], {"GangWait": 1})
         _, told, _ = await asker.get("/work/why/d")
         assert [reason["code"] for reason in told["reasons"]] == ["NoMatchingWorker", "GangWait"]
-        assert "at once and has 1 (w1); gathering times out in" in told["reasons"][1]["detail"]
+        assert "at once and has 1 (w1); the reservation times out in" in told["reasons"][1]["detail"]
         assert (await asker.get("/work/item/d"))[1]["gang"] == {"size": 2, "timeout_s": 60, "rank": None, "members": []}
         for bad in ({"size": 0}, {"size": 2, "timeout_s": 0}, {"timeout_s": 5}, {"size": 1000}):
             assert (await asker.post("/work/add", {**GANG, "gang": bad}))[0] == 422

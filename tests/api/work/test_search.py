@@ -7,7 +7,7 @@ import pytest
 from ringraft.archive import derived
 from ringraft.archive import search as archive_search
 from ringraft.archive.failures import failure_groups, signature
-from ringraft.archive.row import seal, unseal
+from ringraft.archive.row import render_body, to_row
 from ringraft.archive.search import Query, Search
 from ringraft.archive.store import Archive, fill
 from tests.api.fake_node import Asker, one_node
@@ -120,8 +120,10 @@ async def test_failures_are_grouped_by_error_until_they_are_retried(ask):
 
 async def test_the_failures_of_an_archive_from_an_older_version_are_found(ask, tmp_path):
     machine = ask.node.replica.machine
-    fill(tmp_path / "state.db", [seal(one, machine.pack(one)) for one in machine.tables.items.values() if one.is_final])
-    old = Archive(tmp_path / "state.db", unseal=unseal, derived=derived.TABLES)
+    fill(
+        tmp_path / "state.db", [to_row(one, machine.pack(one)) for one in machine.tables.items.values() if one.is_final]
+    )
+    old = Archive(tmp_path / "state.db", render_body=render_body, derived=derived.TABLES)
     await old.open()
     groups = await old.read(lambda connection: failure_groups(connection, 0))
     await old.close()

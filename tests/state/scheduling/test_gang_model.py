@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.gang import GATHER_MS_MAX
+from ringraft.state.decide.gang import RESERVATION_TIMEOUT_MS_MAX
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from tests.breadth import examples
@@ -84,8 +84,8 @@ class Naive:
         has_rested = self.now_ms >= self.rest_until_ms
         return item is not None and has_rested and self.can_form(item) and not self.yields_to_others(item)
 
-    def gather_ms(self, item: Item) -> int:
-        return min(2 * self.vain[item.size][1], GATHER_MS_MAX) if item.size in self.vain else GATHER_MS
+    def reservation_timeout_ms(self, item: Item) -> int:
+        return min(2 * self.vain[item.size][1], RESERVATION_TIMEOUT_MS_MAX) if item.size in self.vain else GATHER_MS
 
     def let_pass(self, step_ms: int, entry: int) -> None:
         self.now_ms += step_ms
@@ -93,7 +93,7 @@ class Naive:
         if item is None or self.until_ms > self.now_ms:
             return
         if self.can_form(item) and not self.yields_to_others(item):
-            lasted_ms = self.gather_ms(item)
+            lasted_ms = self.reservation_timeout_ms(item)
             item.back_ms = self.rest_until_ms = self.now_ms + lasted_ms
             self.others_until_ms = self.now_ms + 3 * lasted_ms
             self.vain[item.size] = entry, lasted_ms
@@ -136,7 +136,7 @@ class Naive:
                 self.vain.pop(item.size, None)
                 return [item.name]
             self.gathered, self.offers = item, []
-            self.until_ms = max(self.now_ms, self.rest_until_ms) + self.gather_ms(item)
+            self.until_ms = max(self.now_ms, self.rest_until_ms) + self.reservation_timeout_ms(item)
         self.offers = [one for one in self.offers if one != node_id] + [node_id]
         if len(self.offers) < item.size or self.free_leases() < item.size:
             return []

@@ -134,7 +134,9 @@ def behind_lower_work(cluster: Cluster) -> list[str]:
     tables = cluster.machine.tables
     items = [item for item in tables.items.values() if not item.is_final]
     running = [item.priority for item in items for _ in item.holders()]
-    waiting = [item for item in items if not item.is_leased and not (tables.gatherings and item.spec.new.gang_size)]
+    waiting = [
+        item for item in items if not item.is_leased and not (tables.gang_reservations and item.spec.new.gang_size)
+    ]
     return [
         item.spec.id
         for item in waiting

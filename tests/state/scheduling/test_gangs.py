@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state.decide.gang import GATHER_MS_MAX
+from ringraft.state.decide.gang import RESERVATION_TIMEOUT_MS_MAX
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, TOKENS_PER_ENTRY, Limits
 from ringraft.state.scheduling.policy import cooldown_until
@@ -61,9 +61,12 @@ class Hall(Queue):
 
     def check(self) -> None:
         tables = self.machine.tables
-        assert len(tables.gatherings) <= 1
+        assert len(tables.gang_reservations) <= 1
         # A rest may lie before it, as long as the longest gathering.
-        assert all(one.until_log_ms <= self.log_ms + 2 * GATHER_MS_MAX for one in tables.gatherings.values())
+        assert all(
+            one.until_log_ms <= self.log_ms + 2 * RESERVATION_TIMEOUT_MS_MAX
+            for one in tables.gang_reservations.values()
+        )
         leases = max(tables.indexes.leased_of.values(), default=0)
         assert self.most is None or leases <= self.most, "more leases than one may have"
         for item in tables.items.values():
