@@ -113,7 +113,18 @@ async def test_who_accepts_and_says_nothing_is_given_up(tmp_path: Path) -> None:
     assert failed.value.kind is Kind.TIMEOUT
 
 
-async def test_a_name_that_nobody_knows_is_unreachable(tmp_path: Path) -> None:
-    with pytest.raises(HostFailed) as failed:
+async def test_an_unknown_host_name_is_reported_as_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stub replaces the resolver, so that no DNS query leaves the machine."""
+    looked_up = []
+
+    def fail_lookup(host: str, *_: object, **__: object) -> None:
+        looked_up.append(host)
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail_lookup)
+    # A ProxyCommand in the user's own SSH configuration would resolve the name in another process.
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with pytest.raises(HostFailed, match=r"no-such-host\.invalid:22.*Name or service not known") as failed:
         await connect(Host("x", NodeEntry(host="no-such-host.invalid"), False), access(tmp_path))
-    assert failed.value.kind in (Kind.UNREACHABLE, Kind.TIMEOUT)
+    assert failed.value.kind is Kind.UNREACHABLE
+    assert "no-such-host.invalid" in looked_up
