@@ -63,16 +63,16 @@ def unreachable_reason(address: str) -> str | None:
     """Return the reason why other machines cannot connect to ``address``, or None if they might."""
     host, port = split_address(address)
     if port == 0:
-        return "port 0 cannot be reached; name the port"
+        return "port 0 is not a port that others can connect to; specify the port"
     found = ip_of(address)
     if (found is None and host.lower() == "localhost") or (found is not None and found.is_loopback):
-        return "other machines reach themselves at a loopback address"
+        return "a loopback address is reachable only from the same machine"
     if found is None:
         return None
     if found.is_unspecified:
-        return "it is every address and therefore none to connect to"
+        return "a wildcard address is only for binding; other machines cannot connect to it"
     if found.is_multicast or found == ipaddress.IPv4Address("255.255.255.255"):
-        return "nobody can be connected to at a multicast or broadcast address"
+        return "a multicast or broadcast address does not accept connections"
     if found.is_link_local:
-        return "a link-local address means another machine on each network"
+        return "a link-local address is valid only on its own network link"
     return None

@@ -1,7 +1,8 @@
-"""Authorises code in a cluster that has no secret, such as the one of ``ringraft dev``.
+"""Authorises code in a cluster that has no secret, such as the cluster of ``ringraft dev``.
 
-Without a secret no request proves who sent it, and neither does the log. The proof is a file instead: a bundle may be
-registered and run only if a directory that just the cluster's owner can write holds a file named by its SHA-256.
+Without a secret, neither a request nor the log proves who sent a bundle. A marker file is the proof instead. A bundle
+may be registered and run only if the approval directory has a file named by the bundle's SHA-256. Only the cluster's
+owner can write to that directory.
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ from pathlib import Path
 
 
 def approve(directory: Path, sha256: str) -> None:
-    """Allow a bundle. Raises OSError."""
+    """Approve a bundle by creating its marker file. Raises OSError."""
     (directory / sha256).touch()
 
 
 def refusal(directory: Path, sha256: str) -> str | None:
-    """Why a bundle may not be used, or None."""
+    """Return the reason why a bundle may not be used, or None if it is approved."""
     fault = directory_fault(directory)
     if fault is None and not (directory / sha256).is_file():
         return (
@@ -28,11 +29,11 @@ def refusal(directory: Path, sha256: str) -> str | None:
 
 
 def directory_fault(directory: Path) -> str | None:
-    """Why the files in a directory prove nothing, or None."""
+    """Return the reason why the approval directory cannot be trusted, or None if it can."""
     try:
         found = directory.lstat()
     except OSError as error:
         return f"auth.approved_bundles_dir {directory} cannot be read: {error.strerror}"
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o022:
-        return f"auth.approved_bundles_dir {directory} must be a directory of this user that nobody else can write"
+        return f"auth.approved_bundles_dir {directory} must be a directory that only this user owns and can write to"
     return None

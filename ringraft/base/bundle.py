@@ -24,13 +24,13 @@ from typing import Final, Self
 from pathspec import GitIgnoreSpec
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
-"""Every worker fetches every version. Models and data sets are input files, not part of the code."""
+"""The size is limited because every worker downloads every version. Models and data sets belong in input files."""
 BUNDLE_FILES_MAX: Final = 20_000
-"""Files, links and directories together."""
+"""Maximum number of files, links and directories together."""
 DEPTH_MAX: Final = 64
 PATH_BYTES_MAX: Final = 4096
 IGNORE_FILES: Final = (".gitignore", ".ringraftignore")
-"""In order of precedence: ``!name`` in the second brings back what the first leaves out."""
+"""In ascending precedence: ``!name`` in the second file includes a path that the first file excludes."""
 IGNORE_FILE_BYTES_MAX: Final = 1 << 20
 ALWAYS_LEFT_OUT: Final = frozenset({".git", "__pycache__"})
 ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
@@ -52,7 +52,7 @@ class Bundle:
 
     sha256: str
     size_bytes: int
-    """Of the archive."""
+    """The size of the archive."""
     files: int
     """The number of files and links in it."""
 
@@ -85,7 +85,7 @@ def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> 
 
 
 def _collect(root: Path, left_out: set[Path]) -> list[tarfile.TarInfo]:
-    """The members of the bundle, the top-level ones first. Checks limits and links before any content is read."""
+    """Return the bundle's members, top-level ones first. Checks limits and links before any content is read."""
     members: list[tarfile.TarInfo] = []
     for member in _walk(root, "", (), left_out):
         members.append(member)
@@ -107,7 +107,7 @@ def _collect(root: Path, left_out: set[Path]) -> list[tarfile.TarInfo]:
 
 
 def _walk(root: Path, prefix: str, rules: _Rules, left_out: set[Path]) -> Iterator[tarfile.TarInfo]:
-    """The members below ``prefix``. A directory that holds only ignored files is left out with them."""
+    """Yield the members under ``prefix``. A directory that holds only ignored files is skipped too."""
     if prefix.count("/") > DEPTH_MAX:
         raise BundleError(f"{prefix} is more than {DEPTH_MAX} directories deep; list it in .ringraftignore")
     directory = root / prefix
@@ -133,7 +133,7 @@ def _walk(root: Path, prefix: str, rules: _Rules, left_out: set[Path]) -> Iterat
 
 
 def _leaf(path: Path, name: str, found: os.stat_result) -> Iterator[tarfile.TarInfo]:
-    """The member for a file or a link. Sockets, pipes and devices have none, as in git."""
+    """Yield the tar member for a file or a link. Sockets, pipes and devices are skipped, as in git."""
     if stat.S_ISLNK(found.st_mode):
         link = _member(name, tarfile.SYMTYPE, 0o777)
         link.linkname = os.path.relpath(os.path.realpath(path), path.parent)
@@ -159,7 +159,7 @@ def _read_rules(path: Path) -> GitIgnoreSpec:
         data = file.read(IGNORE_FILE_BYTES_MAX + 1)
     if len(data) > IGNORE_FILE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_size(IGNORE_FILE_BYTES_MAX)}, the limit of an ignore file")
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # What ``>`` writes in Windows PowerShell.
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # Windows PowerShell's ``>`` writes UTF-16.
         text = data.decode("utf-16", "replace")
     else:
         text = data.decode("utf-8-sig", "surrogateescape")
@@ -167,7 +167,7 @@ def _read_rules(path: Path) -> GitIgnoreSpec:
 
 
 def _is_pattern(line: str) -> bool:
-    """Git skips a line that is not a valid pattern."""
+    """Return True if the line is a valid ignore pattern. Git skips invalid lines too."""
     try:
         GitIgnoreSpec.from_lines([line], backend="simple")
     except ValueError:
@@ -176,7 +176,7 @@ def _is_pattern(line: str) -> bool:
 
 
 def _is_ignored(name: str, rules: _Rules) -> bool:
-    """The innermost ignore file with a matching pattern decides."""
+    """Return True if the path is ignored. The innermost ignore file with a matching pattern decides."""
     for prefix, spec in reversed(rules):
         verdict = spec.check_file(name.removeprefix(prefix)).include
         if verdict is not None:
@@ -190,7 +190,7 @@ def _link_target(link: tarfile.TarInfo) -> str:
 
 
 def _hint(members: Sequence[tarfile.TarInfo]) -> str:
-    """The largest files and the fullest directory, and what to do about them."""
+    """Return advice for an oversized bundle: its largest files, its fullest directory, and how to exclude them."""
     largest = heapq.nlargest(LARGEST_SHOWN, (m for m in members if m.isreg()), key=lambda member: member.size)
     hint = "The largest files: " + ", ".join(f"{member.name} ({_size(member.size)})" for member in largest) + ". "
     tops = [member.name.partition("/")[0] for member in members if "/" in member.name]
@@ -204,9 +204,9 @@ def _size(size_bytes: int) -> str:
 
 
 def unpack(archive: Path, to: Path) -> None:
-    """Unpack into ``to``, which is new or empty. Raises BundleError for a bad archive, OSError for a bad disk.
+    """Unpack into ``to``, which is new or empty. Raises BundleError for an invalid archive, OSError for a disk error.
 
-    Links are made last, so nothing is written through one, and each points to a file or directory of the bundle.
+    Links are created last, so no file is written through a link. Each link must point to a member of the bundle.
     """
     to.mkdir(parents=True, exist_ok=True)
     if any(to.iterdir()):
@@ -245,7 +245,10 @@ def _extract(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
 
 
 def read_member(archive: Path, name: str, bytes_max: int) -> bytes:
-    """The content of one file of a bundle. Top-level files come first and are found at once. Raises BundleError."""
+    """Return the content of one file of a bundle.
+
+    Top-level files are stored first, so they are found quickly. Raises BundleError.
+    """
     with _opened(archive) as tar:
         member = _find(tar, name)
         if member is not None and member.issym():

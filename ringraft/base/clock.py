@@ -53,7 +53,7 @@ class ManualClock:
 
     def advance_ms(self, ms: float) -> None:
         """Let ``ms`` milliseconds pass on both clocks."""
-        assert ms >= 0, f"time does not go back: {ms} ms"
+        assert ms >= 0, f"cannot advance the clock by a negative time: {ms} ms"
         self._monotonic_s += ms / 1000
         self._wall_ms += round(ms)
 

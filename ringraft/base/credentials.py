@@ -1,6 +1,6 @@
-"""The one rule for reading secrets and tokens: one credential a line; comments and blank lines are skipped.
+"""Reads secrets and tokens: one credential per line. Comments and blank lines are skipped.
 
-Standard library only: this module is also copied to hosts as part of the fleet's on-host program.
+This module uses only the standard library, because it is copied to hosts as part of the fleet's on-host program.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ FILE_BYTES_MAX = 64 * 1024
 BOM = "\ufeff"
 
 COMMENT = re.compile(r"#|(//|/\*|--|<!--|;|%|::|REM\b)(.*\s|\W*$)|[-=*_~]{3,}$")
-"""A line that starts with ``#``, a line of another comment syntax, or a separator such as ``-----``.
+"""Matches a line that starts with ``#``, a comment in another common syntax, or a separator such as ``-----``.
 
-The other markers count only before text with a space in it, because a random base64 secret may start with ``//``.
+A marker other than ``#`` counts only if the rest of the line has white space, or has no letter or digit. The reason is
+that a random base64 secret may start with ``//``.
 """
 ANNOTATED = re.compile(r"((?:rrt|whsec)_\S+)\s+#.*")
-"""A token or webhook secret with a comment after it. A cluster secret may contain `` #``, so it is kept whole."""
+"""Matches a token or webhook secret followed by a comment. A cluster secret may contain `` #``, so it is never cut."""
 
 
 class CredentialError(ValueError):
@@ -27,7 +28,7 @@ class CredentialError(ValueError):
 
 
 def parse_credentials(text: str) -> list[str]:
-    """The credentials in the text of a file, in order; at least one. Raises CredentialError."""
+    """Return the credentials in a file's text, in order. Raises CredentialError if there is none or one is invalid."""
     found = []
     has_comment = False
     for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), 1):
@@ -57,16 +58,16 @@ def _checked(line: str, number: int) -> str:
 
 
 def parse_value(value: str) -> list[str]:
-    """The credentials in a flag, variable or argument, which may be a whole file: ``$(cat secret)``.
+    """Return the credentials in a flag, variable or argument. The value may be a whole file: ``$(cat secret)``.
 
-    A single word is the credential whatever it starts with. Raises CredentialError.
+    A single word is always a credential, even if it starts with a comment marker. Raises CredentialError.
     """
     words = value.lstrip(BOM).split()
     return [_checked(words[0], 1)] if len(words) == 1 else parse_credentials(value)
 
 
 def read_credentials(path: Path) -> list[str]:
-    """The credentials in a file, in order; at least one. Raises CredentialError."""
+    """Return the credentials in a file, in order. Raises CredentialError if there is none or one is invalid."""
     try:
         with path.open("rb") as file:
             raw = file.read(FILE_BYTES_MAX + 1)

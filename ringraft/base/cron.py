@@ -27,7 +27,7 @@ class InvalidSchedule(ValueError):
 
 
 def check(order: ScheduleOrder) -> None:
-    """Raise InvalidSchedule if the order's cron expression or time zone is invalid."""
+    """Raise InvalidSchedule if the schedule's cron expression or time zone is invalid."""
     zone = _zone(order.time_zone)
     if order.cron:
         _cron(order.cron, datetime.now(zone))

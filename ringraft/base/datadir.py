@@ -27,7 +27,10 @@ LOCK_FILE = "lock"
 LOG_DIRECTORIES = ("log", "snapshot")
 """The directories of the Raft log. They must not exist without an identity file."""
 SEAT_FILE = "log/seat"
-"""Written once the voter has joined a cluster. See ``consensus/storage/voter_status.py``."""
+"""The file of the persisted voter status, written once the voter has joined a cluster.
+
+See ``consensus/storage/voter_status.py``.
+"""
 RESET_FILE = "reset"
 """If this file exists, the cluster's data is removed from the directory at the next start."""
 RESET_DIRECTORIES = (*LOG_DIRECTORIES, "runs")
@@ -49,7 +52,7 @@ class Identity:
     data_id: str
     incarnation: int
     founding_id: str | None = None
-    """On a worker: distinguishes its cluster from other clusters with the same cluster id."""
+    """On a worker: the random id from its cluster's bootstrap, which tells apart clusters with the same cluster id."""
 
 
 def propose_cluster_id(voters: Mapping[str, str]) -> str:
@@ -97,9 +100,9 @@ class DataDirectory:
         return cls(path, lock)
 
     def instance_id(self, identity: Identity) -> str:
-        """Like the data id, but different for each copy of the directory and each boot of the machine.
+        """Return an id that differs for each copy of this data directory and for each boot of the machine.
 
-        An earlier process with the same instance id held the same lock, so it has ended.
+        An earlier process with the same instance id held the same file lock, so that process must have exited.
         """
         lock = os.fstat(self._lock)
         boot = BOOT_ID_FILE.read_text("ascii") if os.access(BOOT_ID_FILE, os.R_OK) else psutil.boot_time()

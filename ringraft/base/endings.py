@@ -1,7 +1,7 @@
-"""Maps the ways in which a task function can end to outcomes of its item, for all kinds of worker.
+"""Converts a task function's return value, exception or exit code to the outcome of its work item.
 
-Users' own interpreters import this module through ``ringraft.worker.task``, so it needs only the standard library of
-Python 3.10.
+All kinds of worker use this module. Users' own interpreters import it through ``ringraft.worker.task``, so it needs
+only the standard library of Python 3.10.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from typing import Any, Final
 from ringraft.base.payload import NotStorable, storable
 
 BAD_ARGUMENTS: Final = 64
-"""The exit code (EX_USAGE) of a program whose arguments are wrong: the item is not tried again."""
+"""The exit code (EX_USAGE) of a program whose arguments are invalid. The item is not retried."""
 ERROR_CHARS_MAX: Final = 2000
 
 
 class ArgumentError(Exception):
-    """The item's ``config`` cannot be run anywhere: the item fails and is not tried again."""
+    """The item's ``config`` is invalid on every worker. The item fails and is not retried."""
 
 
 class WrongResult(ArgumentError):
-    """A program ended well but left the wrong files or result: the item fails and is not tried again."""
+    """A program exited successfully, but its result or output files are invalid. The item fails and is not retried."""
 
 
 class ProgramFailed(Exception):
@@ -37,9 +37,9 @@ class Outcome:
     result: Mapping[str, Any]
     artifacts: tuple[Mapping[str, Any], ...] = ()
     spawn: tuple[Mapping[str, Any], ...] = ()
-    """Items that are added in the same log entry as the completion."""
+    """New work items, which are added in the same log entry as the completion."""
     then: Mapping[str, Any] | None = None
-    """An item that waits for all the spawned."""
+    """A follow-up item that waits for all items in ``spawn``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Broken:
 
 
 def completion(value: Any) -> dict[str, Any]:
-    """The fields of ``/work/complete`` for what a task returned. Raises NotStorable."""
+    """Return the fields of a ``/work/complete`` request for a task's return value. Raises NotStorable."""
     if not isinstance(value, Outcome):
         return {"result": storable(value, "result")}
     fields: dict[str, Any] = {"result": value.result, "artifacts": list(value.artifacts)}

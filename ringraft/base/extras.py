@@ -1,7 +1,7 @@
-"""The optional dependencies ("extras"): which are missing, and the command that installs them.
+"""Detects missing optional dependencies ("extras"), and builds the command that installs them.
 
-ringraft is not on a package index, so the command lists an extra's own requirements. A command that named ringraft
-would fetch a stranger's package wherever ringraft is not installed.
+ringraft is not on a package index, so the command lists the extra's own requirements. A command that named ringraft
+could download an unrelated package of that name.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ PYPROJECT = Path(__file__).resolve().parents[2] / "pyproject.toml"
 
 
 def missing_extra(extra: str, *modules: str) -> str | None:
-    """None when all ``modules`` can be imported; otherwise ``install_hint(extra)`` with the missing ones named."""
+    """Return None if all ``modules`` can be imported. Otherwise return an install hint that names the missing ones."""
     absent = [name for name in modules if importlib.util.find_spec(name) is None]
     return f"{install_hint(extra)} (not found: {', '.join(absent)})" if absent else None
 
 
 def install_hint(extra: str) -> str:
-    """The end of a sentence such as "demo needs …": the extra's name and how to add it to this interpreter."""
+    """Return the extra's name and its install command, worded to follow the word "needs" in an error message."""
     needed = requirements(extra)
     if not needed:
         return f"the extra ringraft[{extra}]; run `pip install '.[{extra}]'` in a clone of ringraft"
@@ -33,7 +33,10 @@ def install_hint(extra: str) -> str:
 
 
 def requirements(extra: str) -> list[str]:
-    """The requirements of an extra, from the checkout or else from the installed metadata; empty without either."""
+    """Return an extra's requirements from the checkout, or else from the installed metadata.
+
+    Empty if neither exists.
+    """
     if PYPROJECT.is_file():
         project = tomllib.loads(PYPROJECT.read_text("utf-8")).get("project", {})
         if project.get("name") == "ringraft":
@@ -47,7 +50,7 @@ def requirements(extra: str) -> list[str]:
 
 
 def _installer() -> list[str]:
-    """Environments made by uv or pipx have no pip of their own."""
+    """Return the command that installs packages for this interpreter. Environments made by uv or pipx have no pip."""
     if importlib.util.find_spec("pip") is not None:
         return [sys.executable, "-m", "pip", "install"]
     if shutil.which("uv") is not None:

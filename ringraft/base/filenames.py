@@ -1,4 +1,4 @@
-"""The original name of a stored file, and how it travels in a ``Content-Disposition`` header."""
+"""Encodes and decodes the original name of a stored file in a ``Content-Disposition`` header."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HEADER: Final = "Content-Disposition"
 NAME_BYTES_MAX: Final = 255
 """The longest file name that Linux file systems allow."""
 OVERFLOW_NAME: Final = "ringraft-artifacts.tar"
-"""The artifact that holds the files for which the item's list has no room."""
+"""The name of the archive that holds an item's remaining output files when its artifact list is full."""
 _ENCODED: Final = re.compile(r"filename\*=UTF-8''([^;\s]+)", re.IGNORECASE)
 _PLAIN: Final = re.compile(r'filename=(?:"([^"]*)"|([^;\s]+))', re.IGNORECASE)
 _RENAMES: Final = "; rename=true"
@@ -19,20 +19,20 @@ _RENAMES: Final = "; rename=true"
 
 @dataclass(frozen=True, slots=True)
 class FileName:
-    """A name without a directory. A file keeps its first name unless a later one has ``renames``."""
+    """A file name without a directory. A stored file keeps its first name, unless a later name sets ``renames``."""
 
     text: str
     renames: bool = False
 
     @classmethod
     def of(cls, path: str, *, renames: bool = False) -> FileName | None:
-        """The last part of ``path``, made safe to create; None when it has none."""
+        """Return the last component of ``path`` as a safe file name, or None if there is no such component."""
         text = safe_name(path.rpartition("/")[2])
         return cls(text, renames) if text else None
 
     @classmethod
     def parse(cls, header: str | None) -> FileName | None:
-        """The name in a header's value, if it has one."""
+        """Return the file name in a ``Content-Disposition`` value, or None."""
         header = header or ""
         if encoded := _ENCODED.search(header):
             return cls.of(unquote(encoded[1]), renames=header.endswith(_RENAMES))
@@ -41,13 +41,16 @@ class FileName:
 
 
 def name_header(name: FileName | None) -> dict[str, str]:
-    """The header that carries ``name``; empty without one."""
+    """Return the ``Content-Disposition`` header for ``name``, or no header if ``name`` is None."""
     if name is None:
         return {}
     return {HEADER: f"attachment; filename*=UTF-8''{quote(name.text, safe='')}{_RENAMES * name.renames}"}
 
 
 def safe_name(part: str) -> str:
-    """One part of a path as a file name; empty for ``.`` and ``..``. A long name keeps its end, with the extension."""
+    """Make a path component safe as a file name.
+
+    ``.`` and ``..`` become empty. A long name is cut at the front, which keeps its extension.
+    """
     text = re.sub("[\x00-\x1f\x7f\ud800-\udfff]", "_", part)
     return "" if text in (".", "..") else text.encode()[-NAME_BYTES_MAX:].decode(errors="ignore")

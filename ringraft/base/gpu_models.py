@@ -19,7 +19,7 @@ class Card(NamedTuple):
     speed: float
     """Approximate TFLOPS in FP16 with FP32 accumulation."""
     other_sizes_gb: tuple[float, ...] = ()
-    """Sizes that it is also sold with under the same name."""
+    """Other memory sizes that are sold under the same model name."""
 
 
 CARDS: Final = {
@@ -49,23 +49,23 @@ CARDS: Final = {
     "a40": Card(48, 150), "a100": Card(40, 312), "a800": Card(40, 312),
     "h20": Card(96, 148, (141,)), "h100": Card(80, 989, (94, 96)), "h800": Card(80, 989, (94,)), "h200": Card(141, 989),
     "b200": Card(180, 2250), "b300": Card(288, 2250),
-    # With a Grace processor. The GB10 shares its memory with it.
+    # Modules with a Grace CPU. The GB10 shares its memory with the CPU.
     "gh200": Card(96, 989, (144,)), "gb200": Card(186, 2500), "gb300": Card(288, 2500), "gb10": Card(128, 125),
 }  # fmt: skip
-"""By the model that ``parse_gpu_name`` finds."""
+"""The known GPUs, keyed by the model name that ``parse_gpu_name`` returns."""
 
 NVL_CARDS: Final = {"h100": Card(94, 835), "h800": Card(94, 835), "h200": Card(141, 835)}
 MIG_SLICES: Final = 7
-"""Compute slices of a data-centre card."""
+"""The number of compute slices into which MIG (Multi-Instance GPU) can divide a data-centre GPU."""
 WITH_PROCESSOR: Final = ("gh200", "gb200", "gb300")
-"""A size in these names may be the processor's memory: ``GH200 480GB``."""
+"""Modules with a CPU. A size in their names may be the CPU's memory, as in ``GH200 480GB``."""
 RESERVED_SHARE: Final = 0.15
 """Drivers, ECC and MIG reserve up to this share of the memory."""
 
 NVIDIA: Final = re.compile(r"nvidia|geforce|quadro|tesla", re.IGNORECASE)
 USUAL_SIZES_GB: Final = (2, 3, 4, 5, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 72, 80, 96, 141, 144, 192, 288)
 USUAL_RESERVED_SHARE: Final = 0.07
-"""An NVIDIA card that is not in the table counts as the next usual size if it is this close."""
+"""The memory of an unknown NVIDIA GPU is rounded up to a common size if it is at most this fraction smaller."""
 
 
 def card(name: str) -> Card | None:

@@ -1,6 +1,6 @@
-"""Converts a task's result or progress to JSON that the cluster stores, or names the field that it cannot store.
+"""Converts a task's result or progress to JSON that the cluster can store. Errors name the invalid field.
 
-Users' own interpreters import this module through ``ringraft.worker.task``: it needs only the standard library of
+Users' own interpreters import this module through ``ringraft.worker.task``, so it needs only the standard library of
 Python 3.10.
 """
 
@@ -16,11 +16,11 @@ from typing import Any, Final
 INTEGER_MAX: Final = 2**53 - 1
 MEMBERS_MAX: Final = 1000
 DEPTH_MAX: Final = 31
-"""These three are the limits of the API's JSON. A request's own object takes one of its 32 levels."""
+"""The API allows 32 levels of nesting, and the request object uses one. The two limits above are also the API's."""
 VALUES_MAX: Final = 1 << 20
-"""More values than this exceed the largest ``queue.payload_bytes_max``, so they are not even converted."""
+"""Conversion stops at this many values, because they exceed the largest possible ``queue.payload_bytes_max``."""
 FIELD_CHARS_MAX: Final = 200
-AS_FILE: Final = "leave large data as a file in artifacts"
+AS_FILE: Final = "save large data as an artifact file"
 
 
 class NotStorable(ValueError):
@@ -28,7 +28,7 @@ class NotStorable(ValueError):
 
 
 def storable(value: Any, name: str) -> Any:
-    """``value`` as plain JSON types; ``name`` starts the field names in errors. Raises NotStorable.
+    """Convert ``value`` to plain JSON types. ``name`` is the prefix of field names in errors. Raises NotStorable.
 
     NumPy and PyTorch scalars become numbers, arrays and tensors become lists, and paths become strings. Non-finite
     numbers become ``"NaN"``, ``"Infinity"`` and ``"-Infinity"``, which ``float()`` reads back.
@@ -37,7 +37,10 @@ def storable(value: Any, name: str) -> Any:
 
 
 def storable_progress(value: Any, bytes_max: int = VALUES_MAX) -> tuple[Any, list[str]]:
-    """``value`` without the top-level fields that cannot be stored, and an error for each. None: nothing is left."""
+    """Convert a progress report, dropping the top-level fields that cannot be stored.
+
+    Return the remaining value, or None if nothing remains, and one error message per dropped field.
+    """
     if not isinstance(value, Mapping) or len(value) > MEMBERS_MAX:
         try:
             return check_size(storable(value, "progress"), "progress", bytes_max), []
@@ -59,17 +62,17 @@ def storable_progress(value: Any, bytes_max: int = VALUES_MAX) -> tuple[Any, lis
 
 
 def check_size(value: Any, name: str, bytes_max: int, packed_bytes: int = 0) -> Any:
-    """A storable ``value``, if neither its JSON nor its ``packed_bytes`` exceed ``bytes_max``. Raises NotStorable."""
+    """Return ``value`` if neither its JSON size nor ``packed_bytes`` exceeds ``bytes_max``. Raises NotStorable."""
     size = max(_size(value), packed_bytes)
     if size > bytes_max:
         raise NotStorable(
-            f"{name} has {size} bytes, the most is {bytes_max}: {AS_FILE} (largest: {largest_field(value, name)})"
+            f"{name} has {size} bytes, the limit is {bytes_max}: {AS_FILE} (largest: {largest_field(value, name)})"
         )
     return value
 
 
 def largest_field(value: Any, name: str) -> str:
-    """The name of the field that makes a storable ``value`` large: the deepest one that holds most of its bytes."""
+    """Return the name of the most deeply nested field that holds most of the bytes of ``value``."""
     while isinstance(value, dict) and value:
         sizes = {key: _size(field) for key, field in value.items()}
         key = max(sizes, key=sizes.__getitem__)
@@ -80,7 +83,7 @@ def largest_field(value: Any, name: str) -> str:
 
 
 class _Conversion:
-    """One pass over a value, with a count of what it has visited."""
+    """Converts one value to JSON types, and counts the nested values to enforce ``VALUES_MAX``."""
 
     def __init__(self) -> None:
         self._values = 0
@@ -94,7 +97,7 @@ class _Conversion:
         except NotStorable:
             raise
         except Exception as error:
-            # The object's own code has run, such as ``tolist`` of a sparse tensor.
+            # The value's own code raised the error, such as ``tolist`` of a sparse tensor.
             raise _refused(field, f"{type(error).__name__}: {error}") from error
 
     def _plain(self, value: Any, field: str, depth: int) -> Any:
@@ -124,7 +127,7 @@ class _Conversion:
 
     def _object(self, value: Mapping[Any, Any], field: str, depth: int) -> dict[str, Any]:
         if len(value) > MEMBERS_MAX:
-            raise _refused(field, f"it has {len(value)} keys, the most is {MEMBERS_MAX}; use a list of pairs")
+            raise _refused(field, f"it has {len(value)} keys, the limit is {MEMBERS_MAX}; use a list of pairs")
         converted: dict[str, Any] = {}
         for key, member in list(value.items()):
             plain = self.convert(key, f"a key of {field}", depth)
@@ -132,7 +135,7 @@ class _Conversion:
                 raise _refused(field, f"it has a key of type {type(key).__name__}; use strings or numbers as keys")
             name = plain if isinstance(plain, str) else json.dumps(plain)
             if name in converted:
-                raise _refused(f"{field}.{name}", "two keys have this name in JSON")
+                raise _refused(f"{field}.{name}", "two keys convert to this same JSON key; rename one")
             converted[name] = self.convert(member, f"{field}.{name}", depth)
         return converted
 

@@ -26,7 +26,7 @@ FILE_BYTES_MAX: Final = 64 << 20
 ROWS_MAX: Final = 100_000
 DELIMITERS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
 SAMPLE_ROWS: Final = 50
-"""The rows that decide the delimiter."""
+"""The number of leading rows that are used to detect the delimiter."""
 BINARY: Final = {
     b"PK\x03\x04": "a workbook or a zip archive",
     b"\xd0\xcf\x11\xe0": "an Excel workbook",
@@ -55,7 +55,7 @@ class Rows:
 
 
 class _Spelled(float):
-    """A JSON number that remembers its spelling, so that ``1e-3`` stays that in a command."""
+    """A JSON number that keeps its source text, so that ``1e-3`` is passed to a command unchanged."""
 
     text: str
 
@@ -138,14 +138,14 @@ def _decode(data: bytes, table: Rows) -> str:
 
 
 def _skip(text: str, position: int) -> int:
-    """The position after white space, commas and comments."""
+    """Return the next position that is not white space, a comma or a comment."""
     found = _BETWEEN_VALUES.match(text, position)
     assert found is not None
     return found.end()
 
 
 def _json_rows(text: str) -> Iterator[tuple[int, dict[str, Any]]]:
-    """One object per line. Objects that span lines, and one array of objects, are accepted too."""
+    """Yield the line number and object of each JSON row. Objects may span lines, or be in one top-level array."""
     decoder = json.JSONDecoder(parse_float=_Spelled.of, parse_constant=_refuse_constant, object_pairs_hook=_unique)
     position, counted, line = _skip(text, 0), 0, 1
     is_array = text.startswith("[", position) and text.rstrip().endswith("]")
@@ -191,7 +191,7 @@ def _repeated(names: list[str]) -> str | None:
 def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[int, dict[str, str]]]:
     declared = _SEPARATOR_LINE.match(text)
     text = text if declared is None else "\n" + text[declared.end() :]
-    # Blanked instead of removed, so that line numbers stay. "# of games,seed" is a header and no comment.
+    # Leading comments are blanked, not removed, to keep line numbers. "# of games,seed" is a header, not a comment.
     comments = re.match(r"(?:[ \t]*\n|#[^\n]*\n)*", text)
     if comments and not _is_header(comments[0].strip().rpartition("\n")[2], text[comments.end() :]):
         text = "\n" * comments[0].count("\n") + text[comments.end() :]
@@ -218,7 +218,7 @@ def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[i
 
 
 def _is_header(comment: str, rest: str) -> bool:
-    """Whether a last leading ``#`` line names the columns, because it is followed by a row of numbers."""
+    """Return True if the last leading ``#`` line is the header. That is assumed if the next row has a number."""
     cells = re.split(r"[,;\t|]", rest.partition("\n")[0])
     return bool(comment) and any(_NUMBER.fullmatch(cell.strip()) for cell in cells)
 
@@ -226,7 +226,7 @@ def _is_header(comment: str, rest: str) -> bool:
 def _records(
     text: str, delimiter: str, *, is_spaced: bool = False, limit: int = ROWS_MAX + SAMPLE_ROWS
 ) -> list[Record]:
-    """The first rows that are not empty."""
+    """Return the first ``limit`` non-empty rows."""
     reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
     found: list[Record] = []
     line = 1
@@ -244,7 +244,7 @@ def _records(
 
 
 def _delimiter(text: str) -> str:
-    """The delimiter that splits the header, and of several the one that gives every row the header's width."""
+    """Detect the delimiter. If several split the header, choose the one that gives all rows the same width."""
     splits, fits, errors = [], [], []
     for delimiter in DELIMITERS:
         try:
@@ -264,7 +264,10 @@ def _delimiter(text: str) -> str:
 
 
 def _without_title(records: list[Record], table: Rows) -> list[Record]:
-    """Drop rows of one cell above a wider header, where an empty row or a spreadsheet's empty cells mark them."""
+    """Drop the title rows above the header.
+
+    A title row has one filled cell. It is either followed by an empty row, or padded with empty cells by a spreadsheet.
+    """
     filled = [[cell for cell in cells if cell.strip()] for _, cells in records[:SAMPLE_ROWS]]
     first = next((number for number, cells in enumerate(filled) if len(cells) > 1), 0)
     if not first or first == len(filled) - 1 or any(_NUMBER.fullmatch(cell.strip()) for cell in filled[first]):

@@ -15,7 +15,7 @@ RUN_TYPE: Final = "ringraft.run"
 ARGUMENTS_MAX: Final = 4096
 TEXT_CHARS_MAX: Final = 65_536
 MEMBERS_MAX: Final = 256
-"""The most variables, inputs or columns of one item."""
+"""Maximum number of environment variables, inputs or columns of one item."""
 SECRETS_MAX: Final = 64
 
 TEXT: Final = String(TEXT_CHARS_MAX, 0, r"^[^\x00]*$", "text without a NUL character")
@@ -40,30 +40,36 @@ CONFIG: Final = Object(
 CHECKER: Final = Checker(CONFIG)
 
 _PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([^{}]+)\}")
-"""``${NAME}`` is a shell's variable and no placeholder."""
+"""Matches ``{NAME}``. It does not match ``${NAME}``, which is a shell variable."""
 
 
 def placeholders(text: str) -> list[str]:
-    """The names in braces, each of which is a placeholder if the item has a value for it."""
+    """Return the names in braces. Such a name is a placeholder only if the item has a value for it."""
     return _PLACEHOLDER.findall(text)
 
 
 def values_of(config: Mapping[str, Any], out: str) -> dict[str, str]:
-    """The item's placeholders. A column named ``out`` or ``index`` hides the built-in one."""
+    """Return the values of the item's placeholders.
+
+    A column named ``out`` or ``index`` overrides the built-in value.
+    """
     index = {"index": str(config["index"])} if "index" in config else {}
     return {"out": out, **index, **config.get("values", {})}
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
-    """Replace the placeholders in one pass, so that braces inside a value mean nothing. Other braces stay."""
+    """Replace the placeholders in one pass, so that braces inside a value are not expanded.
+
+    Other braces are unchanged.
+    """
     return _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), text)
 
 
 def digest(config: Mapping[str, Any], work_id: str | None) -> str:
-    """The name under which an item is approved on a cluster without a secret (see ``approval``).
+    """Return the hash under which an item is approved on a cluster without a secret (see ``approval``).
 
-    It covers the whole config, since a variable, an input or a value can be code as well. It covers the id too, so
-    that other users cannot add copies of the item. ``work_id`` is None for a schedule or a campaign.
+    The hash covers the whole config, because a variable, an input or a value can be code as well. It covers the work id
+    too, so that other users cannot add copies of the item. ``work_id`` is None for a schedule or a campaign.
     """
     known = {name: config[name] for name in CONFIG.fields if name in config}
     return hashlib.sha256(json.dumps([RUN_TYPE, work_id, known], sort_keys=True).encode()).hexdigest()

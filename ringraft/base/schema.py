@@ -100,7 +100,7 @@ class String:
     what: str = "a string"
     format: str | None = None
     parse: Callable[[str], object] | None = None
-    """Returns None for an invalid string."""
+    """An optional parser that returns None for an invalid string."""
 
     def predicate(self) -> Predicate:
         low, high, parse = self.min_chars, self.max_chars, self.parse
@@ -237,7 +237,7 @@ class Anything:
 
 @dataclass(frozen=True, slots=True)
 class Nullable:
-    """``of``, or null, which means the same as leaving the field out."""
+    """A value of the type ``of``, or null. Null means the same as omitting the field."""
 
     of: Schema
 
@@ -374,7 +374,7 @@ class Field:
     missing_code: str = "invalid_field"
     refers: bool = False
     always_valid: Schema | None = None
-    """For a field that ``refers``: the values that every cluster accepts. The JSON Schema uses this type."""
+    """For a field with ``refers``: the type of the values that are valid in every cluster. The JSON Schema uses it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,10 +433,10 @@ class Object:
             faults.append(Fault(pointer, f"must have exactly one of {', '.join(self.one_of)}"))
 
     def json_schema(self) -> dict[str, Any]:
-        """The JSON Schema.
+        """Return the JSON Schema.
 
-        Fields that ``refers`` are listed under ``x-also-accepts``, which validators and request generators ignore. A
-        generator cannot know which values exist.
+        Fields with ``refers`` are listed under ``x-also-accepts``, which validators and request generators ignore. A
+        generator cannot know which referenced values exist.
         """
 
         def one(f: Field) -> dict[str, Any]:
@@ -475,7 +475,10 @@ class Checker:
 
     @cached_property
     def accepts(self) -> Predicate:
-        """Compiled on first use, because a node has about eighty checkers and uses few of them."""
+        """The validation function.
+
+        It is compiled on first use, because a node uses few of its eighty or so checkers.
+        """
         return self.schema.predicate()
 
     def faults(self, value: object, pointer: str = "") -> list[Fault]:

@@ -1,4 +1,4 @@
-"""Issues the hosts' certificates on the operator's machine, and keeps them there."""
+"""Issues the hosts' TLS certificates and stores them on the operator's machine."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Certificates:
         except FileNotFoundError:
             return False
         except ValueError as fault:
-            raise InvalidAuthority(f"{certificate} holds no certificate: {fault}") from fault
+            raise InvalidAuthority(f"{certificate} is not a valid certificate file: {fault}") from fault
         role = "voter" if host.is_voter else "worker"
         return found["role"] == role and host.entry.host in found["hosts"] and found["days_left"] > RENEW_DAYS
 

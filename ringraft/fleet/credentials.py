@@ -29,7 +29,7 @@ async def credential_of(
 ) -> str | None:
     """Return the credential to write to a host, or None to keep the existing one. Raises HostFailed.
 
-    ``seen`` is the host's probe result. An existing token is kept if a voter still accepts it. With ``is_first_tls``
+    ``probed`` is the host's probe result. An existing token is kept if a voter still accepts it. With ``is_first_tls``
     the token is replaced, because it has been sent in clear text and cannot be tested before the host has a
     certificate.
     """
@@ -55,7 +55,7 @@ async def _is_refused(pool: HostPool, host: Host, voters: Sequence[Host]) -> boo
 
 async def _new_token(pool: HostPool, host: Host, voters: Sequence[Host]) -> str:
     """Create a worker token for the host through a voter."""
-    failure = HostFailed(Kind.QUORUM, "there is no voter to create this host's token")
+    failure = HostFailed(Kind.QUORUM, "this host's token could not be created: the host list has no voter")
     for voter in voters:
         try:
             made = await ask(pool, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})

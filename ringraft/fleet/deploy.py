@@ -29,12 +29,12 @@ ANSWER_S = 30.0
 ADD_LOOK_S = 5.0
 UNIT_FILE = "ringraft-node.service"
 RELEASES_KEPT = 1
-"""Old releases kept besides the current one and the rollback target."""
+"""The number of old releases that are kept besides the current one and the rollback target."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostCredential:
-    """A host's credential: whether it has one, whether that is a token, and its replacement if any."""
+    """A host's credential: whether one exists, whether it is a worker token, and the new value to write, if any."""
 
     is_there: bool
     is_token: bool
@@ -43,7 +43,7 @@ class HostCredential:
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """The desired state of the hosts. ``secret`` is for the voters; None keeps the existing one."""
+    """The desired state of the hosts. ``secret`` is the cluster secret for the voters; None keeps the existing one."""
 
     cluster: Cluster
     release: Release | None
@@ -100,8 +100,9 @@ def _tls(etc: str) -> dict[str, str]:
 async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> list[Result]:
     """Install, configure and start every host. A failure on one host does not stop the others.
 
-    All voters are started before any is waited for, because a new cluster needs a quorum to become healthy. Workers
-    follow, because the cluster creates their tokens. A voter that is new to a running cluster joins it and is added.
+    All voters are started before the first health check, because a new cluster needs a quorum to become healthy.
+    Workers are started next, because the cluster creates their tokens. If the cluster already runs, a new voter joins
+    it through a membership change.
     """
     living = await view(pool, plan.cluster.voters)
     plan = plan.for_scheme(living.scheme or await running_scheme(pool, plan.cluster.voters))
@@ -131,13 +132,17 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
     async def settle(host: Host) -> Result:
         facts = results[host.name].facts
         if is_added(host):
-            pool.report(host.name, "being added to the voters")
+            pool.report(host.name, "adding this node as a voter")
             await add_voter(pool, voting[0], host, plan.health_s)
         wanted = plan.release.version if plan.release is not None and not facts["running"] else None
         await wait_healthy(pool, host, plan.health_s, wanted)
         if facts["running"]:
             old = plan.release is not None and facts["release"] != plan.release.release_id
-            message = f"runs {facts['release']}; update restarts it" if old else "already runs this release"
+            message = (
+                f"runs {facts['release']}; use ringraft fleet update to change it"
+                if old
+                else "already runs this release"
+            )
         else:
             message = f"started {plan.release.release_id}" if plan.release else f"started {facts['release']}"
         pool.report(host.name, message)
@@ -156,7 +161,7 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
 
 
 async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
-    """Install the release on a host without touching its node. Return the host's probe result from before."""
+    """Install the release on a host without touching its node. Return the probe result from before the installation."""
     probed = await probe(pool, host)
     remote = await pool.remote(host)
     release = plan.release
@@ -236,11 +241,11 @@ async def restore_settings(pool: HostPool, host: Host, earlier: Mapping[str, str
 
 
 def _check_scheme(plan: Deployment, probed: Mapping[str, Any]) -> None:
-    """Refuse to add certificates beside a node running without TLS, since later probes would misjudge its scheme."""
+    """Refuse to add certificates to a host whose node runs without TLS. Later probes would wrongly use HTTPS."""
     if probed["pid"] is not None and plan.gives_first_tls(probed):
         raise HostFailed(
             Kind.FAILED,
-            f"its node ({probed['current']}) runs without TLS, unlike the rest of the cluster; "
+            f"this host's node ({probed['current']}) runs without TLS, unlike the rest of the cluster; "
             "ringraft fleet update gives it a certificate and restarts it",
         )
 
@@ -266,8 +271,8 @@ def _check_python(release: Release, probed: Mapping[str, Any]) -> None:
     if release.python is not None and release.python != there:
         raise HostFailed(
             Kind.PYTHON,
-            f"the wheels are for Python {release.python}, the host has {there}; collect wheels for it in a "
-            "directory (pip download, on such a machine) and name that with --wheels",
+            f"the wheels are for Python {release.python}, but the host has {there}; run pip download on a "
+            "matching machine, and pass that directory with --wheels",
         )
 
 
@@ -283,7 +288,10 @@ async def begin(pool: HostPool, host: Host, release: Release | None) -> str | No
 
 
 async def wait_healthy(pool: HostPool, host: Host, health_s: float, version: str | None) -> None:
-    """Wait until the node is healthy. Raises HostFailed with the end of its log otherwise."""
+    """Wait until the node is healthy.
+
+    Raises HostFailed after ``health_s``, or with the log's tail if the node exits.
+    """
     remote = await pool.remote(host)
     asked = {"url": host.own_url, "wait_s": health_s, "version": version}
     await remote.call("health", timeout_s=health_s + ANSWER_S, **asked)
@@ -317,7 +325,9 @@ async def covered(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
     async def look(host: Host) -> Result:
         probed = await probe(pool, host)
         if not is_healthy(probed):
-            raise HostFailed(Kind.UNHEALTHY, "no node runs" if probed["pid"] is None else "its node is unhealthy")
+            raise HostFailed(
+                Kind.UNHEALTHY, "the node is not running" if probed["pid"] is None else "the node is unhealthy"
+            )
         return Result(host.name, f"runs {probed['current']}")
 
     return await pool.each(hosts, look, is_quiet=True)

@@ -83,7 +83,8 @@ class HostPool:
     ) -> list[Result]:
         """Run ``work`` for each host and return the results in order. A HostFailed becomes that host's result.
 
-        Set ``is_nested`` when the caller is itself such work, so that it does not wait for the slot that it holds.
+        Set ``is_nested`` when calling from inside another ``each``. The call then takes no concurrency slots, which
+        could deadlock.
         """
 
         async def one(host: Host) -> Result:

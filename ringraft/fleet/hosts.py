@@ -79,7 +79,9 @@ class Cluster:
         """Return the named hosts in list order, or all if none is named. Raises ConfigError for an unknown name."""
         wanted = list(names)
         known = {host.name: host for host in self.hosts}
-        faults = [f"no host {name}{nearest(name, list(known))}" for name in wanted if name not in known]
+        faults = [
+            f"the host list has no host {name}{nearest(name, list(known))}" for name in wanted if name not in known
+        ]
         if faults:
             raise ConfigError(faults)
         return tuple(host for host in self.hosts if not wanted or host.name in wanted)
@@ -105,7 +107,7 @@ def read_cluster(path: Path) -> Cluster:
         if values.get("membership.mode") == "swim":
             faults += [f"{path}: {fault}" for fault in _unmapped_swim(entries)]
         elif values.get("membership.mode") == "hybrid":
-            # In this mode only the voters have the secret and take part in SWIM; heartbeats go on beside it.
+            # In hybrid mode only the voters have the secret and use SWIM. Heartbeats still work, so this is a warning.
             unmapped = _unmapped_swim({name: entry for name, entry in entries.items() if name in voters})
             document.warnings += [f"{path}: {warning}" for warning in unmapped]
         if values.get("auth.secret") is not None:
@@ -121,11 +123,11 @@ def _contradictions(entries: Mapping[str, NodeEntry], voters: Mapping[str, str])
         f"voter {name} has no entry under nodes, so it cannot be reached" for name in voters if name not in entries
     ]
     if not entries:
-        faults.append("the file names no machines; list them under nodes")
+        faults.append("the host list has no machines; list them under nodes")
     if not voters:
-        faults.append("the file names no voters; list one, three or five of the nodes under voters")
+        faults.append("the host list has no voters; list one, three or five of the nodes under voters")
     if len(entries) > HOSTS_MAX:
-        faults.append(f"{len(entries)} machines, at most {HOSTS_MAX}")
+        faults.append(f"the host list has {len(entries)} machines; the limit is {HOSTS_MAX}")
     seen: dict[str, str] = {}
     for name, entry in entries.items():
         for address in filter(None, (entry.public_address, entry.public_swim_address)):
@@ -140,8 +142,8 @@ def _contradictions(entries: Mapping[str, NodeEntry], voters: Mapping[str, str])
 
 def _unmapped_swim(entries: Mapping[str, NodeEntry]) -> list[str]:
     return [
-        f"{name} has a public_port and no public_swim_port, so the others cannot reach its SWIM port; have the "
-        "provider map that port for UDP and TCP and name it, or set membership.mode to http"
+        f"{name} has a public_port and no public_swim_port, so other nodes cannot reach its SWIM port; have the "
+        "provider map that port for UDP and TCP and set public_swim_port, or set membership.mode to http"
         for name, entry in entries.items()
         if entry.public_port not in (None, entry.api_port) and entry.public_swim_port is None
     ]
@@ -212,7 +214,7 @@ def node_file(
     elif tls:
         content["tls"] = dict(tls)
     if join:
-        # As a configured voter it would try to bootstrap a new cluster.
+        # A node that is listed in cluster.voters would try to bootstrap a new cluster.
         node["roles"] = ["voter", *(["worker"] if has_worker(given) else [])]
         content["cluster"] = {"voters": {}, "join": list(join)}
     held = {"secret_file": secret_file, "token_file": token_file}

@@ -38,9 +38,9 @@ class Login:
     hostname: str
     port: int
     unused_keys: tuple[str, ...]
-    """Each key file that was named and cannot be used, with the reason."""
+    """The configured key files that cannot be used, each with the reason."""
     jumps: tuple[Login, ...] = ()
-    """The hosts of ``ProxyJump``, in the order in which they are entered."""
+    """The ``ProxyJump`` hosts, in connection order."""
 
     @property
     def address(self) -> str:
@@ -48,7 +48,7 @@ class Login:
 
 
 def resolve(host: Host, access: Access, scratch: Path) -> Login:
-    """The login for a host. ``scratch`` must exist until the connection is made. Blocks; raises HostFailed."""
+    """Return the login for a host. ``scratch`` must exist until the connection is made. Blocks; raises HostFailed."""
     entry = host.entry
     target = {"host": entry.host, "port": entry.ssh_port, "username": entry.user or access.user}
     return _resolve(target, entry.key_file, access, scratch, is_jump=False)
@@ -80,7 +80,7 @@ def _resolve(target: Mapping[str, Any], key_file: str | None, access: Access, sc
     usual = (found.config.get("UserKnownHostsFile") or [KNOWN_HOSTS]) if is_jump else []
     assert isinstance(usual, list)
     arguments["known_hosts"] = _read_known_hosts([access.known_hosts, *usual])
-    # asyncssh would enter these itself, and fail at the first key file that it cannot use.
+    # asyncssh would connect to the jump hosts itself, but it fails at the first key file that it cannot use.
     hops = found.tunnel.split(",") if isinstance(found.tunnel, str) and not is_jump else []
     jumps = tuple(_resolve(_hop(hop), None, access, scratch, is_jump=True) for hop in hops)
     return Login(arguments, found.host, found.port, tuple(unused), jumps)
@@ -100,7 +100,7 @@ def _hop(text: str) -> dict[str, Any]:
 
 
 def _read_known_hosts(paths: Iterable[str | Path]) -> asyncssh.SSHKnownHosts:
-    """The keys in those files that exist. As in OpenSSH, a damaged line is skipped. Raises HostFailed."""
+    """Load the known-hosts files that exist. As in OpenSSH, a malformed line is skipped. Raises HostFailed."""
     known = asyncssh.SSHKnownHosts()
     for path in paths:
         try:
@@ -121,7 +121,7 @@ def _parse(arguments: Mapping[str, Any]) -> asyncssh.SSHClientConnectionOptions:
 
 
 def _sort_keys(named: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
-    """The key files that can be read, those of them that can sign, and why each other one cannot."""
+    """Return the readable key files, the usable private keys among them, and a reason for each unusable file."""
     readable, private, unused = [], [], []
     for name in named:
         path = os.path.expanduser(name)
@@ -145,7 +145,9 @@ def _ask_openssh(arguments: Mapping[str, Any], scratch: Path, timeout_s: float, 
     """
     ssh = shutil.which("ssh")
     if ssh is None:
-        raise HostFailed(Kind.SSH_CONFIG, f"{fault}; correct it, or install OpenSSH's ssh, which reads more forms")
+        raise HostFailed(
+            Kind.SSH_CONFIG, f"{fault}; correct it, or install OpenSSH's ssh, which accepts more config syntax"
+        )
     base = [ssh, "-F", str(CONFIG.expanduser())]
     flags = [f"{flag}{arguments[name]}" for flag, name in (("-p", "port"), ("-l", "username")) if name in arguments]
     try:
@@ -154,7 +156,7 @@ def _ask_openssh(arguments: Mapping[str, Any], scratch: Path, timeout_s: float, 
             errors="replace", timeout=timeout_s, check=False,
         )  # fmt: skip
     except subprocess.TimeoutExpired:
-        raise HostFailed(Kind.SSH_CONFIG, f"{fault}; ssh -G did not read it within {timeout_s:g} s") from None
+        raise HostFailed(Kind.SSH_CONFIG, f"{fault}; ssh -G did not parse the file within {timeout_s:g} s") from None
     if done.returncode:
         message = "; ".join(done.stderr.strip().splitlines())
         raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {message}; correct it")

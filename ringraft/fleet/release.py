@@ -83,7 +83,7 @@ async def make_release(source: Source, workspace: Path) -> Release:
         if source.ships_wheels:
             await _download(await _locked_pip(bundled, workspace), locks / "run.txt", bundled)
     if not list(bundled.glob("pip-*.whl")):
-        raise CannotBuild(f"there is no wheel of pip among {source.wheels}; add the one that build.txt names")
+        raise CannotBuild(f"there is no wheel of pip in {source.wheels}; add the version that build.txt pins")
     bundle = workspace / f"{version}-{content[:12]}.tar"
     await asyncio.to_thread(_pack, bundled, bundle)
     return Release(
@@ -111,7 +111,7 @@ def wheel_version(wheel: Path) -> str:
         raise CannotBuild(f"{wheel} is not a ringraft wheel: {error}") from None
     found = re.search(r'^__version__ = "([^"]+)"$', text, re.MULTILINE)
     if found is None:
-        raise CannotBuild(f"{wheel} has no version")
+        raise CannotBuild(f"{wheel} has no __version__ in ringraft/__init__.py")
     return found.group(1)
 
 
@@ -136,14 +136,14 @@ async def _build(source: Source, workspace: Path) -> Path:
 
 
 async def _download(pip: list[str], lock: Path, target: Path) -> None:
-    """Download a lock's packages for this Python, verifying their hashes."""
+    """Download the packages of a lock file for this Python, verifying their hashes."""
     command = [*pip, "download", *QUIETLY, "--require-hashes", "--no-deps", "--no-build-isolation"]
     command += ["--no-binary", "pysyncobj", "--dest", str(target), "--requirement", str(lock)]
     await _run(command, DOWNLOAD_S)
 
 
 async def _locked_pip(bundled: Path, workspace: Path) -> list[str]:
-    """Return the pip command of the build lock, with its setuptools, as a host has them.
+    """Return a pip command that uses the pip and setuptools versions pinned in ``build.txt``, as the hosts do.
 
     pip prepares the source package pysyncobj while downloading it, which this environment's tools may be unable to do.
     """
@@ -165,7 +165,7 @@ def _make_tools(bundled: Path, directory: Path) -> None:
 def _take_wheels(directory: Path, target: Path) -> None:
     found = [path for path in directory.iterdir() if path.name.endswith((".whl", ".tar.gz"))]
     if not found:
-        raise CannotBuild(f"{directory} holds no wheels")
+        raise CannotBuild(f"{directory} contains no wheels")
     for path in found:
         (target / path.name).write_bytes(path.read_bytes())
 
@@ -175,7 +175,7 @@ def _pack(directory: Path, bundle: Path) -> None:
         for path in sorted(directory.iterdir()):
             archive.add(path, path.name)
     if bundle.stat().st_size > BUNDLE_BYTES_MAX:
-        raise CannotBuild(f"the release has {bundle.stat().st_size} bytes, at most {BUNDLE_BYTES_MAX}")
+        raise CannotBuild(f"the release has {bundle.stat().st_size} bytes; the limit is {BUNDLE_BYTES_MAX}")
 
 
 def sha256_of(path: Path) -> str:
@@ -191,7 +191,7 @@ async def _run(command: list[str], timeout_s: float, cwd: Path | None = None) ->
             stderr=asyncio.subprocess.STDOUT,
         )  # fmt: skip
     except FileNotFoundError:
-        raise CannotBuild(f"there is no {command[0]} on this machine") from None
+        raise CannotBuild(f"the command {command[0]} was not found on this machine") from None
     try:
         async with asyncio.timeout(timeout_s):
             said, _ = await process.communicate()

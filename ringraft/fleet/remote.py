@@ -1,4 +1,4 @@
-"""The interface to a connected machine and the ways it fails. ``ssh`` implements it and needs the extra ``fleet``."""
+"""The interface to a connected host, and its kinds of failure. The ``ssh`` module implements the interface."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Remote(Protocol):
         ...
 
     async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
-        """Run a verb of the on-host program and return its response. Raises HostFailed."""
+        """Run a subcommand of the on-host program and return its response. Raises HostFailed."""
         ...
 
     async def put(self, source: Path, target: str) -> None:

@@ -85,7 +85,7 @@ def obstacle(view: View, voter: str) -> str | None:
         return None
     missing = sorted(set(view.voters) - set(left) - {voter})
     return (
-        f"{needed} of {len(view.voters)} voters must stay, and without {voter} only {len(left)} would; "
+        f"{needed} of {len(view.voters)} voters must stay up, but stopping {voter} would leave {len(left)}; "
         f"{', '.join(missing) or 'the others'} {'is' if len(missing) == 1 else 'are'} down or behind"
     )
 

@@ -31,7 +31,7 @@ NOTE_BYTES_MAX: Final = 4096
 
 
 class NotSigned(Exception):
-    """A release or key is invalid. The message gives the reason."""
+    """A release's signature is missing or invalid, or a signing key is invalid. The message gives the reason."""
 
 
 def make_key() -> tuple[bytes, bytes]:

@@ -43,11 +43,10 @@ FRAMED = (
     "mark() {{ printf %s%s%s. {0} {1} $1; printf %s%s%s. {0} {1} $1 >&2; }}; "
     "mark 0; ({script}); code=$?; mark $code; exit $code"
 )
-"""Puts a marker before and after a script's output, to tell it from what the login shell's own files print.
+"""Prints a marker before and after a script's output, to separate it from the output of shell start-up files.
 
-The second marker has the exit code and ends the call: a process that those files started may keep the session open.
-
-The marker is written in two halves, so that a shell which echoes its commands does not print it.
+The second marker has the exit code and ends the call, because a process started by those files may keep the session
+open. The marker is written in two halves, so that a shell which echoes its commands does not print it.
 """
 MAIN = "import sys\nfrom ringraft.fleet.onhost.verbs import main\nsys.exit(main())\n"
 
@@ -85,25 +84,28 @@ async def _log_in(
     login: Login, access: Access, tunnel: asyncssh.SSHClientConnection | None
 ) -> asyncssh.SSHClientConnection:
     how_to_know = (
-        f"ask its provider for the fingerprint, compare, and add it: "
+        f"verify the host's key fingerprint with your provider, then add the key: "
         f"ssh-keyscan -p {login.port} {login.hostname} >> {access.known_hosts}"
     )
     if not access.known_hosts.is_file():
-        raise HostFailed(Kind.HOST_KEY, f"there is no {access.known_hosts}; {how_to_know}")
+        raise HostFailed(Kind.HOST_KEY, f"the known-hosts file {access.known_hosts} does not exist; {how_to_know}")
     try:
         async with asyncio.timeout(access.connect_s):
             return await asyncssh.connect(**login.arguments, tunnel=tunnel or ())
     except asyncssh.HostKeyNotVerifiable as error:
-        said = f"its host key is not the one in {access.known_hosts} ({error.reason}); {how_to_know}"
+        said = f"the host key does not match any key in {access.known_hosts} ({error.reason}); {how_to_know}"
         raise HostFailed(Kind.HOST_KEY, said) from None
     except asyncssh.PermissionDenied as error:
         unused = f"; key files not used: {', '.join(login.unused_keys)}" if login.unused_keys else ""
         said = f"login refused: {error.reason}{unused}; check user and key_file, or User and IdentityFile in {CONFIG}"
         raise HostFailed(Kind.DENIED, said) from None
     except ConnectionRefusedError:
-        raise HostFailed(Kind.REFUSED, f"nothing listens at {login.address}; port is the SSH port") from None
+        raise HostFailed(
+            Kind.REFUSED,
+            f"{login.address} refused the connection; check that sshd runs and that the host's port is the SSH port",
+        ) from None
     except TimeoutError:
-        raise HostFailed(Kind.TIMEOUT, f"{login.address} gave no answer within {access.connect_s:g} s") from None
+        raise HostFailed(Kind.TIMEOUT, f"{login.address} did not respond within {access.connect_s:g} s") from None
     except OSError as error:
         if error.filename is not None:
             said = f"{error.filename}: {error.strerror}; correct the line of {CONFIG} that names it"
@@ -166,7 +168,7 @@ class SshHost:
         await self._copy(text, len(text), self._program, self._access.connect_s)
 
     async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
-        """Run a verb of the on-host program and return its response. Raises HostFailed."""
+        """Run a subcommand of the on-host program and return its response. Raises HostFailed."""
         sent = json.dumps({"prefix": self._access.prefix, **asked}).encode()
         script = 'exec "$1" -I "$2" "$3" "$SSH_CONNECTION"'
         code, said, errors = await self._run(script, (self._python, self._program, verb), sent, timeout_s)
@@ -213,7 +215,9 @@ class SshHost:
                     said, errors = await asyncio.gather(_read(process.stdout, marker), _read(process.stderr, marker))
                     code = int(said[3]) if len(said) > 3 else (await process.wait()).exit_status
         except TimeoutError:
-            raise HostFailed(Kind.TIMEOUT, f"{self._ssh_address} did not finish within {timeout_s:.0f} s") from None
+            raise HostFailed(
+                Kind.TIMEOUT, f"the command on {self._ssh_address} did not finish within {timeout_s:.0f} s"
+            ) from None
         except (asyncssh.Error, OSError) as error:
             raise HostFailed(Kind.UNREACHABLE, f"the connection to {self._ssh_address} broke: {error}") from None
         if len(said) == 1:
@@ -227,7 +231,10 @@ class SshHost:
 
 
 async def _read(stream: asyncssh.SSHReader[bytes], marker: re.Pattern[bytes]) -> list[bytes]:
-    """A stream up to its second marker or its end, split at the markers: noise, 0, output, exit code, noise."""
+    """Read until the second marker or the end of the stream.
+
+    Return the data split at the markers: shell noise, ``0``, the script's output, its exit code, and more shell noise.
+    """
     data = b""
     while len(parts := marker.split(data)) <= 3 and (chunk := await stream.read(READ_BYTES)):
         data += chunk
@@ -239,5 +246,5 @@ def _tail(output: bytes) -> str:
 
 
 def _last_line(output: bytes) -> str:
-    """The answer of a script. A wrapper around the host's Python may print lines before it."""
+    """Return a script's last line of output. A wrapper around the host's Python may print other lines first."""
     return output.decode("utf-8", "replace").strip().rpartition("\n")[2]

@@ -94,7 +94,7 @@ async def ask(pool: HostPool, host: Host, method: str, path: str, body: Any = No
 
 
 async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
-    """``/status`` of each host whose node answers."""
+    """Return the ``/status`` of each host whose node responds, by host name."""
 
     async def look(host: Host) -> Result:
         return Result(host.name, "", facts={"status": await ask(pool, host, "GET", "/status")})
@@ -132,22 +132,23 @@ def differences(hosts: Sequence[Host], told: Mapping[str, Mapping[str, Any]]) ->
     if not leaders:
         found.append("there is no leader" if told else "no node answers")
     if len(leaders) > 1:
-        found.append(f"nodes name different leaders: {', '.join(sorted(leaders))}")
+        found.append(f"nodes report different leaders: {', '.join(sorted(leaders))}")
     if len(clusters) > 1:
         found.append(f"nodes belong to different clusters: {', '.join(sorted(clusters))}")
     # Prefer the leader's answer, since a follower may be behind.
     knowing = [status for status in told.values() if status.get("is_leader")] or told.values()
     voting = {row["node_id"] for status in knowing for row in status.get("voters", ())}
     if voting:
-        found += [f"{name} is listed as a voter and does not vote" for name in sorted(voters - voting)]
+        found += [f"{name} is a voter in the host list, but not in the cluster" for name in sorted(voters - voting)]
         found += [
-            f"{name} votes and is not listed as a voter; if it is gone for good: ringraft node members remove {name}"
+            f"{name} is a voter in the cluster, but not in the host list; "
+            f"if it is gone for good, run: ringraft node members remove {name}"
             for name in sorted(voting - voters)
         ]
     known = {
         name for status in told.values() for name, peer in status.get("peers", {}).items() if peer["state"] == "alive"
     }
-    found += [f"{name} is in the cluster and not in the list" for name in sorted(known - listed - voting)]
+    found += [f"{name} is in the cluster, but not in the host list" for name in sorted(known - listed - voting)]
     silent = listed - known - set(told)
-    found += [f"{name} is in the list, but sends the cluster no heartbeats" for name in sorted(silent) if told]
+    found += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if told]
     return found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
 
 STOP_S = 90
-"""Longer than ``worker.drain_s`` plus a leadership transfer."""
+"""systemd's stop timeout. It is longer than ``worker.drain_s`` plus a leadership transfer."""
 
 HARDENING = """\
 DynamicUser=yes
@@ -40,7 +40,7 @@ SystemCallFilter=~@privileged @resources
 ProcSubset=all
 OOMScoreAdjust=-500
 """
-"""A worker's programs use GPUs, compile code while they run, and get priorities and limits.
+"""Extra hardening for a voter that runs no work. A worker's programs need GPUs, JIT compilation, priorities and limits.
 
 ``ProtectClock`` implies a list of allowed devices up to systemd 252, which denies ``/dev/nvidia*``. ``@privileged``
 includes ``setresuid``, without which GNU make starts no command. A worker has no capabilities and only the calls of

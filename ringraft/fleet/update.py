@@ -61,7 +61,9 @@ class Update:
     pace: Pace
     holder: str
     stays: bool = False
-    """Without a release: restart each node on its current release, and do not roll back to the previous one."""
+    """If there is no new release: True restarts each node on its current release, and False rolls back to the previous
+    one.
+    """
     targets: dict[str, str] = field(default_factory=dict)
     """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
@@ -75,7 +77,7 @@ class Update:
 
     @property
     def lock_ttl_s(self) -> float:
-        """The lock's lifetime, which must exceed the longest wave. The lock is renewed before each wave.
+        """The TTL of the update lock. It is renewed before each wave of restarts, so it must exceed the longest wave.
 
         A wave may stop and start a node twice, and waits for the voters before and after.
         """
@@ -93,12 +95,13 @@ class Update:
             due = [host for host in self.hosts if self._is_due(host)]
             for host in self.hosts:
                 if host not in due:
-                    self._note(Result(host.name, self.results[host.name].detail or "left out"))
+                    self._note(Result(host.name, self.results[host.name].detail or "skipped"))
             if due:
                 await self._restart_all(due)
         elif self.pace.restarts:
             self._leave(
-                [host for host in self.hosts if self.results[host.name].is_ok], "not restarted: not all are ready"
+                [host for host in self.hosts if self.results[host.name].is_ok],
+                "not restarted: the installation failed on another host",
             )
         return [self.results[host.name] for host in self.hosts]
 
@@ -111,7 +114,7 @@ class Update:
         elif seen["previous"] is not None:
             target = seen["previous"]
         else:
-            raise HostFailed(Kind.FAILED, "there is no earlier release to go back to")
+            raise HostFailed(Kind.FAILED, "this host has no previous release to roll back to")
         self.targets[host.name] = target
         self._seen[host.name] = seen
         runs = seen["pid"] is not None and seen["current"] == target and not self.stays
@@ -145,7 +148,7 @@ class Update:
             left = left[1:]
         finally:
             await self._unlock()
-        self._leave(left, "not restarted: stopped at the first failure")
+        self._leave(left, "not restarted: the update stopped at the first failure")
 
     async def _restart(self, wave: Wave) -> None:
         """Restart the hosts of one wave and record their results."""
@@ -168,7 +171,7 @@ class Update:
             if reason is None and (seen.leader_id != voter.name or len(seen.voters) == 1):
                 return
             if reason is None and transfers == TRANSFERS_MAX:
-                reason = "leadership keeps returning to it; does it have the highest priority?"
+                reason = "leadership keeps returning to this voter; check whether it has the highest node.priority"
             if reason is None:
                 reason = await self._transfer_leadership(voter, seen)
                 transfers += 1
@@ -185,7 +188,7 @@ class Update:
         try:
             await ask(self.pool, leader, "POST", "/election/transfer", {"to": to}, timeout_s=TRANSFER_S)
         except HostFailed as failure:
-            return f"it is the leader, and the leadership transfer failed: {failure.detail}"
+            return f"this voter is the leader, and the leadership transfer failed: {failure.detail}"
         return None
 
     async def _replace(self, host: Host) -> Result:
@@ -214,7 +217,7 @@ class Update:
             self.pool.report(host.name, f"older releases were not removed: {failure.detail}")
         self.pool.report(host.name, f"runs {target}")
         return Result(
-            host.name, f"runs {target}, " + ("restarted" if earlier == target else f"before {earlier or 'nothing'}")
+            host.name, f"runs {target}, " + ("restarted" if earlier == target else f"previously {earlier or 'none'}")
         )
 
     async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
@@ -269,13 +272,13 @@ class Update:
 
     async def _ask_any(self, path: str, body: dict[str, Any]) -> Any:
         """Send a request to the first voter that answers. Any voter forwards it to the leader."""
-        failure = HostFailed(Kind.FAILED, "no voter is listed")
+        failure = HostFailed(Kind.FAILED, "the host list has no voter")
         for voter in self.voters:
             try:
                 return await ask(self.pool, voter, "POST", path, {"name": LOCK, "holder": self.holder, **body})
             except HostFailed as error:
                 failure = error
-        raise HostFailed(Kind.QUORUM, f"the update lock ({LOCK}): {failure.detail}")
+        raise HostFailed(Kind.QUORUM, f"the request for the update lock ({LOCK}) failed: {failure.detail}")
 
     def _note(self, result: Result) -> None:
         known = self.results.get(result.name, Result(result.name, ""))

@@ -40,7 +40,7 @@ QUICK_S: Final = 0.2
 
 MEDIUM_NODES: Final = 10
 MEDIUM_FACTOR: Final = 2
-"""From this many nodes on the interval is doubled: 30 s become 60 s."""
+"""With ``MEDIUM_NODES`` or more nodes, the gossip interval is multiplied by this factor."""
 
 JITTER: Final = 0.2
 """Intervals vary by this share, so that nodes started together do not stay in step."""
@@ -59,7 +59,7 @@ class Send:
 
 @dataclass(slots=True)
 class StoredEntry:
-    """A stored entry."""
+    """One node's gossip entry as stored here, with its timestamps and size."""
 
     entry: Entry
     made_s: float
@@ -83,7 +83,7 @@ class Counters:
     sent: int = 0
     received: int = 0
     learned: int = 0
-    """Entries that were new here."""
+    """The number of received entries that were newer than the local copy."""
     repairs: int = 0
     """Entries that rumours missed and anti-entropy repaired."""
     refused: int = 0
@@ -139,7 +139,7 @@ class Gossip:
         return sorted(node_id for node_id, held in self._held.items() if has(held.entry.content))
 
     def peers(self, now_s: float) -> list[dict[str, Any]]:
-        """The rows of ``/gossip/peers``."""
+        """Return the rows of ``/gossip/peers``."""
         return [
             {
                 "node_id": node_id,
@@ -210,7 +210,10 @@ class Gossip:
         return sends
 
     def receive(self, message: Message, now_s: float, *, relays: bool = True) -> Message:
-        """Process a message and return the response. ``relays``: the sender may pass on other nodes' entries."""
+        """Process a message and return the response.
+
+        If ``relays`` is True, the sender may forward other nodes' entries.
+        """
         self.figures.received += 1
         self._take(message.entries, now_s, only=None if relays else message.sender)
         if message.summary is not None:
@@ -242,7 +245,7 @@ class Gossip:
         return [Send(peer, following)]
 
     def failed(self, peer: str) -> None:
-        """``peer`` did not answer."""
+        """Record that ``peer`` did not respond."""
         self._awaited.pop(peer, None)
 
     def summary(self) -> str:

@@ -28,7 +28,7 @@ ASKS_MAX: Final = 64
 REACHABLE: Final = (MemberState.ALIVE, MemberState.SUSPECT)
 
 SavedPeers = Mapping[str, Mapping[str, Any]]
-"""By node id: its ``addresses``, working one first, and whether it ``votes``."""
+"""The saved peers by node id. Each has ``addresses`` (the working one first) and ``votes`` (True for a voter)."""
 
 
 class NoResponse(Exception):
@@ -66,7 +66,7 @@ class Gossiper:
     ) -> None:
         """``voters`` returns the voters' addresses, and ``own_state`` returns this node's state.
 
-        ``is_guest`` is True if this node may gossip only with voters.
+        ``is_guest`` is True if this node has a token instead of the cluster secret, and so may gossip only with voters.
         """
         self._core = core
         self._transport = transport
@@ -142,7 +142,10 @@ class Gossiper:
         }
 
     def receive(self, message: Message, *, relays: bool) -> dict[str, Any]:
-        """Process a peer's message and return the JSON response. ``relays``: the peer may pass on others' entries."""
+        """Process a peer's message and return the JSON response.
+
+        If ``relays``, the peer may forward other nodes' entries.
+        """
         self._bytes_received += len(dump(message))
         answer = self._core.receive(message, self._clock.monotonic_s(), relays=relays)
         self._bytes_sent += len(dump(answer))
@@ -153,7 +156,7 @@ class Gossiper:
         return answer.fields()
 
     def peers(self) -> list[dict[str, Any]]:
-        """The rows of ``/gossip/peers``."""
+        """Return the rows of ``/gossip/peers``."""
         return self._core.peers(self._clock.monotonic_s())
 
     def content(self, node_id: str) -> Mapping[str, Any]:
@@ -177,7 +180,7 @@ class Gossiper:
         return list(newest.values())
 
     def status(self) -> dict[str, Any]:
-        """For ``/status``."""
+        """Return the gossip section of ``/status``."""
         core = self._core
         return {
             "mode": "push-pull",
@@ -189,7 +192,7 @@ class Gossiper:
         }
 
     def figures(self) -> dict[str, float]:
-        """Counts since the start, and the age of the oldest entry in seconds."""
+        """Return the counters since this node started, and the age of the oldest entry in seconds."""
         found = self._core.figures
         return {
             "messages_sent": found.sent,
@@ -217,7 +220,7 @@ class Gossiper:
     # Internals.
 
     def _to_ask(self, now_s: float) -> list[str]:
-        """Peers whose circuits are closed, or that are due for a probe."""
+        """Return the peers that may be contacted now: their circuit breaker is closed or due for a probe."""
         return [
             node_id
             for node_id, address in self._askable.items()

@@ -35,7 +35,7 @@ NODES_MAX: Final = 4096
 ENTRY_BYTES_MAX: Final = 16 * 1024
 """Maximum size of one node's entry, which every other node stores."""
 SEQUENCE_MAX: Final = 2**52
-"""Low enough that an owner can always publish above a forged version."""
+"""Maximum sequence number. It is low enough that a node can always publish a version above a forged one."""
 ADDRESSES_MAX: Final = 8
 FILES_MAX: Final = 128
 MODELS_MAX: Final = 64
@@ -49,15 +49,15 @@ SHA256: Final = re.compile("^[0-9a-f]{64}$")
 FIGURE = Either((Nullable(Number(-INTEGER_MAX)), String(TEXT_MAX), Boolean()), "a number, a string, a boolean or null")
 CONTENT: Mapping[str, Field] = {
     "resources": Field(Map(FIGURE, RESOURCES_MAX), "The machine's load."),
-    "gpus": Field(Array(Map(FIGURE, RESOURCES_MAX), GPUS_MAX), "Its GPUs and their load."),
-    "addresses": Field(Array(String(TEXT_MAX, 3), ADDRESSES_MAX), "Its advertised host:port addresses."),
+    "gpus": Field(Array(Map(FIGURE, RESOURCES_MAX), GPUS_MAX), "The machine's GPUs and their load."),
+    "addresses": Field(Array(String(TEXT_MAX, 3), ADDRESSES_MAX), "The node's advertised host:port addresses."),
     "files": Field(
         Map(Integer(), FILES_MAX, String(64, 64, SHA256.pattern, "a SHA-256 in hexadecimal")),
-        "Sizes of the files that it holds, by SHA-256.",
+        "Sizes of the files that the node holds, by SHA-256.",
     ),
     "models": Field(
         Map(String(TEXT_MAX), MODELS_MAX, ID),
-        "The promoted model that it holds for each config: the promotion's number and the SHA-256.",
+        "The promoted model that the node holds for each config: the promotion's number and the SHA-256.",
     ),
     "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Measured items per hour and slot, by work type."),
 }
@@ -70,7 +70,7 @@ ENTRY = Object(
         "node_id": Field(NODE_ID, required=True),
         "incarnation": Field(Integer(1), required=True),
         "sequence": Field(Integer(1, SEQUENCE_MAX), required=True),
-        "age_s": Field(Number(0, AGE_S_MAX), "Seconds since its owner published it.", required=True),
+        "age_s": Field(Number(0, AGE_S_MAX), "Seconds since the node published this entry.", required=True),
         **CONTENT,
     }
 )
@@ -82,7 +82,7 @@ MESSAGE = Object(
         "incarnation": Field(Integer(1), required=True),
         "summary": Field(Nullable(String(32)), "A hash of all versions that the sender holds."),
         "versions": Field(Map(VERSION, NODES_MAX, NODE_ID), "[incarnation, sequence] by node."),
-        "complete": Field(Boolean(), "These are all versions that the sender holds."),
+        "complete": Field(Boolean(), "True if `versions` lists all versions that the sender holds."),
         "want": Field(Array(NODE_ID, NODES_MAX), "The nodes whose entries the sender lacks."),
         "entries": Field(Array(ENTRY, NODES_MAX)),
     }
@@ -129,12 +129,12 @@ class Entry:
     node_id: str
     version: Version
     content: Mapping[str, Any]
-    """Members of ``CONTENT``."""
+    """The published fields. ``CONTENT`` lists the possible ones."""
     age_s: float = 0.0
     """Time since the owner published the entry, excluding transit. A duration needs no synchronised clocks."""
 
     def fields(self) -> dict[str, Any]:
-        """As JSON."""
+        """Return the entry as a JSON object."""
         incarnation, sequence = self.version
         return {
             "node_id": self.node_id,
@@ -147,7 +147,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message or answer."""
+    """A gossip request or response."""
 
     sender: str
     incarnation: int

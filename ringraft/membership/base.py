@@ -32,16 +32,16 @@ class Member:
     addresses: tuple[str, ...]
     roles: tuple[str, ...]
     last_seen_s: float | None
-    """Seconds since its last report, or None."""
+    """Seconds since the node's last report, or None if it never reported."""
     resources: Mapping[str, Any] = field(default_factory=dict)
     gpus: tuple[Any, ...] = ()
     version: str = ""
     relay: str = ""
     """The voter that relays requests to this node. Empty if the node accepts connections."""
     priority: int | None = None
-    """Its ``node.priority``, or None if it did not report one."""
+    """The node's ``node.priority`` setting, or None if it did not report one."""
     applied_index: int | None = None
-    """Its applied log index at its last report, or None."""
+    """The node's applied log index at its last report, or None."""
 
     @property
     def reachable_via(self) -> str:
@@ -49,7 +49,7 @@ class Member:
         return "relay" if self.relay else "direct"
 
     def view(self) -> dict[str, Any]:
-        """The form that ``/peers`` shows."""
+        """Return this member as a row of ``/peers``."""
         return {
             "node_id": self.node_id,
             "addresses": list(self.addresses),
@@ -78,13 +78,13 @@ class Report:
     gpus: tuple[Any, ...] = ()
     left: bool = False
     priority: int | None = None
-    """``node.priority``, so that every node orders the candidates alike."""
+    """The node's ``node.priority`` setting. It is shared so that all nodes rank leader candidates in the same order."""
     applied_index: int | None = None
-    """Its applied log index. None on a worker."""
+    """The node's applied log index. None on a worker."""
     swim: str = ""
-    """The ``host:port`` of its SWIM. Empty if SWIM does not run."""
+    """The node's SWIM address as ``host:port``. Empty if SWIM does not run."""
     relay: str = ""
-    """The voter that relays requests to it. Empty if it accepts connections."""
+    """The voter that relays requests to the node. Empty if the node accepts connections."""
 
     def with_load(self, load: Mapping[str, Any]) -> Report:
         """Return a copy with the current load. ``load`` has the resource figures and ``gpus``."""

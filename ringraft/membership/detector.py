@@ -20,7 +20,7 @@ class HeartbeatHistory(NamedTuple):
     first_s: float
     """Time of this incarnation's first report, on the local clock."""
     heard_s: float | None
-    """Time of its last report, or None."""
+    """Time of this incarnation's last report, or None."""
     by_silence: MemberState
     """The status according to heartbeats alone."""
 

@@ -36,7 +36,7 @@ from ringraft.membership.wire import (
 log = logging.getLogger(__name__)
 
 JUDGE_SHARE = 0.5
-"""Statuses are recomputed at this fraction of the heartbeat interval."""
+"""Node statuses are recomputed at this fraction of the heartbeat interval."""
 
 
 class Unreachable(Exception):
@@ -198,7 +198,7 @@ class VoterMembership:
     # Internals.
 
     def _refusal_by_log(self, report: Report, now_s: float) -> Refusal | None:
-        """Check a worker that is new to the table against the log, since the table is lost on restart."""
+        """Check an unknown worker's incarnation against the Raft log, because the member table is lost on restart."""
         if "voter" in report.roles or self._table.has_heard(report.node_id) or self._table.in_use(report, now_s):
             return None
         logged = self._registered(report.node_id)
@@ -234,7 +234,7 @@ class VoterMembership:
             "membership_mode": self._mode,
             "swim": own.swim,
             "holder": asdict(refusal.holder) if refusal and refusal.holder else None,
-            # A worker finds this report in the member list.
+            # Only voters get this report. A worker finds the same data in the member list.
             "report": report_fields(self._present(left=own.left)) if refusal is None and beat.view is None else None,
         }
 

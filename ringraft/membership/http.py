@@ -52,9 +52,11 @@ class HttpTransport:
             ) as answer:
                 self._book.succeeded(address, time.monotonic() - begun_s)
                 if answer.status != 200:
-                    raise Unreachable(f"{address} answered {answer.status}")
+                    raise Unreachable(f"{address} answered the heartbeat with HTTP {answer.status}")
                 if (answer.content_length or 0) > ANSWER_BYTES_MAX:
-                    raise Unreachable(f"{address} answered with {answer.content_length} bytes")
+                    raise Unreachable(
+                        f"{address} answered with {answer.content_length} bytes; the limit is {ANSWER_BYTES_MAX}"
+                    )
                 raw = bytearray()
                 async for piece in answer.content.iter_any():
                     raw += piece

@@ -12,20 +12,20 @@ from typing import Any, Final
 from ringraft.membership.base import Member, MemberState
 
 IDLE_PERCENT: Final = 5
-"""A GPU with less load than this is idle, even while an item holds it: a hung program must not look like work."""
+"""A GPU below this utilisation counts as idle even while an item holds it, so that a hung program is noticed."""
 WORK_IDS_MAX: Final = 8
-"""Items named for one GPU or machine."""
+"""Maximum number of work ids that are listed for one GPU or machine."""
 FIGURE_MAX: Final = 1e12
 MEASURES: Final = ("percent", "vram_gb", "vram_used_gb", "celsius", "errors", "idle_s")
 
 
 def is_idle(percent: float | None, *, is_held: bool) -> bool:
-    """Where the driver reports no load, as for a MIG slice, a GPU is idle when no item holds it."""
+    """Return True if a GPU is idle. Without a utilisation figure, as on a MIG slice, it is idle if no item holds it."""
     return not is_held if percent is None else percent < IDLE_PERCENT
 
 
 def figure(value: Any) -> float | None:
-    """The value if it is a plausible measurement."""
+    """Return ``value`` if it is a number in a plausible range, or else None."""
     return value if type(value) in (int, float) and 0 <= value < FIGURE_MAX else None
 
 
@@ -34,7 +34,7 @@ class GpuUse:
     index: int
     name: str
     measures: dict[str, float | None]
-    """The values of ``MEASURES``."""
+    """The GPU's reported value for each name in ``MEASURES``."""
     work_ids: list[str]
 
     @property
@@ -59,9 +59,9 @@ class Machine:
 
 
 def machines(members: Iterable[Member], leases: Mapping[str, Sized]) -> list[Machine]:
-    """``leases`` are the items held, by lower-case node id.
+    """Return one ``Machine`` per member. ``leases`` has each node's leased items, by lower-case node id.
 
-    Nodes that share a host report the same GPUs. Each GPU is listed once, at a running worker if there is one.
+    Nodes that share a host report the same GPUs. Each GPU is listed once, under a running worker if there is one.
     """
     found = [
         Machine(one, figure(one.resources.get("cost_per_hour")), len(leases.get(one.node_id.lower(), ())))

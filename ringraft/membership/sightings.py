@@ -31,13 +31,13 @@ class Sighting:
     report: Report
     state: MemberState
     since_s: float
-    """Time at which it entered this state."""
+    """Time at which the node entered this state."""
     suspected_s: float
     """Start of the last suspicion. Equal to ``since_s`` if there was none."""
 
 
 def member_name(node_id: str, incarnation: int) -> str:
-    """At most 64 bytes: a node id of 48, the separator, 15 digits."""
+    """Return a node's SWIM member name. It has at most 64 bytes: 48 for the node id, the separator, and 15 digits."""
     return f"{node_id}{SEPARATOR}{incarnation}"
 
 
@@ -57,13 +57,13 @@ def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
     """Convert a SWIM member to a report. Raises ForeignMember."""
     node_id, separator, digits = name.rpartition(SEPARATOR)
     if not separator or not node_id:
-        raise ForeignMember(f"the name {name!r} is not node{SEPARATOR}incarnation")
+        raise ForeignMember(f"the name {name!r} does not have the form node{SEPARATOR}incarnation")
     priority = meta.get("priority", "")
     for field, text in (("incarnation", digits), ("priority", priority or "0")):
         if not (text.isascii() and text.isdecimal() and len(text) <= INCARNATION_DIGITS_MAX):
             raise ForeignMember(f"{field} {text!r} is not a whole number")
     if meta.get("incarnation") != digits or not meta.get("data_id"):
-        raise ForeignMember(f"its metadata does not belong to {name!r}")
+        raise ForeignMember(f"the metadata of SWIM member {name!r} has another incarnation or no data_id")
     return Report(
         node_id=node_id,
         data_id=meta["data_id"],
@@ -120,7 +120,7 @@ class Sightings:
                 yield replace(sighting.report, left=sighting.state is MemberState.LEFT)
 
     def all(self) -> Mapping[str, Sighting]:
-        """By node id."""
+        """Return SWIM's view of every known node, by node id."""
         return self._by_id
 
     def forget_old(self, now_s: float) -> None:

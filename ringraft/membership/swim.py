@@ -36,7 +36,7 @@ KEY_BYTES = 32
 LEAVE_S = 2.0
 """Time allowed for the leave message to spread."""
 SETTLE_S = 0.5
-"""The library's thread outlives ``close`` briefly. A process that exits during that time may abort."""
+"""Delay after ``close``. The library's thread runs on briefly, and a process that exits in that time may abort."""
 SEEDS_PER_JOIN = 3
 SUSPICION_MULT = 3
 SUSPICION_MAX_MULT = 2
@@ -158,7 +158,7 @@ class Swim:
         await asyncio.sleep(SETTLE_S)
 
     def status(self) -> dict[str, Any]:
-        """For ``/swim/status``: name, address, timers and the library's counters."""
+        """Return the data of ``/swim/status``: name, address, timers and the library's counters."""
         if self._cluster is None:
             return {"name": self._name, "address": None, "counters": {}}
         return {
@@ -201,8 +201,8 @@ class Swim:
             raise SwimRefused(f"SWIM at membership.swim_bind {place.bind} cannot be set up: {fault}") from fault
         except OSError as fault:
             raise SwimRefused(
-                f"membership.swim_bind {place.bind} cannot be bound ({fault}); stop what listens there on UDP or TCP, "
-                "or choose another port"
+                f"membership.swim_bind {place.bind} cannot be bound ({fault}); "
+                "stop the process that uses this UDP or TCP port, or choose another port"
             ) from fault
         self._cluster = cluster
         return cluster
@@ -221,7 +221,7 @@ class Swim:
                 return self._resync(cluster)
             case kinship.NameConflict(member=member, other_addr=address):
                 self._warnings.log(
-                    log, member.name, "two nodes claim one name action=swim_name_conflict name=%s at=%s other=%s",
+                    log, member.name, "duplicate SWIM name action=swim_name_conflict name=%s at=%s other=%s",
                     member.name, member.addr, address,
                 )  # fmt: skip
                 return False

@@ -13,7 +13,7 @@ from ringraft.membership.base import Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 
 MEMBERS_MAX = 4096
-"""Nodes known at once; further ones are refused until silent ones are forgotten."""
+"""Maximum number of known nodes. Further nodes are refused until dead ones are forgotten."""
 
 FORGET_S = 3600.0
 """A dead or departed node that is not a voter is forgotten after this time."""
@@ -52,7 +52,10 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The reason why a report was refused. ``known_incarnation`` is the incarnation to exceed."""
+    """The reason why a node's report was refused.
+
+    A stale node must raise its incarnation above ``known_incarnation``.
+    """
 
     reason: str
     known_incarnation: int
@@ -119,7 +122,8 @@ class MemberTable:
             return self._install(report, at_s, None, now_s=now_s, relayed=relayed)
         if report.data_id != known.report.data_id and report.incarnation <= known.report.incarnation:
             if relayed and "voter" not in report.roles and at_s > known.at_s + self._timers.dead_s:
-                # Two workers started under one id at two voters, and the other voter's worker kept it.
+                # Two workers with the same id registered at different voters. The other voter's worker is still
+                # running, so it replaces the silent one here.
                 return self._install(report, at_s, known, now_s=now_s, relayed=True)
             return Refusal("stale_incarnation", known.report.incarnation)
         if report.incarnation < known.report.incarnation:
@@ -129,10 +133,10 @@ class MemberTable:
         return self._install(report, at_s, known, now_s=now_s, relayed=relayed)
 
     def in_use(self, report: Report, now_s: float) -> Refusal | None:
-        """The refusal for a report whose node id belongs to a running node with another data directory.
+        """Return a refusal if the report's node id belongs to a running node with another data directory.
 
-        A higher incarnation does not help a worker: a cloned one counts its own starts. Among voters the log decides
-        which directory counts.
+        A worker is refused even with a higher incarnation, because a cloned worker counts its own starts. A voter with
+        a higher incarnation is accepted, and the Raft log decides which data directory is valid.
         """
         own = self._own
         if report.node_id.lower() == own.node_id.lower():
@@ -153,7 +157,10 @@ class MemberTable:
         return node_id in self._heard
 
     def take_reports(self, now_s: float) -> list[MemberChange]:
-        """Take in the detector's own reports. For an incarnation that is already known, heartbeats have more detail."""
+        """Merge the reports that the failure detector received.
+
+        For a known incarnation, only a departure is merged, because heartbeats have more detail.
+        """
         changes = []
         for report in self.detector.reports():
             known = self._heard.get(report.node_id)

@@ -13,7 +13,7 @@ BEHIND_MAX = 4096
 
 
 class Watchers:
-    """Every watcher gets the changes from its first ``watch`` on."""
+    """The subscribers to membership changes. Each receives the changes that happen after it starts to watch."""
 
     def __init__(self) -> None:
         self._queues: list[tuple[deque[MemberChange], asyncio.Event]] = []

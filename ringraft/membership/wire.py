@@ -64,11 +64,11 @@ class Answer:
     founding_id: str | None
     """Distinguishes clusters with the same id. None before bootstrap, and from older voters."""
     holder: Holder | None = None
-    """With ``node_id_in_use``: the node that has the id. None from older voters."""
+    """If the reason is ``node_id_in_use``: the running node that has the id. None from older voters."""
 
 
 def report_fields(report: Report) -> dict[str, Any]:
-    """A report as JSON."""
+    """Return a node's report as a JSON object."""
     return {
         "node_id": report.node_id,
         "data_id": report.data_id,
@@ -89,7 +89,7 @@ def report_fields(report: Report) -> dict[str, Any]:
 def heartbeat_body(
     cluster_id: str | None, report: Report, view: str | None, heard: Sequence[tuple[Report, float]]
 ) -> dict[str, Any]:
-    """A heartbeat as JSON."""
+    """Return a heartbeat as a JSON object."""
     return {
         "cluster_id": cluster_id,
         **report_fields(report),
@@ -103,7 +103,7 @@ def parse_heartbeat(body: Mapping[str, Any]) -> Heartbeat:
     heard = []
     for other in _listed(body, "heard", HEARD_MAX):
         if not isinstance(other, Mapping):
-            raise BadHeartbeat("heard: each entry is an object")
+            raise BadHeartbeat("heard: each entry must be an object")
         heard.append((_report(other), _number(other, "age_s")))
     return Heartbeat(
         cluster_id=_text_or_none(body, "cluster_id"),
@@ -166,7 +166,7 @@ def member_fields(member: Member) -> dict[str, Any]:
 
 def _member(body: Any) -> Member:
     if not isinstance(body, Mapping):
-        raise BadHeartbeat("members: each entry is an object")
+        raise BadHeartbeat("members: each entry must be an object")
     state = _text(body, "state")
     if state not in STATES:
         raise BadHeartbeat(f"state: {state!r} is not one of {', '.join(sorted(STATES))}")
@@ -216,7 +216,7 @@ def _number(body: Mapping[str, Any], name: str) -> float:
 def _listed(body: Mapping[str, Any], name: str, count_max: int) -> list[Any]:
     value = body.get(name)
     if not isinstance(value, list) or len(value) > count_max:
-        raise BadHeartbeat(f"{name}: must be a list of at most {count_max}")
+        raise BadHeartbeat(f"{name}: must be a list of at most {count_max} entries")
     return value
 
 

@@ -77,7 +77,7 @@ class WorkerMembership:
         self._answer: Answer | None = None
         self._answered_s: float | None = None
         self._refusal: Answer | None = None
-        """The last voter's refusal, if it refused."""
+        """The response to the last heartbeat if it was a refusal, or else None."""
         self._members: dict[str, Member] = {}
         self._members_at_s = clock.monotonic_s()
         self._watchers = Watchers()
@@ -188,19 +188,22 @@ class WorkerMembership:
         if refusal is not None and refusal.reason == "foreign_cluster":
             theirs, ours = refusal.cluster_id, self._cluster_id
             if theirs == ours:
-                theirs, ours = f"{theirs} founded as {refusal.founding_id}", f"the one founded as {self._founding_id}"
+                theirs, ours = (
+                    f"{theirs} with bootstrap id {refusal.founding_id}",
+                    f"the one with bootstrap id {self._founding_id}",
+                )
             return (
-                f"foreign_cluster: {refusal.node_id} belongs to {theirs}, this data directory to {ours}; "
+                f"foreign_cluster: {refusal.node_id} belongs to {theirs}, but this data directory belongs to {ours}; "
                 "use a new --data-dir, or --join a voter of this directory's cluster"
             )
         if refusal is not None and refusal.holder is not None:
             return (
                 f"node_id_in_use: the node id {self._own.node_id} is in use by a running node at "
-                f"{refusal.holder.address}; give this machine its own with --node-id and an empty --data-dir, "
+                f"{refusal.holder.address}; give this machine its own id with --node-id and an empty --data-dir, "
                 "or stop that node first"
             )
         if refusal is not None:
-            return f"{refusal.reason}: {refusal.node_id} refuses this node"
+            return f"{refusal.reason}: {refusal.node_id} refused this node's heartbeat"
         silent_s = self.silent_s()
         is_heard = silent_s is not None and silent_s <= self._timers.dead_s
         return "the voters have no leader" if is_heard else "no voter answers"
@@ -285,8 +288,8 @@ class WorkerMembership:
         self._answered_s = self._clock.monotonic_s()
         self._target = _address(answer.leader_url) or target
         await self._learn(answer)
-        # The leader is the first to know every worker. A follower's acceptance counts only the second time, which means
-        # that the leader was unreachable.
+        # The leader learns of every worker first, so its acceptance is enough. A follower must accept twice, which
+        # happens only if the leader was unreachable in between.
         self._acceptances += 1
         if answer.leader_id in (None, answer.node_id) or self._acceptances > 1:
             self.admitted.set()
@@ -317,7 +320,10 @@ class WorkerMembership:
             self._own = replace(self._own, incarnation=incarnation)
 
     def _check_holder(self, holder: Holder) -> None:
-        """Give up if the id's holder reported after the first refusal. A silent holder may be a replaced machine."""
+        """Report a duplicate node id if the other node has sent a heartbeat since the first refusal.
+
+        If the other node stays silent, this machine may be its replacement, so this node keeps trying.
+        """
         now_s = self._clock.monotonic_s()
         if self._in_use_since_s is None:
             self._in_use_since_s = now_s
@@ -345,5 +351,5 @@ def _met(report: Report) -> Member:
 
 
 def _address(url: str | None) -> str | None:
-    """``host:port`` of a URL."""
+    """Return the ``host:port`` of a URL, or None."""
     return url.partition("://")[2].rstrip("/") or None if url else None

@@ -1,7 +1,8 @@
 """The address book: each address's circuit breaker and score, and the working address of each node.
 
-The book orders addresses and never forbids one. A breaker that refused requests would fail them just when a leader is
-back. Circuits are not gossiped, because one node's slow link would isolate a healthy peer for all.
+The book ranks addresses but never forbids one. A breaker that refused requests would fail them just when a leader has
+recovered. Circuit states are not gossiped, because one node's slow link would then cut everyone off from a healthy
+peer.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class _Known:
 
 
 class AddressBook:
-    """Callers report their attempts here by ``host:port``, and ask which address to try first."""
+    """Ranks ``host:port`` addresses by the outcome of earlier requests, which callers report."""
 
     def __init__(
         self, now_s: Callable[[], float], rng: random.Random | None = None, *, has_tailnet: bool = False
@@ -81,8 +82,8 @@ class AddressBook:
     def order(self, addresses: Iterable[str], *, first: str | None = None) -> list[str]:
         """Sort addresses: closed circuits first, then by score. Ties keep their order.
 
-        ``first`` leads regardless of its score, unless its circuit is open. A half-open address in first place uses up
-        its probe.
+        ``first`` is placed first regardless of its score, unless its circuit is open. If the first address has a
+        half-open circuit, this call reserves that circuit's single probe.
         """
         now_s = self._now_s()
         ranked = sorted(
@@ -99,7 +100,7 @@ class AddressBook:
         return known is None or known.breaker.admits(self._now_s())
 
     def would_admit(self, address: str) -> bool:
-        """Like ``admits``, but without using up the probe."""
+        """Return True if ``admits`` would, without reserving the single probe of a half-open circuit."""
         return not self._is_shut(address, self._now_s())
 
     def circuit(self, address: str) -> Circuit:
@@ -150,7 +151,7 @@ class AddressBook:
         return address if owner is None else self._groups[owner][0]
 
     def views(self) -> dict[str, Mapping[str, Any]]:
-        """For ``/status``: circuits that are not closed, by address."""
+        """Return the circuits that are not closed, by address, for ``/status``."""
         now_s = self._now_s()
         return {
             address: {"circuit": circuit.value, "score": round(known.reputation.score(now_s), 2)}

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 FAILURES_MAX: Final = 3
-"""Consecutive failures that open a circuit. One lost packet or one restart should not."""
+"""Consecutive failures that open a circuit. One lost packet or one restart is not enough."""
 
 OPEN_S: Final = 1.0
 OPEN_MAX_S: Final = 30.0
@@ -45,7 +45,7 @@ class Breaker:
         return Circuit.OPEN if now_s < self._until_s else Circuit.HALF_OPEN
 
     def would_admit(self, now_s: float) -> bool:
-        """Return True if an attempt should be made now, without using up the probe."""
+        """Return True if an attempt should be made now, without reserving the single probe of a half-open circuit."""
         circuit = self.circuit(now_s)
         return circuit is Circuit.CLOSED or (circuit is Circuit.HALF_OPEN and now_s >= self._probe_until_s)
 

@@ -8,7 +8,7 @@ NEUTRAL: Final = 0.5
 """The score of an unknown address, and the value that all scores decay to."""
 
 ALPHA: Final = 0.2
-"""Weight of the newest attempt: about the last ten count."""
+"""Weight of the newest attempt in the moving average. About the last ten attempts affect the score."""
 
 HALF_LIFE_S: Final = 300.0
 """Half-life of a score's distance from neutral."""
@@ -19,7 +19,7 @@ SLOW_LOSS: Final = 0.3
 
 
 class Reputation:
-    """An exponential mean over attempts that decays to neutral. Pure: the time is an argument."""
+    """An exponential moving average of request outcomes that decays to neutral. Pure: the time is an argument."""
 
     __slots__ = ("_at_s", "_score")
 
@@ -28,7 +28,7 @@ class Reputation:
         self._at_s = now_s
 
     def score(self, now_s: float) -> float:
-        """From 0 to 1, as of ``now_s``."""
+        """Return the score at ``now_s``, from 0 to 1."""
         kept: float = 0.5 ** (max(0.0, now_s - self._at_s) / HALF_LIFE_S)
         return NEUTRAL + (self._score - NEUTRAL) * kept
 

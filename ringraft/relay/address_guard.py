@@ -42,19 +42,19 @@ class AddressGuard:
         for ip in ips:
             if self.why_not(ip) is None:
                 return f"[{ip}]:{port}" if ip.version == 6 else f"{ip}:{port}"
-        raise AddressRefused(f"{address}: {self.why_not(ips[0]) if ips else 'the name has no address'}")
+        raise AddressRefused(f"{address}: {self.why_not(ips[0]) if ips else 'the host name resolves to no IP address'}")
 
     def why_not(self, ip: Ip) -> str | None:
         """Return the reason why ``ip`` is not allowed, or None if it is."""
         ip = (getattr(ip, "ipv4_mapped", None) or ip) if ip.version == 6 else ip
         if ip.is_unspecified or ip.is_multicast or ip.is_link_local or ip == ipaddress.ip_address("255.255.255.255"):
-            return f"{ip} cannot be a node's address"
+            return f"{ip} cannot be a node's address: it is a wildcard, multicast, broadcast or link-local address"
         if any(ip in network for network in self._networks if network.version == ip.version):
             return None
         if ip.is_loopback:
-            return None if self._is_local else f"{ip} is this machine itself"
+            return None if self._is_local else f"{ip} is a loopback address of this machine"
         if (ip.is_private or _is_tailnet(ip)) and not self._is_private:
-            return f"{ip} is in a private network, and this node is in none; add the network to relay.networks"
+            return f"{ip} is in a private network, but this node is not; add the network to relay.networks"
         return None
 
 

@@ -10,7 +10,7 @@ REQUEST_HEADERS: Final = (
     "Accept", "Content-Disposition", "Content-Type", "Content-Range", "Idempotency-Key", "If-Modified-Since",
     "If-None-Match", "If-Range", "Range", "X-Ringraft-Timeout",
 )  # fmt: skip
-"""Credentials are never passed on. The relay signs the caller's identity instead."""
+"""The request headers that are forwarded. Credentials are not: the relay signs the caller's identity instead."""
 
 ANSWER_HEADERS: Final = (
     "Accept-Ranges", "Allow", "Cache-Control", "Content-Disposition", "Content-Length", "Content-Range",

@@ -1,4 +1,4 @@
-"""A relay connection: runs a ``Mux`` over a WebSocket, with blocking reads and writes."""
+"""A relay connection: runs a ``Mux`` over a WebSocket, and offers awaitable reads and writes on its streams."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CLOSE_GOING_AWAY = 1001
 
 
 class Socket(Protocol):
-    """Either end of a WebSocket, as aiohttp has them."""
+    """The methods that aiohttp's client and server WebSockets have in common."""
 
     async def send_bytes(self, data: bytes) -> None: ...
 
@@ -43,7 +43,7 @@ class Stream:
         self._number = number
 
     async def head(self, *, within_s: float) -> Head:
-        """Wait for the peer's head. Raises Reset, StreamTimeout."""
+        """Wait for the peer's request or response head (start line and headers). Raises Reset, StreamTimeout."""
         end_s = _after(within_s)
         while (head := self._link.mux.head(self._number)) is None:
             await self._link.moved(end_s)
@@ -77,7 +77,7 @@ class Stream:
         return bytes(found)
 
     def answer(self, head: Head) -> None:
-        """Send the answer's head. Raises Reset, ValueError."""
+        """Send the response's status and headers. Raises Reset, ValueError."""
         self._link.mux.answer(self._number, head)
         self._link.wake()
 
@@ -129,7 +129,7 @@ class Link:
     def open(self, head: Head) -> Stream:
         """Start a request. Raises Full, ValueError, or Reset if the connection is closed."""
         if self._is_over:
-            raise Reset("the connection is gone")
+            raise Reset("the relay connection is closed")
         stream = Stream(self, self.mux.open(head))
         self.served += 1
         self.wake()
@@ -142,19 +142,19 @@ class Link:
     async def moved(self, end_s: float) -> None:
         """Wait for any activity on the connection. Raises StreamTimeout at ``end_s``, or Reset if it is closed."""
         if self._is_over:
-            raise Reset("the connection is gone")
+            raise Reset("the relay connection is closed")
         if self._moves is None or self._moves.done():
             self._moves = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout_at(end_s):
                 await asyncio.shield(self._moves)
         except TimeoutError:
-            raise StreamTimeout("the other end made no progress in time") from None
+            raise StreamTimeout("timed out waiting for the other end of the relay connection") from None
 
     async def run(self) -> str:
         """Send and receive frames until the connection ends. Return the reason."""
         sender = asyncio.create_task(self._send(), name="relay-sender")
-        reason = "it was closed here"
+        reason = "this node closed the relay connection"
         try:
             reason = await self._receive()
         finally:
@@ -178,7 +178,7 @@ class Link:
         while True:
             message = await self._socket.receive()
             if message.type is not WSMsgType.BINARY:
-                return f"the other end closed it ({message.extra or message.data or message.type.name})"
+                return f"the peer closed the relay connection ({message.extra or message.data or message.type.name})"
             try:
                 frame = parse(message.data)
                 number = self.mux.receive(frame)

@@ -29,7 +29,7 @@ class _Stream:
     """The peer's request head or response head."""
     incoming: deque[bytes] = field(default_factory=deque)
     owed: int = 0
-    """Bytes consumed here for which no credit has been sent yet."""
+    """Bytes that were read here, but not yet returned to the peer as flow-control credit."""
     open_window: int = WINDOW_BYTES
     """Bytes that the peer may still send."""
     is_peer_done: bool = False
@@ -64,22 +64,24 @@ class Mux:
 
     def open(self, head: Head) -> int:
         """Open a stream. Raises Full, or ValueError if the head is too large."""
-        assert self._opens, "only the end that was connected to opens streams"
+        assert self._opens, "only the end that accepted the connection may open streams"
         if len(self) >= self._streams_max:
             raise Full(f"{self._streams_max} requests are in flight on this connection")
         if not head_fits(head):
-            raise ValueError("the head of the request is too large to be relayed")
+            raise ValueError("the request's URL and headers are too large to be relayed")
         self._newest += 1
         self._streams[self._newest] = _Stream()
         self._urgent.append(Frame(self._newest, Kind.OPEN, head))
         return self._newest
 
     def answer(self, number: int, head: Head) -> None:
-        """Send the head of the answer, once. Raises Reset, and ValueError as ``open``."""
+        """Send the response's status and headers, once. Raises Reset, or ValueError if they are too large."""
         stream = self._usable(number)
-        assert not self._opens and not stream.has_answered, "an answer has one head"
+        assert not self._opens and not stream.has_answered, (
+            "only the serving end may send a response head, and only once"
+        )
         if not head_fits(head):
-            raise ValueError("the head of the answer is too large to be relayed")
+            raise ValueError("the response's headers are too large to be relayed")
         stream.has_answered = True
         self._urgent.append(Frame(number, Kind.HEAD, head))
 
@@ -91,7 +93,9 @@ class Mux:
     def put(self, number: int, data: bytes) -> None:
         """Queue at most ``CHUNK_BYTES`` for sending. Raises Reset."""
         stream = self._usable(number)
-        assert 0 < len(data) <= CHUNK_BYTES and not stream.wants_end, "bytes come in chunks, and before the end"
+        assert 0 < len(data) <= CHUNK_BYTES and not stream.wants_end, (
+            "data must be 1 to CHUNK_BYTES bytes, and the stream must not have ended"
+        )
         stream.outgoing.append(data)
         self._take_turn(number)
 
@@ -106,7 +110,7 @@ class Mux:
             self._urgent.append(Frame(number, Kind.RESET, reason[:200]))
 
     def head(self, number: int) -> Head | None:
-        """Return the peer's head, or None if it has not arrived. Raises Reset."""
+        """Return the peer's request or response head, or None if it has not arrived. Raises Reset."""
         return self._usable(number).head
 
     def take(self, number: int) -> bytes | None:
@@ -143,7 +147,7 @@ class Mux:
     # Frames.
 
     def next_frame(self) -> Frame | None:
-        """The frame to send next; None when there is nothing that may be sent."""
+        """Return the next frame to send, or None if no frame may be sent now."""
         if self._urgent:
             return self._urgent.popleft()
         for _ in range(len(self._turns)):
@@ -184,12 +188,12 @@ class Mux:
         match frame.kind:
             case Kind.HEAD:
                 if not self._opens or stream.head is not None:
-                    raise BadFrame(f"stream {number} has a second head")
+                    raise BadFrame(f"stream {number} sent an unexpected response head")
                 stream.head = frame.body
             case Kind.DATA:
                 stream.open_window -= len(frame.body)
                 if stream.open_window < 0 or stream.is_peer_done or stream.head is None:
-                    raise BadFrame(f"stream {number} sent data outside its window")
+                    raise BadFrame(f"stream {number} sent data outside its flow-control window")
                 stream.incoming.append(frame.body)
             case Kind.END:
                 if stream.is_peer_done or stream.head is None:
@@ -198,7 +202,7 @@ class Mux:
             case Kind.CREDIT:
                 stream.credit += frame.body
                 if stream.credit > WINDOW_BYTES:
-                    raise BadFrame(f"stream {number} has more credit than its window")
+                    raise BadFrame(f"stream {number} granted more credit than its flow-control window")
                 self._take_turn(number)
             case Kind.RESET:
                 stream.fault = frame.body

@@ -38,7 +38,10 @@ class TunnelRegistry:
         """Raise Refused if a connection from this node would not be accepted."""
         known = self._held.get(node_id)
         if known is not None and known.incarnation > incarnation:
-            raise Refused("conflict", f"{node_id} is connected here in incarnation {known.incarnation}")
+            raise Refused(
+                "conflict",
+                f"{node_id} is already connected to this relay with the newer incarnation {known.incarnation}",
+            )
         if known is None and len(self._held) >= self._connections_max:
             raise Refused(
                 "rate_limited",
@@ -64,7 +67,7 @@ class TunnelRegistry:
         return held.link if held is not None and held.link.is_open else None
 
     def rows(self) -> list[Mapping[str, Any]]:
-        """For ``/relay/status``, by node id."""
+        """Return one row per connection for ``/relay/status``, sorted by node id."""
         now_s = time.monotonic()
         return [
             {

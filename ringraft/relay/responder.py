@@ -60,7 +60,7 @@ class Responder:
     async def _serve(self, stream: Stream) -> None:
         head = await stream.head(within_s=self._idle_s)
         if head["method"] not in METHODS:
-            raise ValueError(f"{head['method']} is not relayed")
+            raise ValueError(f"the method {head['method']} is not relayed")
         body = await stream.whole(self._body_bytes_max, within_s=self._idle_s)
         headers: dict[str, Any] = {**only(head["headers"], REQUEST_HEADERS), **self._sign_caller(head, body)}
         if "Content-Type" not in headers:
@@ -88,7 +88,7 @@ class Responder:
 async def ask(
     stream: Stream, body: bytes, *, idle_s: float, send: Callable[[Head], Any], take: Callable[[bytes], Any]
 ) -> None:
-    """Send a request's body and stream the response: ``send`` receives its head, and ``take`` its chunks.
+    """Send a request's body and stream the response: ``send`` receives the status and headers, and ``take`` each chunk.
 
     Both callbacks are awaited. Raises Reset, StreamTimeout.
     """

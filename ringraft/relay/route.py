@@ -7,7 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class NodeRoute:
-    """Send to ``node_id`` at ``url``, with the path prefix ``before``. The prefix is empty for a direct route."""
+    """Requests go to ``node_id`` at ``url``, with ``before`` as a path prefix.
+
+    The prefix is empty for a direct route.
+    """
 
     node_id: str
     url: str

@@ -35,7 +35,7 @@ STEADY_S: Final = 30.0
 
 
 class Via(StrEnum):
-    """How others reach this node, as far as it knows."""
+    """The way in which other nodes reach this node, as far as it knows."""
 
     UNKNOWN = "unknown"
     DIRECT = "direct"
@@ -56,7 +56,7 @@ class _Reachable(Exception):
 
 
 class Tunnel:
-    """The connection of this node, if it needs one."""
+    """Keeps a relay connection to a voter open while this node is not directly reachable."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Tunnel:
         self._fault: str | None = None
 
     def status(self) -> dict[str, Any]:
-        """For ``/relay/status``."""
+        """Return this node's tunnel state for ``/relay/status``."""
         return {
             "reachable_via": self._via.value,
             "holder": self._holder.node_id if self._holder is not None else None,

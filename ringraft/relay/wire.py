@@ -15,14 +15,14 @@ from typing import Any, Final
 import msgpack
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Body bytes per frame. A small response waits for at most this much of each large one."""
+"""Maximum body bytes per frame. A small response waits for at most one such chunk of each large response."""
 WINDOW_BYTES: Final = 4 * CHUNK_BYTES
 """Flow-control window per stream and direction."""
 HEADERS_MAX: Final = 64
 TEXT_MAX: Final = 8192
-"""Characters of a request's target, or of one header."""
+"""Maximum characters of a request's path and query, or of one header."""
 HEAD_BYTES_MAX: Final = 32 * 1024
-"""Maximum encoded size of a head."""
+"""Maximum encoded size of a request or response head (start line and headers)."""
 FRAME_BYTES_MAX: Final = CHUNK_BYTES + 1024
 STREAM_MAX: Final = 2**53
 
@@ -67,11 +67,11 @@ def parse(raw: bytes) -> Frame:
         stream, kind, body = msgpack.unpackb(raw, raw=False, strict_map_key=True)
         frame = Frame(stream, Kind(kind), body)
     except (ValueError, TypeError, msgpack.UnpackException) as fault:
-        raise BadFrame(f"a frame is not [stream, kind, body]: {fault}") from None
+        raise BadFrame(f"a relay frame is not a msgpack array [stream, kind, body]: {fault}") from None
     if type(stream) is not int or not 0 < stream < STREAM_MAX:
-        raise BadFrame("a frame's stream is not a positive number")
+        raise BadFrame("a relay frame's stream id is not a positive integer")
     if not _fits(frame):
-        raise BadFrame(f"a frame of kind {kind} has a body that does not fit it")
+        raise BadFrame(f"a relay frame of kind {kind} has an invalid body")
     return frame
 
 

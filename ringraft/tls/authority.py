@@ -24,9 +24,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from ringraft.tls.names import SUFFIX, VOTER, WORKER, server_name
 
 AUTHORITY_DAYS: Final = 3650
-"""Replacing the authority means changing every node, so it is long-lived."""
+"""Validity of the CA certificate. It is long, because replacing the CA means changing every node."""
 NODE_DAYS: Final = 365
-"""Limits the use of a stolen key. Certificates are replaced without a restart."""
+"""Validity of a node's certificate, which limits the use of a stolen key. Renewal needs no restart."""
 SKEW: Final = datetime.timedelta(hours=1)
 """Certificates are backdated by this much, in case the verifying machine's clock is behind."""
 HERE: Final = ("localhost", "127.0.0.1", "::1")
@@ -54,7 +54,7 @@ class KeyPair:
 
 
 def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> KeyPair:
-    """Create an authority with the common name ``name``."""
+    """Create a certificate authority with the common name ``name``."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     unsigned = (
@@ -67,17 +67,17 @@ def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> KeyPair:
 
 
 class Authority:
-    """An authority that can issue certificates."""
+    """A certificate authority (CA) that can issue node certificates."""
 
     def __init__(self, made: KeyPair) -> None:
-        """Raises InvalidAuthority."""
+        """Load the CA's certificate and key. Raises InvalidAuthority."""
         try:
             self._certificate = x509.load_pem_x509_certificate(made.certificate)
             key = load_pem_private_key(made.key, None)
         except (ValueError, TypeError) as fault:
-            raise InvalidAuthority(f"not a certificate and an unencrypted key: {fault}") from fault
+            raise InvalidAuthority(f"the CA files are not a certificate and an unencrypted key: {fault}") from fault
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != self._certificate.public_key():
-            raise InvalidAuthority("the key does not belong to the certificate")
+            raise InvalidAuthority("the CA key does not belong to the CA certificate")
         self._key = key
 
     def issue(self, node_id: str, hosts: Iterable[str], *, is_voter: bool, days: float = NODE_DAYS) -> KeyPair:
@@ -105,7 +105,7 @@ class Authority:
 def check_host(host: str) -> str:
     """Return ``host`` if it is valid in a certificate. Raises ValueError otherwise."""
     if host.lower().endswith(SUFFIX):
-        raise ValueError(f"{host} would be the name of a node, not of a host")
+        raise ValueError(f"{host} cannot be a host name: the suffix {SUFFIX} is reserved for node ids")
     _name(host)
     return host
 

@@ -69,7 +69,7 @@ class TlsChannel(Channel):
 
 
 CLEAR = Channel()
-"""For nodes without certificates."""
+"""The plain HTTP channel, for nodes without certificates."""
 
 
 def trusting(ca_file: str | Path) -> ssl.SSLContext:

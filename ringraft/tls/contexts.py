@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 LOOK_S: Final = 1.0
 """Interval at which the files are checked for changes."""
 FLIGHTS_MAX: Final = 6
-"""Maximum flights in a handshake. TLS 1.2 needs four."""
+"""Maximum number of message exchanges (flights) in a TLS handshake. TLS 1.2 needs four."""
 DAY_S: Final = 86_400.0
 WARN_DAYS: Final = 30.0
 """A certificate that expires within this many days causes a daily warning."""
@@ -49,7 +49,7 @@ class Contexts:
     """The current contexts: ``server`` for incoming connections, and ``client`` for outgoing ones."""
 
     def __init__(self, files: Files) -> None:
-        """Raises TlsFault."""
+        """Load and test the files. Raises TlsFault."""
         self._files = files
         self._used = self._seen = self._mark()
         self.server, self.client, self.ends_s = _read(files)
@@ -128,14 +128,14 @@ def _load(context: ssl.SSLContext, files: Files) -> None:
     try:
         context.load_verify_locations(files.authority)
     except OSError as fault:
-        raise TlsFault(f"tls.ca_file {files.authority}: {_why(fault, 'it holds no certificate')}") from fault
+        raise TlsFault(f"tls.ca_file {files.authority}: {_why(fault, 'the file contains no certificate')}") from fault
     try:
         # Pass an empty password, so that an encrypted key fails and does not prompt.
         context.load_cert_chain(files.certificate, files.key, password=lambda: b"")
     except OSError as fault:
         raise TlsFault(
             f"tls.cert_file {files.certificate} and tls.key_file {files.key}: "
-            f"{_why(fault, 'they are not a certificate and its key')}"
+            f"{_why(fault, 'the files are not a certificate and its key')}"
         ) from fault
 
 
@@ -160,10 +160,12 @@ def _greet(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Fil
     except ssl.SSLError as fault:
         raise TlsFault(f"tls.cert_file {files.certificate}: the handshake fails ({fault.reason})") from fault
     shown = sides[1].getpeercert()
-    assert shown, "the client has loaded a certificate"
+    assert shown, "the client must have presented its certificate"
     return shown
 
 
 def _remedy(files: Files) -> str:
     hosts = "".join(f" --host {host}" for host in files.hosts)
-    return f"make one with: ringraft tls cert {files.node_id}{hosts}{'' if files.votes else ' --worker'}"
+    return (
+        f"create a new certificate with: ringraft tls cert {files.node_id}{hosts}{'' if files.votes else ' --worker'}"
+    )

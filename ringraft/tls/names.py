@@ -26,12 +26,12 @@ class PeerIdentity:
 
 
 def is_nameable(node_id: str) -> bool:
-    """Return True if an id is valid in a certificate. Two consecutive dots or a trailing dot are not."""
+    """Return True if a node id can be part of a certificate's DNS name: it has no leading, trailing or double dot."""
     return all(node_id.split("."))
 
 
 def server_name(node_id: str) -> str:
-    """The name in the certificate of node ``node_id``."""
+    """Return the DNS name that identifies the node ``node_id`` in its certificate."""
     return node_id + SUFFIX if is_nameable(node_id) else NOBODY
 
 

@@ -106,7 +106,7 @@ def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
     "text, sentence",
     [
         ("voters: [a]\nnodes: {b: {host: 192.0.2.1}}\n", "voter a has no entry"),
-        ("nodes: {b: {host: 192.0.2.1}}\n", "names no voters"),
+        ("nodes: {b: {host: 192.0.2.1}}\n", "has no voters"),
         ("voters: [a]\nnodes: {a: {host: h}, b: {host: h}}\n", "b and a are both at h:8770"),
         ("voters: [a]\nnodes: {a: {host: h}}\nauth: {secret: s3cr3t}\n", "--secret-file"),
         ("voters: [a]\nnodes: {a: {hots: h}}\n", "hots"),

@@ -86,12 +86,13 @@ def test_differences_are_sentences() -> None:
         "n2": status("n2", ("n1", "n9"), ("n1",), cluster="d"),
     }
     assert differences(listed, told) == [
-        "nodes name different leaders: n1, n2",
+        "nodes report different leaders: n1, n2",
         "nodes belong to different clusters: c, d",
-        "n2 is listed as a voter and does not vote",
-        "n9 votes and is not listed as a voter; if it is gone for good: ringraft node members remove n9",
-        "w7 is in the cluster and not in the list",
-        "w1 is in the list, but sends the cluster no heartbeats",
+        "n2 is a voter in the host list, but not in the cluster",
+        "n9 is a voter in the cluster, but not in the host list; "
+        "if it is gone for good, run: ringraft node members remove n9",
+        "w7 is in the cluster, but not in the host list",
+        "w1 is in the host list, but sends the cluster no heartbeats",
     ]
     assert differences(listed, {}) == ["no node answers"]
     assert differences([host("n1")], {"n1": status(None, ("n1",), ("n1",))}) == ["there is no leader"]

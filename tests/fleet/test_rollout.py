@@ -59,7 +59,11 @@ def seen(leader: str | None, **voters: int | None) -> View:
         (seen("n1", n1=0, n2=0, n3=0, n4=0, n5=None), "n2", None),
         (seen("n1", n1=0, n2=0, n3=0, n4=None, n5=None), "n2", "n4, n5 are down or behind"),
         (seen("n1", n1=0, n2=0), "n2", None),
-        (seen("n1", n1=0, n2=500), "n1", "1 of 2 voters must stay, and without n1 only 0 would; n2 is down or behind"),
+        (
+            seen("n1", n1=0, n2=500),
+            "n1",
+            "1 of 2 voters must stay up, but stopping n1 would leave 0; n2 is down or behind",
+        ),
         (seen("n1", n1=0), "n1", None),
         (seen(None, n1=0), "n1", "there is no leader"),
     ],

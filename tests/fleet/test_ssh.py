@@ -108,7 +108,7 @@ async def test_a_closed_port_is_called_refused(tmp_path: Path) -> None:
 
 async def test_who_accepts_and_says_nothing_is_given_up(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:  # the kernel accepts; nobody reads or answers
-        with pytest.raises(HostFailed, match=r"gave no answer within 0\.5 s") as failed:
+        with pytest.raises(HostFailed, match=r"did not respond within 0\.5 s") as failed:
             await connect(local(server.getsockname()[1]), access(tmp_path))
     assert failed.value.kind is Kind.TIMEOUT
 

@@ -182,7 +182,7 @@ async def test_deploying_never_restarts_what_runs(stage: Stage) -> None:
     assert stage.restarts == []
     assert stage.running["w1"] == NEW
     assert stage.running["n1"] == OLD
-    assert results["n1"].detail == "runs 1.0-old; update restarts it"
+    assert results["n1"].detail == "runs 1.0-old; use ringraft fleet update to change it"
     assert results["w2"].kind == "refused"
     assert results["w3"].is_ok
 

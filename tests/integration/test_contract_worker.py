@@ -259,7 +259,7 @@ def test_a_result_of_a_cluster_that_is_gone_is_none_of_the_next_one_with_voters_
     def is_refused() -> bool:
         checks = {check["name"]: check for check in cluster.get("w1", "/health").body["checks"]}
         told = str(checks["cluster"]["detail"])
-        return "foreign_cluster" in told and "founded as" in told and "--data-dir" in told
+        return "foreign_cluster" in told and "with bootstrap id" in told and "--data-dir" in told
 
     try:
         cluster.start().worker("w1", *flags)

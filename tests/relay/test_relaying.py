@@ -361,7 +361,7 @@ async def test_which_addresses_are_connected_to() -> None:
     assert await AddressGuard(["8.8.8.8:1"], ["10.0.0.0/8"]).checked("10.0.0.7:1") == "10.0.0.7:1"
     assert await AddressGuard(["10.0.0.1:1"], ()).checked("192.168.0.7:1") == "192.168.0.7:1"
     assert await AddressGuard(["127.0.0.1:1"], ()).checked("localhost:1") in ("127.0.0.1:1", "[::1]:1")
-    with pytest.raises(AddressRefused, match="this machine itself"):
+    with pytest.raises(AddressRefused, match="loopback address of this machine"):
         await AddressGuard(["10.0.0.1:1"], ()).checked("127.0.0.1:1")
 
 

@@ -451,9 +451,9 @@ def test_public_view_is_plain_json() -> None:
 @pytest.mark.parametrize(
     ("values", "sentence"),
     [
-        ({"node.advertise": "127.0.0.1:8770"}, "other machines reach themselves at a loopback address"),
+        ({"node.advertise": "127.0.0.1:8770"}, "a loopback address is reachable only from the same machine"),
         ({"node.advertise": "localhost:8770"}, "loopback"),
-        ({"node.advertise": "0.0.0.0:8770"}, "it is every address"),
+        ({"node.advertise": "0.0.0.0:8770"}, "a wildcard address is only for binding"),
         ({"node.advertise_also": "192.0.2.1:8770,[::1]:8770"}, "loopback"),
         ({"cluster.voters": "n1=127.0.0.1:8770,n2=10.0.0.2:8770,n3=10.0.0.3:8770"}, "its entry in cluster.voters"),
         (

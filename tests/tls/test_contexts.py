@@ -65,13 +65,15 @@ def test_an_id_that_no_certificate_can_have_is_asked_for_in_vain(vault: Vault) -
 
 def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vault: Vault, tmp_path: Path) -> None:
     vault.issue("n2")
-    with pytest.raises(TlsFault, match=r"Hostname mismatch.*n1.*; make one with: ringraft tls cert n1 --host 127"):
+    with pytest.raises(
+        TlsFault, match=r"Hostname mismatch.*n1.*; create a new certificate with: ringraft tls cert n1 --host 127"
+    ):
         Contexts(files(vault, "n2"))
     vault.issue("n1", is_voter=False)
     with pytest.raises(TlsFault, match="is a worker certificate, but n1 is a voter"):
         Contexts(files(vault))
     vault.issue("n1", days=-0.01)
-    with pytest.raises(TlsFault, match="certificate has expired; make one with"):
+    with pytest.raises(TlsFault, match="certificate has expired; create a new certificate with"):
         Contexts(files(vault))
     vault.issue("n1")
     with pytest.raises(TlsFault, match=r"not valid for '10.0.0.1'; make .* n1 --host 10.0.0.1"):

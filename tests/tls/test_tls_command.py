@@ -63,7 +63,7 @@ def test_nothing_is_overwritten_unless_it_is_said(here: Path, capsys: pytest.Cap
         (["a b"], "must be letters, digits"),
         (["a..b"], "empty part"),
         (["n1", "--host", "https://n1"], "neither a host name nor an IP address"),
-        (["n1", "--host", "n2.node.ringraft"], "would be the name of a node"),
+        (["n1", "--host", "n2.node.ringraft"], "is reserved for node ids"),
     ],
 )
 def test_a_name_that_cannot_stand_in_a_certificate_is_refused(

@@ -151,7 +151,7 @@ async def test_arguments_that_do_not_fit_fail_the_item_for_good_before_it_starts
     [
         ("refuse", "bad arguments: n must be even", False),
         ("crash", r"OSError: no space \[31m left", True),
-        ("large", r"result has 700\d\d bytes, the most is 65536: leave large data as a file in artifacts", False),
+        ("large", r"result has 700\d\d bytes, the limit is 65536: save large data as an artifact file", False),
         ("exit3", "exit code 3: it broke", True),
         ("exit64", "exit code 64: usage", False),
         ("killed", "ended by SIGKILL", True),

@@ -35,10 +35,12 @@ def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         keep_key(here, params["key"])
         return {"installed": False}
     if sys.version_info[:2] < PYTHON_MIN:
-        raise Refused("python", f"{sys.executable} is {platform.python_version()}, 3.11 or newer is needed")
+        raise Refused("python", f"{sys.executable} is Python {platform.python_version()}, but 3.11 or newer is needed")
     free, _ = free_bytes(here.prefix)
     if free < FREE_BYTES_MIN:
-        raise Refused("disk_full", f"{free >> 20} MiB are free below {here.prefix}, {FREE_BYTES_MIN >> 20} are needed")
+        raise Refused(
+            "disk_full", f"only {free >> 20} MiB are free in {here.prefix}; installing needs {FREE_BYTES_MIN >> 20} MiB"
+        )
     directory = here.releases / release
     incoming = directory / "incoming"
     if directory.exists():
@@ -115,7 +117,10 @@ def _share(source: str, target: str) -> None:
 
 
 def _fill(directory: Path, incoming: Path, online: bool, alike: Path | None) -> None:
-    """Create the release's environment. With ``alike``, share its files and reinstall only ringraft."""
+    """Create the release's virtual environment.
+
+    If ``alike`` is given, hard-link that one and reinstall only ringraft.
+    """
     # pysyncobj has no wheel. It is pure Python, and is built with the tools from the previous step.
     steps = {"build.txt": [], "run.txt": ["--no-binary", "pysyncobj", "--no-build-isolation"]}
     if alike is None:

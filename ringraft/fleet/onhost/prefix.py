@@ -21,7 +21,7 @@ STATE_DIRECTORY = "/var/lib/ringraft"
 
 
 class Refused(Exception):
-    """A verb failed. ``code`` classifies the failure, and ``detail`` explains it."""
+    """A subcommand of the on-host program failed. ``code`` classifies the failure, and ``detail`` explains it."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -30,7 +30,7 @@ class Refused(Exception):
 
 
 class Prefix:
-    """One prefix on this host."""
+    """The directory in which ringraft is installed on this host."""
 
     def __init__(self, prefix: str) -> None:
         self.prefix = Path(prefix)
@@ -116,7 +116,7 @@ def run(command: list[str], timeout_s: float) -> tuple[int, str]:
     except subprocess.TimeoutExpired:
         raise Refused("timeout", f"{command[0]} took longer than {timeout_s:.0f} s") from None
     except FileNotFoundError:
-        raise Refused("missing", f"there is no {command[0]} on this host") from None
+        raise Refused("missing", f"the command {command[0]} was not found on this host") from None
     return done.returncode, done.stdout.decode("utf-8", "replace")
 
 

@@ -1,4 +1,4 @@
-"""The on-host program's verbs. Each takes a JSON request and returns a JSON response."""
+"""The subcommands (verbs) of the on-host program. Each takes a JSON request and returns a JSON response."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Point ``current`` to another release. The old one becomes ``previous``."""
     release, earlier = params["release"], here.linked(here.current)
     if not here.is_finished(release):
-        raise Refused("no_release", f"release {release} is not installed below {here.prefix}")
+        raise Refused("no_release", f"release {release} is not installed in {here.prefix}")
     if earlier != release:
         if earlier is not None:
             link(here.previous, os.path.join("releases", earlier))
@@ -104,7 +104,7 @@ def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 def revert(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Undo a switch, so that a later rollback does not return to the failed release."""
     if not here.is_finished(params["release"]):
-        raise Refused("no_release", f"release {params['release']} is not installed below {here.prefix}")
+        raise Refused("no_release", f"release {params['release']} is not installed in {here.prefix}")
     link(here.current, os.path.join("releases", params["release"]))
     if params["previous"] is None:
         here.previous.unlink(missing_ok=True)
@@ -114,13 +114,13 @@ def revert(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 
 
 def start(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
-    """Start the node unless it runs."""
+    """Start the node if it is not running."""
     pid = here.pid()
     if pid is not None:
         return {"started": False, "pid": pid}
     release = here.linked(here.current)
     if release is None:
-        raise Refused("no_release", f"nothing is installed below {here.prefix}; deploy first")
+        raise Refused("no_release", f"nothing is installed in {here.prefix}; deploy first")
     if here.has_unit():
         systemctl("enable", "--now", UNIT)
         return {"started": True, "pid": here.pid()}
@@ -160,7 +160,7 @@ def stop(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
             while born(pid) == birth and time.monotonic() < until_s:
                 threading.Event().wait(POLL_S)
     if born(pid) == birth:
-        raise Refused("stop", f"process {pid} does not exit")
+        raise Refused("stop", f"the node (pid {pid}) did not exit after SIGKILL")
     return {"stopped": True, "killed": killed}
 
 
@@ -185,7 +185,7 @@ def _fault(here: Prefix, params: dict[str, Any]) -> str | None:
         return f"the node does not answer: {seen['detail']}"
     version = seen["body"].get("version") if isinstance(seen["body"], dict) else None
     if params["version"] is not None and version != params["version"]:
-        return f"version {version} answers, {params['version']} was started"
+        return f"the node reports version {version}, but version {params['version']} was started"
     ready = fetch(here, params["url"], "GET", "/readyz", None, None, 3.0)
     if ready["status"] != 200:
         wrong = [line for line in str(ready.get("body", "")).splitlines() if not line.startswith("[+]")]
@@ -253,7 +253,7 @@ READS = frozenset({"probe", "health", "ask"})
 
 
 def do(verb: str, params: dict[str, Any]) -> dict[str, Any]:
-    """Run one verb and return its response."""
+    """Run one subcommand and return its response."""
     here = Prefix(params["prefix"])
     try:
         if verb in READS:
@@ -273,7 +273,7 @@ def do(verb: str, params: dict[str, Any]) -> dict[str, Any]:
 
 
 def main() -> int:
-    """Run one verb and print its response."""
+    """Run the subcommand that the arguments name, and print its response."""
     params = json.load(sys.stdin)
     params["connection"] = sys.argv[2] if len(sys.argv) > 2 else ""
     print(json.dumps(do(sys.argv[1], params)), flush=True)
