@@ -137,7 +137,7 @@ async def _spread(places: list[Place], rng: random.Random, value: str) -> float:
     loop, source = asyncio.get_running_loop(), rng.choice(places)
     await asyncio.sleep(rng.uniform(0.5, 1.5))
     source.said = {"models": {"bench": value}}
-    source.gossip.look(SystemClock().monotonic_s())
+    source.gossip.refresh(SystemClock().monotonic_s())
     begun_s = loop.time()
     async with asyncio.timeout(DEADLINE_S):
         while any(p.gossip.content(source.node_id).get("models") != source.said["models"] for p in places):  # noqa: ASYNC110

@@ -216,7 +216,7 @@ class Membership:
             member = next(iter(self.members().values()))
             yield MemberChange(member, None)
 
-    def has_listened(self) -> bool:
+    def is_past_startup_grace(self) -> bool:
         return False
 
     def changed(self) -> None:

@@ -26,7 +26,7 @@ IDENTITY_FILE = "cluster.json"
 LOCK_FILE = "lock"
 LOG_DIRECTORIES = ("log", "snapshot")
 """The directories of the Raft log. They must not exist without an identity file."""
-SEAT_FILE = "log/seat"
+VOTER_STATUS_FILE = "log/seat"
 """The file of the persisted voter status, written once the voter has joined a cluster.
 
 See ``consensus/storage/voter_status.py``.
@@ -139,8 +139,8 @@ class DataDirectory:
         A voter is bound once it has joined (``log/seat``), so a wrong list of voters can be corrected before that.
         """
         stored = self._read()
-        is_settled = not (self.path / LOG_DIRECTORIES[0]).exists() or (self.path / SEAT_FILE).exists()
-        return stored.cluster_id if stored is not None and is_settled else None
+        is_bound = not (self.path / LOG_DIRECTORIES[0]).exists() or (self.path / VOTER_STATUS_FILE).exists()
+        return stored.cluster_id if stored is not None and is_bound else None
 
     def identify(self, *, node_id: str, cluster_id: str | None, proposed: str | None = None) -> Identity:
         """Return the identity for this start: the stored one with the next incarnation, or a new one. Writes nothing.
@@ -148,7 +148,7 @@ class DataDirectory:
         ``cluster_id`` is the configured id, and ``proposed`` is used if the directory is not bound yet. Raises
         StartRefused if the directory belongs to another node or cluster.
         """
-        stored, settled = self._read(), self.cluster_id()
+        stored, bound_id = self._read(), self.cluster_id()
         if stored is None:
             if any((self.path / name).exists() for name in LOG_DIRECTORIES):
                 raise StartRefused(
@@ -161,12 +161,12 @@ class DataDirectory:
                 f"data directory {self.path} belongs to node {stored.node_id}, not {node_id}; "
                 "name another with --data-dir, or start that node"
             )
-        if cluster_id is not None and settled is not None and settled != cluster_id:
+        if cluster_id is not None and bound_id is not None and bound_id != cluster_id:
             raise StartRefused(
-                f"data directory {self.path} belongs to cluster {settled}, not {cluster_id}; "
-                f"name another with --data-dir, or set cluster.cluster_id={settled}"
+                f"data directory {self.path} belongs to cluster {bound_id}, not {cluster_id}; "
+                f"name another with --data-dir, or set cluster.cluster_id={bound_id}"
             )
-        return replace(stored, cluster_id=settled or cluster_id or proposed, incarnation=stored.incarnation + 1)
+        return replace(stored, cluster_id=bound_id or cluster_id or proposed, incarnation=stored.incarnation + 1)
 
     def identity(self) -> Identity | None:
         """Return the stored identity, or None if no node has started here. Raises StartRefused."""

@@ -43,7 +43,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True)
-class Broken:
+class AttemptFailure:
     """A failed attempt. ``retryable`` is False when another attempt would end the same way."""
 
     error: str
@@ -67,12 +67,12 @@ def exit_code(error: SystemExit) -> int:
     return error.code & 0xFF if isinstance(error.code, int) else 1
 
 
-def exited(code: int, last_line: str = "") -> Broken:
+def exited(code: int, last_line: str = "") -> AttemptFailure:
     """The failure of a program that exited with ``code``, which is not 0."""
-    return _broken(f"exit code {code}: {last_line}" if last_line else f"exit code {code}", code != BAD_ARGUMENTS)
+    return _failure(f"exit code {code}: {last_line}" if last_line else f"exit code {code}", code != BAD_ARGUMENTS)
 
 
-def raised(error: BaseException) -> Broken:
+def raised(error: BaseException) -> AttemptFailure:
     """The failure of a task that raised ``error``."""
     # The message of a task group's ExceptionGroup says only how many errors it holds. Python 3.10 lacks the class.
     while type(error).__name__ in ("ExceptionGroup", "BaseExceptionGroup") and getattr(error, "exceptions", None):
@@ -82,13 +82,13 @@ def raised(error: BaseException) -> Broken:
     # Unlike ``str(error)``, this survives an exception whose ``__str__`` is broken.
     message = str(traceback.TracebackException(type(error), error, None, lookup_lines=False))
     if isinstance(error, NotStorable | WrongResult):
-        return _broken(message, False)
+        return _failure(message, False)
     if isinstance(error, ProgramFailed):
-        return _broken(message, True)
+        return _failure(message, True)
     if isinstance(error, ArgumentError):
-        return _broken(f"bad arguments: {message}", False)
-    return _broken(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)
+        return _failure(f"bad arguments: {message}", False)
+    return _failure(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)
 
 
-def _broken(error: str, retryable: bool) -> Broken:
-    return Broken(error[:ERROR_CHARS_MAX].encode(errors="replace").decode(), retryable)
+def _failure(error: str, retryable: bool) -> AttemptFailure:
+    return AttemptFailure(error[:ERROR_CHARS_MAX].encode(errors="replace").decode(), retryable)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.state.gpu_names import is_named, parse_gpu_name
 
-__all__ = ["Card", "card", "is_named", "memory_gb", "sold_gb", "with_memory"]
+__all__ = ["Card", "card", "is_named", "memory_gb", "nominal_gb", "with_memory"]
 
 
 class Card(NamedTuple):
@@ -57,7 +57,7 @@ CARDS: Final = {
 NVL_CARDS: Final = {"h100": Card(94, 835), "h800": Card(94, 835), "h200": Card(141, 835)}
 MIG_SLICES: Final = 7
 """The number of compute slices into which MIG (Multi-Instance GPU) can divide a data-centre GPU."""
-WITH_PROCESSOR: Final = ("gh200", "gb200", "gb300")
+MODULES_WITH_CPU: Final = ("gh200", "gb200", "gb300")
 """Modules with a CPU. A size in their names may be the CPU's memory, as in ``GH200 480GB``."""
 RESERVED_SHARE: Final = 0.15
 """Drivers, ECC and MIG reserve up to this share of the memory."""
@@ -89,11 +89,11 @@ def memory_gb(name: str) -> float | None:
         return parsed.memory_gb if parsed.mig else None
     if known is None:
         return parsed.memory_gb
-    is_processors = parsed.model in WITH_PROCESSOR and parsed.memory_gb not in known.other_sizes_gb
-    return known.vram_gb if parsed.memory_gb is None or is_processors else parsed.memory_gb
+    is_cpu_memory = parsed.model in MODULES_WITH_CPU and parsed.memory_gb not in known.other_sizes_gb
+    return known.vram_gb if parsed.memory_gb is None or is_cpu_memory else parsed.memory_gb
 
 
-def sold_gb(name: str, found_gb: float) -> float:
+def nominal_gb(name: str, found_gb: float) -> float:
     """Round the memory that the driver reports up to the nominal size: 80 for an H100 that reports 79.6."""
     known, named_gb = card(name), memory_gb(name)
     sizes = [*(() if named_gb is None else (named_gb,)), *(known.other_sizes_gb if known else ())]

@@ -74,11 +74,11 @@ class Loops:
         vital: bool = False,
     ) -> None:
         """Call ``body`` now, and again ``every_s`` seconds after each run. Exceeding ``deadline_s`` is a failure."""
-        self._begin(LoopStats(name, every_s, deadline_s, vital), body)
+        self._start(LoopStats(name, every_s, deadline_s, vital), body)
 
     def continuous(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
         """Run ``body`` until the node stops."""
-        self._begin(LoopStats(name, None, None, vital), body)
+        self._start(LoopStats(name, None, None, vital), body)
 
     async def stop(self, name: str | None = None) -> None:
         """Cancel one loop or all, and wait at most ``STOP_S`` seconds for them."""
@@ -105,7 +105,7 @@ class Loops:
                 "fault": stats.fault,
                 "retry_in_s": None if stats.retry_at_s is None else round(max(0.0, stats.retry_at_s - now_s), 3),
             }
-            for stats in map(self._judged, self._stats.values())
+            for stats in map(self._clear_if_recovered, self._stats.values())
         }
 
     def faults(self) -> list[str]:
@@ -114,18 +114,18 @@ class Loops:
             f"loop {stats.name} failed {stats.failures} times in a row: {stats.fault}"
             if stats.failures > 1
             else f"loop {stats.name} failed: {stats.fault}"
-            for stats in map(self._judged, self._stats.values())
+            for stats in map(self._clear_if_recovered, self._stats.values())
             if stats.fault
         ]
 
-    def _judged(self, stats: LoopStats) -> LoopStats:
+    def _clear_if_recovered(self, stats: LoopStats) -> LoopStats:
         """Clear the failures of a continuous loop that has run for ``STEADY_S``."""
         if stats.every_s is None and stats.state == "running" and stats.last_started_s is not None:
             if self._clock.monotonic_s() - stats.last_started_s >= STEADY_S:
                 stats.mark_recovered()
         return stats
 
-    def _begin(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
+    def _start(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
         assert stats.name not in self._tasks, f"loop {stats.name} is already running"
         self._stats[stats.name] = stats
         self._tasks[stats.name] = asyncio.create_task(self._run(stats, body), name=stats.name)
@@ -133,7 +133,7 @@ class Loops:
     async def _run(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
         try:
             while True:
-                fault = await self._once(stats, body)
+                fault = await self._run_once(stats, body)
                 if fault is None and stats.every_s is None:
                     stats.state = "ended"
                     return
@@ -149,7 +149,7 @@ class Loops:
             stats.state = "stopped"
             raise
 
-    async def _once(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> Exception | None:
+    async def _run_once(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> Exception | None:
         """Run the body once. Return its exception, if any."""
         started_s = self._clock.monotonic_s()
         stats.last_started_s = started_s
@@ -157,7 +157,7 @@ class Loops:
             async with asyncio.timeout(stats.deadline_s) as deadline:
                 await body()
         except Exception as fault:
-            self._judged(stats)
+            self._clear_if_recovered(stats)
             is_late = isinstance(fault, TimeoutError) and deadline.expired()
             stats.failures += 1
             stats.fault = f"took longer than {stats.deadline_s:g} s" if is_late else f"{type(fault).__name__}: {fault}"

@@ -54,13 +54,13 @@ class Rows:
     warnings: list[str] = field(default_factory=list)
 
 
-class _Spelled(float):
+class _SourceFloat(float):
     """A JSON number that keeps its source text, so that ``1e-3`` is passed to a command unchanged."""
 
     text: str
 
     @classmethod
-    def of(cls, text: str) -> _Spelled:
+    def of(cls, text: str) -> _SourceFloat:
         number = cls(text)
         number.text = text
         return number
@@ -68,7 +68,7 @@ class _Spelled(float):
 
 def as_argument(value: Any) -> str:
     """A value as a command-line argument: a string as it is, null as an empty argument, anything else as JSON."""
-    if isinstance(value, _Spelled):
+    if isinstance(value, _SourceFloat):
         return value.text
     if isinstance(value, str | Path):
         return str(value)
@@ -146,7 +146,7 @@ def _skip(text: str, position: int) -> int:
 
 def _json_rows(text: str) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yield the line number and object of each JSON row. Objects may span lines, or be in one top-level array."""
-    decoder = json.JSONDecoder(parse_float=_Spelled.of, parse_constant=_refuse_constant, object_pairs_hook=_unique)
+    decoder = json.JSONDecoder(parse_float=_SourceFloat.of, parse_constant=_refuse_constant, object_pairs_hook=_unique)
     position, counted, line = _skip(text, 0), 0, 1
     is_array = text.startswith("[", position) and text.rstrip().endswith("]")
     if is_array and text.startswith(("{", "]"), _skip(text, position + 1)):

@@ -22,7 +22,7 @@ from yarl import URL
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.errors import ApiError, ClientError, Unreachable
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
-from ringraft.reach.address_book import AddressBook, bare
+from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
 from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.tls.channel import trusting
@@ -288,7 +288,9 @@ class Client:
         """The index of the first responsive address from ``start`` on; ``start`` itself when none is responsive."""
         count = len(self.addresses)
         following = [(start + step) % count for step in range(count)]
-        return next((i for i in following if self._address_health.admits(bare(self.addresses[i]))), following[0])
+        return next(
+            (i for i in following if self._address_health.admits(strip_scheme(self.addresses[i]))), following[0]
+        )
 
     def _hint(self, failure: ClientError, asked: str) -> str | None:
         """The leader's address from an error response, unless that address was just tried."""
@@ -363,7 +365,7 @@ class Client:
                     ssl=self._ssl(),
                 )
         except (aiohttp.ClientConnectorError, TimeoutError):
-            self._address_health.failed(bare(base))
+            self._address_health.failed(strip_scheme(base))
             raise
         self._current = index
         return ws

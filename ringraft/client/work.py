@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final
 
-from ringraft.base.endings import ERROR_CHARS_MAX, Broken, completion, exit_code, raised
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, largest_field, storable_progress
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
@@ -35,7 +35,7 @@ class LeaseGone(Exception):
 class TaskFailed(Exception):
     """Wraps a task's exception, even one that asyncio must not see: SystemExit, StopIteration, CancelledError."""
 
-    def __init__(self, broken: Broken) -> None:
+    def __init__(self, broken: AttemptFailure) -> None:
         super().__init__(broken.error)
         self.broken = broken
 
@@ -112,10 +112,10 @@ class Work:
         except ApiError as error:
             if error.status in UNFIT:
                 why = f"the cluster refused the result: {error} (largest: {largest_field(fields['result'], 'result')})"
-                await self._fail_or_release(Broken(why[:ERROR_CHARS_MAX], False))
+                await self._fail_or_release(AttemptFailure(why[:ERROR_CHARS_MAX], False))
             raise
 
-    async def _fail_or_release(self, broken: Broken | None) -> None:
+    async def _fail_or_release(self, broken: AttemptFailure | None) -> None:
         """Fail the attempt. With None, release the item without spending an attempt."""
         try:
             if broken is None:
@@ -128,7 +128,7 @@ class Work:
                 "%s could not be failed or released action=not_reported error=%s", self.item.work_id, failure
             )
 
-    async def _fail(self, broken: Broken) -> None:
+    async def _fail(self, broken: AttemptFailure) -> None:
         try:
             await self._post("/work/fail", {"error": broken.error, "retryable": broken.retryable})
         except ApiError as error:

@@ -20,7 +20,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.demand import RunTimes, Wanted, gpu_of, survey, wanted
 from ringraft.duties.populator import StateHolder
-from ringraft.membership.base import Member, unwell
+from ringraft.membership.base import Member, health_faults
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state.commands import DrainNode, UndrainNode
 from ringraft.state.matching import unpack_map
@@ -152,7 +152,7 @@ class Autoscaler:
             wait_s=settings.wait_s,
             rates=settings.target_rates,
             wall_ms=self._clock.wall_ms(),
-            unwell=unwell(self._members()),
+            unwell=health_faults(self._members()),
         )
         # With many kinds of work and workers this takes up to a second, so it runs in a thread.
         self.last = await asyncio.to_thread(wanted, found)

@@ -85,7 +85,7 @@ class MembershipView(Protocol):
 
     def watch(self) -> AsyncIterator[MemberChange]: ...
 
-    def has_listened(self) -> bool:
+    def is_past_startup_grace(self) -> bool:
         """Return True if this node has been up long enough to declare a silent node down."""
         ...
 
@@ -261,7 +261,7 @@ class Duties:
             differing = status_changes(
                 self._membership.members(),
                 self._replica.machine.nodes(),
-                silent_are_down=self._membership.has_listened(),
+                silent_are_down=self._membership.is_past_startup_grace(),
             )
             for change in differing[:STATUS_CHANGES_PER_ROUND]:
                 log.info(

@@ -13,7 +13,7 @@ from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, SECRET, ask
 
-TO_BE_MADE = "a new token"
+TOKEN_PLACEHOLDER = "a new token"
 """The placeholder that a dry run shows for a token."""
 
 
@@ -22,7 +22,7 @@ async def credential_of(
     host: Host,
     cluster: Cluster,
     secret: str | None,
-    seen: Mapping[str, Any],
+    probed: Mapping[str, Any],
     *,
     is_first_tls: bool = False,
     dry: bool = False,
@@ -35,9 +35,9 @@ async def credential_of(
     """
     if secret is None or host.is_voter or cluster.shares_secret:
         return secret
-    if seen["has_token"] and not is_first_tls and not await _is_refused(pool, host, cluster.voters):
+    if probed["has_token"] and not is_first_tls and not await _is_refused(pool, host, cluster.voters):
         return None
-    return TO_BE_MADE if dry else await _new_token(pool, host, cluster.voters)
+    return TOKEN_PLACEHOLDER if dry else await _new_token(pool, host, cluster.voters)
 
 
 async def _is_refused(pool: HostPool, host: Host, voters: Sequence[Host]) -> bool:
@@ -58,10 +58,10 @@ async def _new_token(pool: HostPool, host: Host, voters: Sequence[Host]) -> str:
     failure = HostFailed(Kind.QUORUM, "this host's token could not be created: the host list has no voter")
     for voter in voters:
         try:
-            made = await ask(pool, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})
+            created = await ask(pool, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})
         except HostFailed as fault:
             failure = HostFailed(fault.kind, f"this host's token could not be created: {fault.detail}")
         else:
-            pool.report(host.name, f"created its token {made['token_id']}")
-            return str(made["token"])
+            pool.report(host.name, f"created its token {created['token_id']}")
+            return str(created["token"])
     raise failure

@@ -14,7 +14,7 @@ from ringraft.fleet.hosts import Cluster, Host, cluster_file, node_file
 from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
-from ringraft.fleet.signing import NotSigned, check
+from ringraft.fleet.signing import SignatureError, check
 from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
 from ringraft.fleet.unit import unit_text
 from ringraft.tls.authority import InvalidAuthority
@@ -26,7 +26,7 @@ START_S = 150.0
 STOP_S = 90.0
 """Time that a node gets to stop before it is killed. It covers ``worker.drain_s`` and a leadership transfer."""
 ANSWER_S = 30.0
-ADD_LOOK_S = 5.0
+PROMOTION_POLL_S = 5.0
 UNIT_FILE = "ringraft-node.service"
 RELEASES_KEPT = 1
 """The number of old releases that are kept besides the current one and the rollback target."""
@@ -36,7 +36,7 @@ RELEASES_KEPT = 1
 class HostCredential:
     """A host's credential: whether one exists, whether it is a worker token, and the new value to write, if any."""
 
-    is_there: bool
+    exists: bool
     is_token: bool
     new: str | None
 
@@ -66,17 +66,24 @@ class Deployment:
         return self.certificates is not None and probed["authority"] is None
 
     def files(
-        self, host: Host, prefix: str, held: HostCredential, *, has_unit: bool, has_tls: bool, join: Sequence[str] = ()
+        self,
+        host: Host,
+        prefix: str,
+        credential: HostCredential,
+        *,
+        has_unit: bool,
+        has_tls: bool,
+        join: Sequence[str] = (),
     ) -> dict[str, str]:
         """Return the files of a host's ``etc`` by name."""
         # Under systemd the log goes to the journal, and the unit passes the secret as a credential.
-        file = f"{prefix}/{SECRET}" if held.is_there and not has_unit else None
+        file = f"{prefix}/{SECRET}" if credential.exists and not has_unit else None
         node = node_file(
             host,
             data_dir=data_dir(prefix, has_unit=has_unit),
             log_dir=None if has_unit else f"{prefix}/logs",
-            secret_file=None if held.is_token else file,
-            token_file=file if held.is_token else None,
+            secret_file=None if credential.is_token else file,
+            token_file=file if credential.is_token else None,
             tls=None if not has_tls else {} if has_unit else _tls(f"{prefix}/etc"),
             given=self.cluster.settings,
             join=join,
@@ -84,7 +91,7 @@ class Deployment:
         files = {"cluster.yaml": cluster_file(self.cluster), "node.yaml": node}
         if self.certificates is not None:
             files |= self.certificates.files(host)
-        return files if held.new is None else {**files, "secret": held.new.strip() + "\n"}
+        return files if credential.new is None else {**files, "secret": credential.new.strip() + "\n"}
 
 
 def data_dir(prefix: str, *, has_unit: bool) -> str:
@@ -104,9 +111,11 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
     Workers are started next, because the cluster creates their tokens. If the cluster already runs, a new voter joins
     it through a membership change.
     """
-    living = await view(pool, plan.cluster.voters)
-    plan = plan.for_scheme(living.scheme or await running_scheme(pool, plan.cluster.voters))
-    voting = [host for host in plan.cluster.voters if living.leader_id is not None and host.name in living.voters]
+    current_view = await view(pool, plan.cluster.voters)
+    plan = plan.for_scheme(current_view.scheme or await running_scheme(pool, plan.cluster.voters))
+    voting = [
+        host for host in plan.cluster.voters if current_view.leader_id is not None and host.name in current_view.voters
+    ]
 
     def is_added(host: Host) -> bool:
         return bool(voting) and host.is_voter and host not in voting
@@ -126,7 +135,7 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
             if done["changed"]:
                 pool.report(host.name, f"wrote {', '.join(done['changed'])}")
         if not running:
-            await begin(pool, host, plan.release)
+            await start_node(pool, host, plan.release)
         return Result(host.name, "", facts={"running": running, "release": probed["current"]})
 
     async def settle(host: Host) -> Result:
@@ -152,8 +161,8 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
     steps = [(install, hosts)]
     steps += [(step, [host for host in hosts if host.is_voter is votes]) for votes in (True, False)
               for step in (prepare, settle)]  # fmt: skip
-    for step, whose in steps:
-        left = [host for host in whose if host.name not in results or results[host.name].is_ok]
+    for step, step_hosts in steps:
+        left = [host for host in step_hosts if host.name not in results or results[host.name].is_ok]
         for result in await pool.each(left, step):
             before_s = results[result.name].took_s if result.name in results else 0.0
             results[result.name] = replace(result, took_s=before_s + result.took_s)
@@ -166,7 +175,7 @@ async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
     remote = await pool.remote(host)
     release = plan.release
     # An installed release is sent again if the host does not have the release key yet.
-    if release is not None and (release.release_id not in probed["releases"] or _brings_key(release, probed)):
+    if release is not None and (release.release_id not in probed["releases"] or _adds_release_key(release, probed)):
         _check_python(release, probed)
         _check_signed(release, probed)
         pool.report(host.name, f"copying {release.release_id}, {release.bundle.stat().st_size / 1e6:.1f} MB")
@@ -212,16 +221,16 @@ async def configure(
         )
     is_first_tls = plan.gives_first_tls(probed)
     new = await credential_of(pool, host, plan.cluster, plan.secret, probed, is_first_tls=is_first_tls, dry=dry)
-    held = HostCredential(
+    credential = HostCredential(
         new is not None or probed["has_secret"], probed["has_token"] if new is None else new != plan.secret, new
     )
     has_unit = bool(probed["has_systemd"])
     unit = None
     if has_unit:
-        credentials = {"has_secret": held.is_there, "has_token": held.is_token, "has_tls": has_tls}
+        credentials = {"has_secret": credential.exists, "has_token": credential.is_token, "has_tls": has_tls}
         unit = unit_text(pool.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
     try:
-        files = plan.files(host, pool.prefix, held, has_unit=has_unit, has_tls=has_tls, join=join)
+        files = plan.files(host, pool.prefix, credential, has_unit=has_unit, has_tls=has_tls, join=join)
     except (OSError, InvalidAuthority) as fault:
         raise HostFailed(Kind.FAILED, f"this host's certificate cannot be issued: {fault}") from fault
     if probed["authority"] is not None and not is_shared(files.get(CA_FILE, probed["authority"]), probed["authority"]):
@@ -250,7 +259,7 @@ def _check_scheme(plan: Deployment, probed: Mapping[str, Any]) -> None:
         )
 
 
-def _brings_key(release: Release, probed: Mapping[str, Any]) -> bool:
+def _adds_release_key(release: Release, probed: Mapping[str, Any]) -> bool:
     return release.key is not None and probed["release_key"] is None
 
 
@@ -261,22 +270,24 @@ def _check_signed(release: Release, probed: Mapping[str, Any]) -> None:
         if key is not None:
             check(release, key)
         elif release.signature is not None:
-            raise NotSigned(f"{release.release_id} is signed, but no key to verify it was given; pass --release-key")
-    except NotSigned as fault:
+            raise SignatureError(
+                f"{release.release_id} is signed, but no key to verify it was given; pass --release-key"
+            )
+    except SignatureError as fault:
         raise HostFailed(Kind.FAILED, f"not installed: {fault}") from None
 
 
 def _check_python(release: Release, probed: Mapping[str, Any]) -> None:
-    there = f"{probed['python']} {probed['machine']}"
-    if release.python is not None and release.python != there:
+    host_python = f"{probed['python']} {probed['machine']}"
+    if release.python is not None and release.python != host_python:
         raise HostFailed(
             Kind.PYTHON,
-            f"the wheels are for Python {release.python}, but the host has {there}; run pip download on a "
+            f"the wheels are for Python {release.python}, but the host has {host_python}; run pip download on a "
             "matching machine, and pass that directory with --wheels",
         )
 
 
-async def begin(pool: HostPool, host: Host, release: Release | None) -> str | None:
+async def start_node(pool: HostPool, host: Host, release: Release | None) -> str | None:
     """Switch to the release and start the node without waiting. Return the previous release."""
     remote = await pool.remote(host)
     earlier: str | None = None
@@ -293,16 +304,16 @@ async def wait_healthy(pool: HostPool, host: Host, health_s: float, version: str
     Raises HostFailed after ``health_s``, or with the log's tail if the node exits.
     """
     remote = await pool.remote(host)
-    asked = {"url": host.own_url, "wait_s": health_s, "version": version}
-    await remote.call("health", timeout_s=health_s + ANSWER_S, **asked)
+    params = {"url": host.own_url, "wait_s": health_s, "version": version}
+    await remote.call("health", timeout_s=health_s + ANSWER_S, **params)
 
 
 async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) -> None:
     """Add a host as a voter and wait for its promotion. Raises HostFailed after ``wait_s``."""
     until_s = time.monotonic() + wait_s
     while True:
-        path = f"/raft/members/{host.name}?wait_s={ADD_LOOK_S:g}"
-        row = await ask(pool, through, "POST", path, {"address": host.api_address}, timeout_s=2 * ADD_LOOK_S)
+        path = f"/raft/members/{host.name}?wait_s={PROMOTION_POLL_S:g}"
+        row = await ask(pool, through, "POST", path, {"address": host.api_address}, timeout_s=2 * PROMOTION_POLL_S)
         if row["role"] == "voter":
             return
         if time.monotonic() >= until_s:
@@ -311,7 +322,7 @@ async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) ->
             )
 
 
-async def end(pool: HostPool, host: Host) -> None:
+async def stop_node(pool: HostPool, host: Host) -> None:
     """Stop the node gracefully."""
     remote = await pool.remote(host)
     done = await remote.call("stop", timeout_s=STOP_S + ANSWER_S, wait_s=STOP_S)
@@ -319,10 +330,10 @@ async def end(pool: HostPool, host: Host) -> None:
         pool.report(host.name, f"did not stop within {STOP_S:.0f} s and was killed")
 
 
-async def covered(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
+async def check_coverage(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
     """Report which hosts run a healthy node."""
 
-    async def look(host: Host) -> Result:
+    async def check_host(host: Host) -> Result:
         probed = await probe(pool, host)
         if not is_healthy(probed):
             raise HostFailed(
@@ -330,4 +341,4 @@ async def covered(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
             )
         return Result(host.name, f"runs {probed['current']}")
 
-    return await pool.each(hosts, look, is_quiet=True)
+    return await pool.each(hosts, check_host, is_quiet=True)

@@ -49,7 +49,7 @@ class HostPool:
         self._connect = connect
         self._slots = asyncio.Semaphore(concurrency)
         self._remotes: dict[str, Remote] = {}
-        self._entering: dict[str, asyncio.Lock] = {}
+        self._connect_locks: dict[str, asyncio.Lock] = {}
         self.report = report
         self.prefix = prefix
         """The installation directory on each host."""
@@ -62,7 +62,7 @@ class HostPool:
 
     async def remote(self, host: Host) -> Remote:
         """Return the connection to a host. Raises HostFailed."""
-        async with self._entering.setdefault(host.name, asyncio.Lock()):
+        async with self._connect_locks.setdefault(host.name, asyncio.Lock()):
             if host.name not in self._remotes:
                 self._remotes[host.name] = await self._connect(host)
             return self._remotes[host.name]
@@ -89,7 +89,7 @@ class HostPool:
 
         async def one(host: Host) -> Result:
             async with nullcontext() if is_nested else self._slots:
-                begun_s = time.monotonic()
+                started_s = time.monotonic()
                 try:
                     result = await work(host)
                 except HostFailed as failure:
@@ -98,7 +98,7 @@ class HostPool:
                     if failure.kind in BROKEN:
                         await self.forget(host)
                     result = Result(host.name, failure.detail, failure.kind.value)
-                return replace(result, took_s=time.monotonic() - begun_s)
+                return replace(result, took_s=time.monotonic() - started_s)
 
         async with asyncio.TaskGroup() as tasks:
             made = [tasks.create_task(one(host), name=f"fleet {host.name}") for host in hosts]

@@ -77,7 +77,7 @@ async def make_release(source: Source, workspace: Path) -> Release:
     (bundled / "build.txt").write_bytes((locks / "build.txt").read_bytes())
     content = hashlib.sha256((bundled / "run.txt").read_bytes() + (bundled / "build.txt").read_bytes()).hexdigest()
     if source.wheels is not None:
-        _take_wheels(source.wheels, bundled)
+        _copy_wheels(source.wheels, bundled)
     else:
         await _download([sys.executable, "-m", "pip"], locks / "build.txt", bundled)
         if source.ships_wheels:
@@ -123,15 +123,23 @@ async def _build(source: Source, workspace: Path) -> Path:
         tree = workspace / "tree"
         tree.mkdir()
         archive = workspace / "tree.tar"
-        word = ["git", "-C", str(source.checkout), "archive", f"--output={archive}", "--end-of-options", source.commit]
-        await _run(word, BUILD_S)
+        command = [
+            "git",
+            "-C",
+            str(source.checkout),
+            "archive",
+            f"--output={archive}",
+            "--end-of-options",
+            source.commit,
+        ]
+        await _run(command, BUILD_S)
         with tarfile.open(archive) as opened:
             # Extraction filters exist since Python 3.11.4. Before that, this locally made archive is trusted.
             opened.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
             opened.extractall(tree)
-    made = workspace / "dist"
-    await _run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(made)], BUILD_S, cwd=tree)
-    (wheel,) = made.glob("ringraft-*.whl")
+    dist = workspace / "dist"
+    await _run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(dist)], BUILD_S, cwd=tree)
+    (wheel,) = dist.glob("ringraft-*.whl")
     return wheel
 
 
@@ -162,7 +170,7 @@ def _make_tools(bundled: Path, directory: Path) -> None:
         archive.extractall(directory / "pip")
 
 
-def _take_wheels(directory: Path, target: Path) -> None:
+def _copy_wheels(directory: Path, target: Path) -> None:
     found = [path for path in directory.iterdir() if path.name.endswith((".whl", ".tar.gz"))]
     if not found:
         raise CannotBuild(f"{directory} contains no wheels")
@@ -194,7 +202,7 @@ async def _run(command: list[str], timeout_s: float, cwd: Path | None = None) ->
         raise CannotBuild(f"the command {command[0]} was not found on this machine") from None
     try:
         async with asyncio.timeout(timeout_s):
-            said, _ = await process.communicate()
+            output, _ = await process.communicate()
     except TimeoutError:
         raise CannotBuild(f"{' '.join(command[:4])} took longer than {timeout_s:.0f} s") from None
     finally:
@@ -202,5 +210,5 @@ async def _run(command: list[str], timeout_s: float, cwd: Path | None = None) ->
             process.kill()
             await process.wait()
     if process.returncode:
-        text = said.decode("utf-8", "replace").strip()[-OUTPUT_CHARS:]
+        text = output.decode("utf-8", "replace").strip()[-OUTPUT_CHARS:]
         raise CannotBuild(f"{' '.join(command[:4])} exited with {process.returncode}: {text}")

@@ -44,7 +44,7 @@ class Remote(Protocol):
         """The IP address at which the host was reached."""
         ...
 
-    async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
+    async def call(self, verb: str, *, timeout_s: float, **params: Any) -> dict[str, Any]:
         """Run a subcommand of the on-host program and return its response. Raises HostFailed."""
         ...
 

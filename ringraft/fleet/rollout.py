@@ -72,7 +72,7 @@ def _scheme(status: Mapping[str, Any]) -> str | None:
     return str(status["url"]).partition("://")[0] if status.get("url") else None
 
 
-def obstacle(view: View, voter: str) -> str | None:
+def stop_blocker(view: View, voter: str) -> str | None:
     """Return the reason why ``voter`` must not be stopped now, or None if a caught-up majority would remain.
 
     With one or two voters, writes pause during the restart. The other voter must still be caught up.

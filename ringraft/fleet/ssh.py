@@ -57,12 +57,12 @@ async def connect(host: Host, access: Access) -> SshHost:
         login = await asyncio.to_thread(resolve, host, access, Path(scratch))
         connection = await _log_in_through_jumps(login, access)
     try:
-        made = SshHost(login.address, connection, access)
-        await made.prepare()
+        result = SshHost(login.address, connection, access)
+        await result.prepare()
     except BaseException:
         connection.abort()
         raise
-    return made
+    return result
 
 
 async def _log_in_through_jumps(login: Login, access: Access) -> asyncssh.SSHClientConnection:
@@ -83,22 +83,24 @@ async def _log_in_through_jumps(login: Login, access: Access) -> asyncssh.SSHCli
 async def _log_in(
     login: Login, access: Access, tunnel: asyncssh.SSHClientConnection | None
 ) -> asyncssh.SSHClientConnection:
-    how_to_know = (
+    key_hint = (
         f"verify the host's key fingerprint with your provider, then add the key: "
         f"ssh-keyscan -p {login.port} {login.hostname} >> {access.known_hosts}"
     )
     if not access.known_hosts.is_file():
-        raise HostFailed(Kind.HOST_KEY, f"the known-hosts file {access.known_hosts} does not exist; {how_to_know}")
+        raise HostFailed(Kind.HOST_KEY, f"the known-hosts file {access.known_hosts} does not exist; {key_hint}")
     try:
         async with asyncio.timeout(access.connect_s):
             return await asyncssh.connect(**login.arguments, tunnel=tunnel or ())
     except asyncssh.HostKeyNotVerifiable as error:
-        said = f"the host key does not match any key in {access.known_hosts} ({error.reason}); {how_to_know}"
-        raise HostFailed(Kind.HOST_KEY, said) from None
+        message = f"the host key does not match any key in {access.known_hosts} ({error.reason}); {key_hint}"
+        raise HostFailed(Kind.HOST_KEY, message) from None
     except asyncssh.PermissionDenied as error:
         unused = f"; key files not used: {', '.join(login.unused_keys)}" if login.unused_keys else ""
-        said = f"login refused: {error.reason}{unused}; check user and key_file, or User and IdentityFile in {CONFIG}"
-        raise HostFailed(Kind.DENIED, said) from None
+        message = (
+            f"login refused: {error.reason}{unused}; check user and key_file, or User and IdentityFile in {CONFIG}"
+        )
+        raise HostFailed(Kind.DENIED, message) from None
     except ConnectionRefusedError:
         raise HostFailed(
             Kind.REFUSED,
@@ -108,8 +110,8 @@ async def _log_in(
         raise HostFailed(Kind.TIMEOUT, f"{login.address} did not respond within {access.connect_s:g} s") from None
     except OSError as error:
         if error.filename is not None:
-            said = f"{error.filename}: {error.strerror}; correct the line of {CONFIG} that names it"
-            raise HostFailed(Kind.SSH_CONFIG, said) from None
+            message = f"{error.filename}: {error.strerror}; correct the line of {CONFIG} that names it"
+            raise HostFailed(Kind.SSH_CONFIG, message) from None
         raise HostFailed(Kind.UNREACHABLE, f"{login.address}: {error.strerror or error}") from None
     except asyncssh.Error as error:
         raise HostFailed(Kind.FAILED, f"SSH to {login.address}: {error}") from None
@@ -129,11 +131,11 @@ def program() -> bytes:
     for path in sorted(package_files("ringraft.fleet.onhost").iterdir(), key=lambda path: path.name):
         if path.name.endswith(".py"):
             parts[f"ringraft/fleet/onhost/{path.name}"] = path.read_text("utf-8")
-    made = io.BytesIO()
-    with zipfile.ZipFile(made, "w") as archive:
+    result = io.BytesIO()
+    with zipfile.ZipFile(result, "w") as archive:
         for name, text in parts.items():
             archive.writestr(zipfile.ZipInfo(name), text)
-    return made.getvalue()
+    return result.getvalue()
 
 
 class SshHost:
@@ -156,8 +158,8 @@ class SshHost:
         """Find a Python interpreter and upload the on-host program."""
         candidates = (self._access.python,) if self._access.python else PYTHONS
         find = FIND_PYTHON.format(candidates=" ".join(shlex.quote(name) for name in candidates))
-        code, said, _ = await self._run(find, (), b"", self._access.connect_s)
-        self._python = _last_line(said)
+        code, output, _ = await self._run(find, (), b"", self._access.connect_s)
+        self._python = _last_line(output)
         if code or not self._python:
             tried = ", ".join(candidates)
             raise HostFailed(
@@ -167,13 +169,13 @@ class SshHost:
         self._program = f"{self._access.prefix}/fleet/onhost-{hashlib.sha256(text).hexdigest()[:16]}.pyz"
         await self._copy(text, len(text), self._program, self._access.connect_s)
 
-    async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
+    async def call(self, verb: str, *, timeout_s: float, **params: Any) -> dict[str, Any]:
         """Run a subcommand of the on-host program and return its response. Raises HostFailed."""
-        sent = json.dumps({"prefix": self._access.prefix, **asked}).encode()
+        sent = json.dumps({"prefix": self._access.prefix, **params}).encode()
         script = 'exec "$1" -I "$2" "$3" "$SSH_CONNECTION"'
-        code, said, errors = await self._run(script, (self._python, self._program, verb), sent, timeout_s)
+        code, output, errors = await self._run(script, (self._python, self._program, verb), sent, timeout_s)
         try:
-            answer: dict[str, Any] = json.loads(_last_line(said))
+            answer: dict[str, Any] = json.loads(_last_line(output))
         except ValueError:
             raise HostFailed(Kind.FAILED, f"{verb} exited with {code}: {errors or 'no output'}") from None
         if answer["ok"]:
@@ -212,22 +214,22 @@ class SshHost:
             async with asyncio.timeout(timeout_s):
                 process = await self._connection.create_process(command, encoding=None, **feed)
                 with contextlib.closing(process):
-                    said, errors = await asyncio.gather(_read(process.stdout, marker), _read(process.stderr, marker))
-                    code = int(said[3]) if len(said) > 3 else (await process.wait()).exit_status
+                    output, errors = await asyncio.gather(_read(process.stdout, marker), _read(process.stderr, marker))
+                    code = int(output[3]) if len(output) > 3 else (await process.wait()).exit_status
         except TimeoutError:
             raise HostFailed(
                 Kind.TIMEOUT, f"the command on {self._ssh_address} did not finish within {timeout_s:.0f} s"
             ) from None
         except (asyncssh.Error, OSError) as error:
             raise HostFailed(Kind.UNREACHABLE, f"the connection to {self._ssh_address} broke: {error}") from None
-        if len(said) == 1:
+        if len(output) == 1:
             raise HostFailed(
                 Kind.FAILED,
                 f"the login shell at {self._ssh_address} exited with {code} before it ran the command: "
-                f"{_tail(said[0] + errors[0]) or 'no output'}; check the user, and that its shell's start-up files "
+                f"{_tail(output[0] + errors[0]) or 'no output'}; check the user, and that its shell's start-up files "
                 "(.bashrc) neither exit nor start another program when there is no terminal",
             )
-        return code, said[2], _tail(errors[2] if len(errors) > 1 else errors[0])
+        return code, output[2], _tail(errors[2] if len(errors) > 1 else errors[0])
 
 
 async def _read(stream: asyncssh.SSHReader[bytes], marker: re.Pattern[bytes]) -> list[bytes]:

@@ -27,11 +27,11 @@ ADVICE_BY_KIND: Mapping[str, str] = {
 async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
     """Probe all hosts concurrently, and add a recommendation to each result."""
 
-    async def look(host: Host) -> Result:
+    async def query(host: Host) -> Result:
         probed = await probe(pool, host)
         return Result(host.name, "", facts=probed)
 
-    found = await pool.each(hosts, look)
+    found = await pool.each(hosts, query)
     newest = newest_release(result.facts.get("current") for result in found)
     return [replace(result, facts={**result.facts, "advice": advice(result, newest)}) for result in found]
 
@@ -96,10 +96,10 @@ async def ask(pool: HostPool, host: Host, method: str, path: str, body: Any = No
 async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
     """Return the ``/status`` of each host whose node responds, by host name."""
 
-    async def look(host: Host) -> Result:
+    async def query(host: Host) -> Result:
         return Result(host.name, "", facts={"status": await ask(pool, host, "GET", "/status")})
 
-    found = await pool.each(hosts, look, is_quiet=True, is_nested=is_nested)
+    found = await pool.each(hosts, query, is_quiet=True, is_nested=is_nested)
     return {result.name: result.facts["status"] for result in found if result.is_ok}
 
 
@@ -115,29 +115,29 @@ async def running_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
     next start.
     """
 
-    async def look(host: Host) -> Result:
+    async def query(host: Host) -> Result:
         return Result(host.name, "", facts=await probe(pool, host))
 
-    found = [result.facts for result in await pool.each(voters, look, is_quiet=True) if result.is_ok]
+    found = [result.facts for result in await pool.each(voters, query, is_quiet=True) if result.is_ok]
     return min(("https" if one["authority"] else "http" for one in found if one["pid"] is not None), default=None)
 
 
-def differences(hosts: Sequence[Host], told: Mapping[str, Mapping[str, Any]]) -> list[str]:
+def differences(hosts: Sequence[Host], reported: Mapping[str, Mapping[str, Any]]) -> list[str]:
     """Return a message for each difference between the host list and what the nodes report."""
     found: list[str] = []
     listed = {host.name for host in hosts}
     voters = {host.name for host in hosts if host.is_voter}
-    leaders = {status["leader_id"] for status in told.values() if status.get("leader_id")}
-    clusters = {status["cluster_id"] for status in told.values() if status.get("cluster_id")}
+    leaders = {status["leader_id"] for status in reported.values() if status.get("leader_id")}
+    clusters = {status["cluster_id"] for status in reported.values() if status.get("cluster_id")}
     if not leaders:
-        found.append("there is no leader" if told else "no node answers")
+        found.append("there is no leader" if reported else "no node answers")
     if len(leaders) > 1:
         found.append(f"nodes report different leaders: {', '.join(sorted(leaders))}")
     if len(clusters) > 1:
         found.append(f"nodes belong to different clusters: {', '.join(sorted(clusters))}")
     # Prefer the leader's answer, since a follower may be behind.
-    knowing = [status for status in told.values() if status.get("is_leader")] or told.values()
-    voting = {row["node_id"] for status in knowing for row in status.get("voters", ())}
+    sources = [status for status in reported.values() if status.get("is_leader")] or reported.values()
+    voting = {row["node_id"] for status in sources for row in status.get("voters", ())}
     if voting:
         found += [f"{name} is a voter in the host list, but not in the cluster" for name in sorted(voters - voting)]
         found += [
@@ -146,9 +146,12 @@ def differences(hosts: Sequence[Host], told: Mapping[str, Mapping[str, Any]]) ->
             for name in sorted(voting - voters)
         ]
     known = {
-        name for status in told.values() for name, peer in status.get("peers", {}).items() if peer["state"] == "alive"
+        name
+        for status in reported.values()
+        for name, peer in status.get("peers", {}).items()
+        if peer["state"] == "alive"
     }
     found += [f"{name} is in the cluster, but not in the host list" for name in sorted(known - listed - voting)]
-    silent = listed - known - set(told)
-    found += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if told]
+    silent = listed - known - set(reported)
+    found += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if reported]
     return found

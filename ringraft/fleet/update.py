@@ -17,20 +17,20 @@ from ringraft.fleet.deploy import (
     STOP_S,
     SWITCH_S,
     Deployment,
-    begin,
     configure,
-    end,
     restore_settings,
     stage,
+    start_node,
+    stop_node,
     wait_healthy,
 )
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host, names
 from ringraft.fleet.remote import HostFailed, Kind
-from ringraft.fleet.rollout import View, Wave, is_caught_up, obstacle, successor, waves
+from ringraft.fleet.rollout import View, Wave, is_caught_up, stop_blocker, successor, waves
 from ringraft.fleet.survey import ask, running_scheme, view
 
-LOOK_S = 0.5
+POLL_S = 0.5
 TRANSFER_S = 10.0
 TRANSFERS_MAX = 5
 LOCK = "ringraft-fleet"
@@ -39,15 +39,15 @@ LOCK_TTL_MAX_S = 86400.0
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class UpdateOptions:
     """The batch size, delays and scope of an update."""
 
     batch_size: int = 3
     batch_delay_s: float = 0.0
     settle_s: float = 120.0
     """Time allowed for the voters to catch up, before and after each voter's restart."""
-    leaves_out_voters: bool = False
-    leaves_out_others: bool = False
+    skips_voters: bool = False
+    skips_workers: bool = False
     restarts: bool = True
 
 
@@ -58,16 +58,16 @@ class Update:
     pool: HostPool
     hosts: Sequence[Host]
     plan: Deployment
-    pace: Pace
+    options: UpdateOptions
     holder: str
-    stays: bool = False
+    keeps_release: bool = False
     """If there is no new release: True restarts each node on its current release, and False rolls back to the previous
     one.
     """
     targets: dict[str, str] = field(default_factory=dict)
     """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
-    _seen: dict[str, dict[str, Any]] = field(default_factory=dict)
+    _probed: dict[str, dict[str, Any]] = field(default_factory=dict)
     _lock_token: int | None = None
 
     @property
@@ -81,7 +81,7 @@ class Update:
 
         A wave may stop and start a node twice, and waits for the voters before and after.
         """
-        wave_s = 2 * (STOP_S + self.plan.health_s) + 3 * self.pace.settle_s + self.pace.batch_delay_s
+        wave_s = 2 * (STOP_S + self.plan.health_s) + 3 * self.options.settle_s + self.options.batch_delay_s
         return min(wave_s + LOCK_SLACK_S, LOCK_TTL_MAX_S)
 
     async def run(self) -> list[Result]:
@@ -91,15 +91,15 @@ class Update:
             self.plan = self.plan.for_scheme(answered or await running_scheme(self.pool, self.voters))
         staged = await self.pool.each(self.hosts, self._stage)
         self.results = {result.name: result for result in staged}
-        if self.pace.restarts and all(result.is_ok for result in staged):
+        if self.options.restarts and all(result.is_ok for result in staged):
             due = [host for host in self.hosts if self._is_due(host)]
             for host in self.hosts:
                 if host not in due:
-                    self._note(Result(host.name, self.results[host.name].detail or "skipped"))
+                    self._record(Result(host.name, self.results[host.name].detail or "skipped"))
             if due:
                 await self._restart_all(due)
-        elif self.pace.restarts:
-            self._leave(
+        elif self.options.restarts:
+            self._mark_not_reached(
                 [host for host in self.hosts if self.results[host.name].is_ok],
                 "not restarted: the installation failed on another host",
             )
@@ -109,15 +109,15 @@ class Update:
         seen = await stage(self.pool, host, self.plan)
         if self.plan.release is not None:
             target: str = self.plan.release.release_id
-        elif self.stays:
+        elif self.keeps_release:
             target = seen["current"]
         elif seen["previous"] is not None:
             target = seen["previous"]
         else:
             raise HostFailed(Kind.FAILED, "this host has no previous release to roll back to")
         self.targets[host.name] = target
-        self._seen[host.name] = seen
-        runs = seen["pid"] is not None and seen["current"] == target and not self.stays
+        self._probed[host.name] = seen
+        runs = seen["pid"] is not None and seen["current"] == target and not self.keeps_release
         facts = {"from": seen["current"], "to": target}
         if runs and self.plan.configures:
             planned = await configure(self.pool, host, self.plan, seen, dry=True)
@@ -126,29 +126,29 @@ class Update:
         return Result(host.name, f"already runs {target}" if runs else f"has {target}", facts=facts)
 
     def _is_due(self, host: Host) -> bool:
-        left_out = self.pace.leaves_out_voters if host.is_voter else self.pace.leaves_out_others
-        return not left_out and not self.results[host.name].facts["is_current"]
+        is_skipped = self.options.skips_voters if host.is_voter else self.options.skips_workers
+        return not is_skipped and not self.results[host.name].facts["is_current"]
 
     async def _restart_all(self, due: Sequence[Host]) -> None:
         seen = await view(self.pool, self.voters)
-        plan = waves(due, seen.leader_id, self.pace.batch_size)
+        plan = waves(due, seen.leader_id, self.options.batch_size)
         left = list(due)
         try:
             await self._lock(seen)
             for number, wave in enumerate(plan):
-                if number and self.pace.batch_delay_s:
-                    await asyncio.sleep(self.pace.batch_delay_s)
+                if number and self.options.batch_delay_s:
+                    await asyncio.sleep(self.options.batch_delay_s)
                 await self._renew()
                 await self._restart(wave)
                 left = [host for host in left if host not in wave.hosts]
                 if not all(self.results[host.name].is_ok for host in wave.hosts):
                     break
         except HostFailed as failure:
-            self._note(Result(left[0].name, failure.detail, failure.kind.value))
+            self._record(Result(left[0].name, failure.detail, failure.kind.value))
             left = left[1:]
         finally:
             await self._unlock()
-        self._leave(left, "not restarted: the update stopped at the first failure")
+        self._mark_not_reached(left, "not restarted: the update stopped at the first failure")
 
     async def _restart(self, wave: Wave) -> None:
         """Restart the hosts of one wave and record their results."""
@@ -159,15 +159,15 @@ class Update:
             return await self._replace(host)
 
         for result in await self.pool.each(wave.hosts, one):
-            self._note(result)
+            self._record(result)
 
     async def _prepare_voter_restart(self, voter: Host) -> None:
         """Wait until the other voters are a caught-up majority, and move leadership away. Raises HostFailed."""
-        until_s = time.monotonic() + self.pace.settle_s
+        until_s = time.monotonic() + self.options.settle_s
         transfers = 0
         while True:
             seen = await view(self.pool, self.voters)
-            reason = obstacle(seen, voter.name)
+            reason = stop_blocker(seen, voter.name)
             if reason is None and (seen.leader_id != voter.name or len(seen.voters) == 1):
                 return
             if reason is None and transfers == TRANSFERS_MAX:
@@ -179,7 +179,7 @@ class Update:
                     continue
             if time.monotonic() >= until_s:
                 raise HostFailed(Kind.QUORUM, f"not restarted: {reason}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _transfer_leadership(self, leader: Host, seen: View) -> str | None:
         """Transfer leadership. Return the reason if that fails."""
@@ -193,17 +193,17 @@ class Update:
 
     async def _replace(self, host: Host) -> Result:
         """Stop the node, switch the release, start it and wait. Roll back on failure."""
-        target, seen = self.targets[host.name], self._seen[host.name]
+        target, seen = self.targets[host.name], self._probed[host.name]
         earlier: str | None = seen["current"]
         settings: dict[str, str | None] = {}
         self.pool.report(host.name, "stopping")
-        await end(self.pool, host)
+        await stop_node(self.pool, host)
         remote = await self.pool.remote(host)
         try:
             await remote.call("switch", timeout_s=SWITCH_S, release=target)
             if self.plan.configures:
                 settings = (await configure(self.pool, host, self.plan, seen))["earlier"]
-            await begin(self.pool, host, None)
+            await start_node(self.pool, host, None)
             version = self.plan.release.version if self.plan.release is not None else None
             await self._wait(host, version)
         except HostFailed as failure:
@@ -222,14 +222,14 @@ class Update:
 
     async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
-        earlier, previous = self._seen[host.name]["current"], self._seen[host.name]["previous"]
+        earlier, previous = self._probed[host.name]["current"], self._probed[host.name]["previous"]
         self.pool.report(host.name, f"unhealthy on {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.pool.remote(host)
         try:
-            await end(self.pool, host)
+            await stop_node(self.pool, host)
             await remote.call("revert", timeout_s=SWITCH_S, release=earlier, previous=previous)
             await restore_settings(self.pool, host, settings)
-            await begin(self.pool, host, None)
+            await start_node(self.pool, host, None)
             await self._wait(host, None)
         except HostFailed as second:
             message = f"{failure.detail}; and rolling back to {earlier} failed too: {second.detail}"
@@ -241,7 +241,7 @@ class Update:
         await wait_healthy(self.pool, host, self.plan.health_s, version)
         if not host.is_voter:
             return
-        until_s = time.monotonic() + self.pace.settle_s
+        until_s = time.monotonic() + self.options.settle_s
         while True:
             seen = await view(self.pool, self.voters)
             row = seen.voters.get(host.name)
@@ -249,28 +249,28 @@ class Update:
                 return
             if time.monotonic() >= until_s:
                 lag = "no leader" if seen.leader_id is None else f"entries behind: {row.behind if row else 'unknown'}"
-                raise HostFailed(Kind.UNHEALTHY, f"not caught up after {self.pace.settle_s:g} s: {lag}")
-            await asyncio.sleep(LOOK_S)
+                raise HostFailed(Kind.UNHEALTHY, f"not caught up after {self.options.settle_s:g} s: {lag}")
+            await asyncio.sleep(POLL_S)
 
     async def _lock(self, seen: View) -> None:
         """Take the cluster lock that excludes other updates. Without a leader, go on without it."""
         if seen.leader_id is not None:
-            granted = await self._ask_any("/lease/request", {"ttl_s": self.lock_ttl_s, "lease_id": self.holder})
+            granted = await self._request_lock("/lease/request", {"ttl_s": self.lock_ttl_s, "lease_id": self.holder})
             self._lock_token = granted["token"]
 
     async def _renew(self) -> None:
         if self._lock_token is not None:
-            await self._ask_any("/lease/renew", {"token": self._lock_token, "ttl_s": self.lock_ttl_s})
+            await self._request_lock("/lease/renew", {"token": self._lock_token, "ttl_s": self.lock_ttl_s})
 
     async def _unlock(self) -> None:
         if self._lock_token is not None:
             token, self._lock_token = self._lock_token, None
             try:
-                await self._ask_any("/lease/release", {"token": token})
+                await self._request_lock("/lease/release", {"token": token})
             except HostFailed as failure:
                 self.pool.report("lock", f"could not be released, and will expire: {failure.detail}")
 
-    async def _ask_any(self, path: str, body: dict[str, Any]) -> Any:
+    async def _request_lock(self, path: str, body: dict[str, Any]) -> Any:
         """Send a request to the first voter that answers. Any voter forwards it to the leader."""
         failure = HostFailed(Kind.FAILED, "the host list has no voter")
         for voter in self.voters:
@@ -280,13 +280,13 @@ class Update:
                 failure = error
         raise HostFailed(Kind.QUORUM, f"the request for the update lock ({LOCK}) failed: {failure.detail}")
 
-    def _note(self, result: Result) -> None:
+    def _record(self, result: Result) -> None:
         known = self.results.get(result.name, Result(result.name, ""))
         took_s = known.took_s + result.took_s
         self.results[result.name] = replace(result, took_s=took_s, facts={**known.facts, **result.facts})
 
-    def _leave(self, hosts: Sequence[Host], why: str) -> None:
+    def _mark_not_reached(self, hosts: Sequence[Host], why: str) -> None:
         for host in hosts:
-            self._note(Result(host.name, why, "not_reached"))
+            self._record(Result(host.name, why, "not_reached"))
         if hosts:
             self.pool.report(names(hosts), why)

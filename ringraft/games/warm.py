@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base.endings import ERROR_CHARS_MAX, Broken, ProgramFailed, WrongResult
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, WrongResult
 from ringraft.games import child
 from ringraft.games.child import POLL_S, READ_BYTES, Host, Lines, Output
 from ringraft.worker.answers import Answers, interpret, unread_bytes
@@ -84,7 +84,7 @@ class WarmCommand:
             child.check_exit(name, process.returncode, signals, exchange.last_line, host)
             raise ProgramFailed(f"{name} exited without an answer; a warm stage prints one JSON object for each line")
         answer = interpret(found, request["work_id"])
-        if isinstance(answer, Broken):
+        if isinstance(answer, AttemptFailure):
             self._stop()
             raise (ProgramFailed if answer.retryable else WrongResult)(f"{name}: {answer.error}"[:ERROR_CHARS_MAX])
         stdout = Lines()

@@ -62,9 +62,9 @@ class StoredEntry:
     """One node's gossip entry as stored here, with its timestamps and size."""
 
     entry: Entry
-    made_s: float
+    published_s: float
     """Time at which the owner published the entry, on this node's clock."""
-    heard_s: float
+    received_s: float
     bytes: int
 
 
@@ -105,7 +105,7 @@ class Gossip:
     message_bytes_max: int = 1024 * 1024
     figures: Counters = field(default_factory=Counters)
     _sequence: int = 0
-    _held: dict[str, StoredEntry] = field(default_factory=dict)
+    _entries: dict[str, StoredEntry] = field(default_factory=dict)
     _members: dict[str, int] = field(default_factory=dict)
     _rumours: dict[str, _Rumour] = field(default_factory=dict)
     _rumours_sent_s: float = -math.inf
@@ -121,39 +121,41 @@ class Gossip:
 
     def entries(self) -> Mapping[str, StoredEntry]:
         """Return the entries by node id, including this node's."""
-        return self._held
+        return self._entries
 
     def content(self, node_id: str) -> Mapping[str, Any]:
         """Return a node's published state. Empty if none has arrived."""
-        held = self._held.get(node_id)
-        return held.entry.content if held is not None else {}
+        stored = self._entries.get(node_id)
+        return stored.entry.content if stored is not None else {}
 
     def holders(self, sha256: str) -> list[str]:
         """Return the sorted ids of the nodes that advertise a file."""
 
         def has(content: Mapping[str, Any]) -> bool:
             return sha256 in content.get("files", ()) or any(
-                said.endswith(sha256) for said in content.get("models", {}).values()
+                advertised.endswith(sha256) for advertised in content.get("models", {}).values()
             )
 
-        return sorted(node_id for node_id, held in self._held.items() if has(held.entry.content))
+        return sorted(node_id for node_id, stored in self._entries.items() if has(stored.entry.content))
 
     def peers(self, now_s: float) -> list[dict[str, Any]]:
         """Return the rows of ``/gossip/peers``."""
         return [
             {
                 "node_id": node_id,
-                "incarnation": held.entry.version.incarnation,
-                "sequence": held.entry.version.sequence,
-                "age_s": round(max(0.0, now_s - held.made_s), 3),
-                "models": [model._asdict() for model in models_in(held.entry.content)],
+                "incarnation": stored.entry.version.incarnation,
+                "sequence": stored.entry.version.sequence,
+                "age_s": round(max(0.0, now_s - stored.published_s), 3),
+                "models": [model._asdict() for model in models_in(stored.entry.content)],
             }
-            for node_id, held in sorted(self._held.items())
+            for node_id, stored in sorted(self._entries.items())
         ]
 
     def staleness_s(self, now_s: float) -> float:
         """Age of the oldest entry of another node."""
-        return max((now_s - held.made_s for n, held in self._held.items() if n != self.node_id), default=0.0)
+        return max(
+            (now_s - stored.published_s for n, stored in self._entries.items() if n != self.node_id), default=0.0
+        )
 
     @property
     def period_s(self) -> float:
@@ -162,14 +164,16 @@ class Gossip:
 
     # Inputs.
 
-    def meet(self, members: Mapping[str, int], now_s: float) -> None:
+    def set_members(self, members: Mapping[str, int], now_s: float) -> None:
         """Set the members and their incarnations. An incarnation of 0 is unknown."""
         if members == self._members:
             return
         changed = {n for n, incarnation in members.items() if self._members.get(n) != incarnation}
         self._members = dict(members)
-        for node_id in [n for n, held in self._held.items() if n != self.node_id and not self._fits(held.entry)]:
-            del self._held[node_id]
+        for node_id in [
+            n for n, stored in self._entries.items() if n != self.node_id and not self._is_from_member(stored.entry)
+        ]:
+            del self._entries[node_id]
             self._rumours.pop(node_id, None)
             self._repairing.discard(node_id)
             self._summary = None
@@ -181,31 +185,31 @@ class Gossip:
         """Raise this node's incarnation."""
         assert incarnation > self.incarnation
         self.incarnation, self._sequence = incarnation, 0
-        held = self._held.get(self.node_id)
-        if held is not None:
-            self._publish(held.entry.content, now_s, is_quick=True)
+        stored = self._entries.get(self.node_id)
+        if stored is not None:
+            self._publish(stored.entry.content, now_s, is_quick=True)
 
     def publish(self, content: Mapping[str, Any], now_s: float) -> None:
         """Publish this node's state. A change goes out at once, and load with the next refresh.
 
         If the state exceeds ``ENTRY_BYTES_MAX``, fields are dropped, ``files`` first.
         """
-        content = _cut(content)
-        held = self._held.get(self.node_id)
-        is_news = held is None or _news(held.entry.content) != _news(content)
-        if is_news or now_s >= self._refresh_s:
+        content = _trim_to_limit(content)
+        stored = self._entries.get(self.node_id)
+        has_changed = stored is None or _without_load(stored.entry.content) != _without_load(content)
+        if has_changed or now_s >= self._refresh_s:
             self._refresh_s = now_s + self._jittered(self.period_s)
-            self._publish(content, now_s, is_quick=is_news)
+            self._publish(content, now_s, is_quick=has_changed)
 
-    def tick(self, now_s: float, askable: Sequence[str]) -> list[Send]:
-        """Return the messages that are due. ``askable`` are the reachable peers. Call this a few times a second."""
+    def tick(self, now_s: float, reachable: Sequence[str]) -> list[Send]:
+        """Return the messages that are due. ``reachable`` are the reachable peers. Call this a few times a second."""
         sends = []
         if self._rumours and now_s >= self._rumours_sent_s + self._rumour_delay_s():
-            sends += self._send_rumours(now_s, askable)
-        if now_s >= self._sync_s and askable:
+            sends += self._send_rumours(now_s, reachable)
+        if now_s >= self._sync_s and reachable:
             self._sync_s = now_s + self._jittered(self.period_s)
             message = self._message(summary=self.summary())
-            sends += [Send(peer, message) for peer in self._sample(askable)]
+            sends += [Send(peer, message) for peer in self._sample(reachable)]
         self.figures.sent += len(sends)
         return sends
 
@@ -215,21 +219,21 @@ class Gossip:
         If ``relays`` is True, the sender may forward other nodes' entries.
         """
         self.figures.received += 1
-        self._take(message.entries, now_s, only=None if relays else message.sender)
+        self._merge(message.entries, now_s, only=None if relays else message.sender)
         if message.summary is not None:
             if message.summary == self.summary():
                 return self._message()
             return self._message(versions=self._versions(), complete=True)
         if message.complete or not message.versions:
             return self._difference(message, now_s, {}, relays=relays)
-        told = {n: self._held[n].entry.version for n in self._rumours if n not in message.versions}
-        return self._difference(message, now_s, told, relays=relays)
+        rumours = {n: self._entries[n].entry.version for n in self._rumours if n not in message.versions}
+        return self._difference(message, now_s, rumours, relays=relays)
 
     def answered(self, peer: str, answer: Message, now_s: float, *, relays: bool = True) -> list[Send]:
         """Process a peer's response and return the follow-up messages. ``relays`` is as in ``receive``."""
         self.figures.received += 1
         answer = replace(answer, sender=peer)
-        taken = self._take(answer.entries, now_s, only=None if relays else peer)
+        taken = self._merge(answer.entries, now_s, only=None if relays else peer)
         awaited = self._awaited.pop(peer, frozenset())
         if taken and awaited - {entry.node_id for entry in answer.entries}:
             # The peer has more entries than fit in one message.
@@ -258,7 +262,7 @@ class Gossip:
     # Internals.
 
     def _versions(self) -> dict[str, Version]:
-        return {node_id: held.entry.version for node_id, held in self._held.items()}
+        return {node_id: stored.entry.version for node_id, stored in self._entries.items()}
 
     def _message(self, **parts: Any) -> Message:
         return Message(self.node_id, self.incarnation, self.cluster_id, **parts)
@@ -274,17 +278,17 @@ class Gossip:
             return QUICK_S
         return self.period_s / (2 * math.ceil(math.log2(len(self._members) + 2)))
 
-    def _hops(self) -> int:
+    def _rumour_rounds(self) -> int:
         """Return the number of rounds for which a rumour is sent: about as many as it needs to reach all nodes.
 
         A rumour misses a node with a probability of about exp(-rounds * fanout).
         """
         return max(2, math.ceil(math.log(len(self._members) + 1, self.fanout + 1)))
 
-    def _sample(self, askable: Sequence[str]) -> list[str]:
-        return self.rng.sample(list(askable), min(self.fanout, len(askable)))
+    def _sample(self, reachable: Sequence[str]) -> list[str]:
+        return self.rng.sample(list(reachable), min(self.fanout, len(reachable)))
 
-    def _fits(self, entry: Entry) -> bool:
+    def _is_from_member(self, entry: Entry) -> bool:
         """Return True if the entry is another member's, and its incarnation matches or the member's is unknown."""
         known = self._members.get(entry.node_id)
         return known is not None and known in (0, entry.version.incarnation) and entry.node_id != self.node_id
@@ -292,16 +296,16 @@ class Gossip:
     def _publish(self, content: Mapping[str, Any], now_s: float, *, is_quick: bool) -> None:
         self._sequence = min(self._sequence + 1, SEQUENCE_MAX)
         entry = Entry(self.node_id, Version(self.incarnation, self._sequence), dict(content))
-        self._hold(entry, now_s, is_quick=is_quick)
+        self._store(entry, now_s, is_quick=is_quick)
 
-    def _hold(self, entry: Entry, now_s: float, *, is_quick: bool) -> None:
-        self._held[entry.node_id] = StoredEntry(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
+    def _store(self, entry: Entry, now_s: float, *, is_quick: bool) -> None:
+        self._entries[entry.node_id] = StoredEntry(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
         self._summary = None
         if not self._rumours:
             self._rumours_sent_s = now_s  # The batching delay starts now.
-        self._rumours[entry.node_id] = _Rumour(self._hops(), is_quick)
+        self._rumours[entry.node_id] = _Rumour(self._rumour_rounds(), is_quick)
 
-    def _take(self, entries: Iterable[Entry], now_s: float, *, only: str | None) -> int:
+    def _merge(self, entries: Iterable[Entry], now_s: float, *, only: str | None) -> int:
         """Store the entries that are newer, and return their number. With ``only``, accept just that node's entry."""
         taken = 0
         for entry in entries:
@@ -310,14 +314,14 @@ class Gossip:
             if entry.node_id == self.node_id:
                 self._dispute(entry.version, now_s)
                 continue
-            held = self._held.get(entry.node_id)
-            if held is not None and entry.version <= held.entry.version:
+            stored = self._entries.get(entry.node_id)
+            if stored is not None and entry.version <= stored.entry.version:
                 continue
-            if not self._fits(entry) or content_bytes(entry.content) > ENTRY_BYTES_MAX:
+            if not self._is_from_member(entry) or content_bytes(entry.content) > ENTRY_BYTES_MAX:
                 self.figures.refused += 1
                 continue
-            is_news = held is None or _news(held.entry.content) != _news(entry.content)
-            self._hold(replace(entry, age_s=min(entry.age_s, AGE_S_MAX)), now_s, is_quick=is_news)
+            has_changed = stored is None or _without_load(stored.entry.content) != _without_load(entry.content)
+            self._store(replace(entry, age_s=min(entry.age_s, AGE_S_MAX)), now_s, is_quick=has_changed)
             taken += 1
             self.figures.repairs += entry.node_id in self._repairing
             self._repairing.discard(entry.node_id)
@@ -326,33 +330,33 @@ class Gossip:
 
     def _dispute(self, version: Version, now_s: float) -> None:
         """Refute a version of this node's entry that it never published, by publishing a higher one."""
-        held = self._held.get(self.node_id)
-        if held is None or version.incarnation != self.incarnation or version.sequence <= self._sequence:
+        stored = self._entries.get(self.node_id)
+        if stored is None or version.incarnation != self.incarnation or version.sequence <= self._sequence:
             return
         self.figures.disputed += 1
         self._sequence = min(version.sequence, SEQUENCE_MAX - 1)
-        self._publish(held.entry.content, now_s, is_quick=True)
+        self._publish(stored.entry.content, now_s, is_quick=True)
 
-    def _difference(self, message: Message, now_s: float, told: Mapping[str, Version], *, relays: bool) -> Message:
+    def _difference(self, message: Message, now_s: float, rumours: Mapping[str, Version], *, relays: bool) -> Message:
         """Build the response: the entries that the sender lacks, and those to request from it."""
-        want, give = [], list(dict.fromkeys(n for n in message.want if n in self._held))
+        want, give = [], list(dict.fromkeys(n for n in message.want if n in self._entries))
         for node_id, version in message.versions.items():
-            held = self._held.get(node_id)
+            stored = self._entries.get(node_id)
             if node_id == self.node_id:
                 if relays:
                     self._dispute(version, now_s)
-                held = self._held.get(node_id)
-                if held is not None and held.entry.version > version:
+                stored = self._entries.get(node_id)
+                if stored is not None and stored.entry.version > version:
                     give.append(node_id)
-            elif held is not None and held.entry.version >= version:
-                if held.entry.version > version:
+            elif stored is not None and stored.entry.version >= version:
+                if stored.entry.version > version:
                     give.append(node_id)
-            elif (relays or node_id == message.sender) and self._fits(Entry(node_id, version, {})):
+            elif (relays or node_id == message.sender) and self._is_from_member(Entry(node_id, version, {})):
                 want.append(node_id)
         if message.complete:
             self._repairing.update(want)
-            give += [n for n in self._held if n not in message.versions and n != message.sender]
-        answer = self._message(want=tuple(want), versions=dict(told))
+            give += [n for n in self._entries if n not in message.versions and n != message.sender]
+        answer = self._message(want=tuple(want), versions=dict(rumours))
         return replace(answer, entries=self._packed(give, answer, now_s))
 
     def _packed(self, wanted: Collection[str], beside: Message, now_s: float) -> tuple[Entry, ...]:
@@ -360,30 +364,30 @@ class Gossip:
         room = self.message_bytes_max - len(dump(beside)) - FRAME_BYTES
         packed = []
         for node_id in dict.fromkeys(wanted):
-            held = self._held[node_id]
-            room -= held.bytes + 160  # the id and the numbers around the content
+            stored = self._entries[node_id]
+            room -= stored.bytes + 160  # the id and the numbers around the content
             if room < 0:
                 break
-            packed.append(replace(held.entry, age_s=min(AGE_S_MAX, max(0.0, now_s - held.made_s))))
+            packed.append(replace(stored.entry, age_s=min(AGE_S_MAX, max(0.0, now_s - stored.published_s))))
         return tuple(packed)
 
-    def _send_rumours(self, now_s: float, askable: Sequence[str]) -> list[Send]:
+    def _send_rumours(self, now_s: float, reachable: Sequence[str]) -> list[Send]:
         self._rumours_sent_s = now_s
-        if not askable:
+        if not reachable:
             return []
-        message = self._message(versions={n: self._held[n].entry.version for n in self._rumours})
+        message = self._message(versions={n: self._entries[n].entry.version for n in self._rumours})
         for node_id, rumour in list(self._rumours.items()):
             rumour.left -= 1
             if rumour.left <= 0:
                 del self._rumours[node_id]
-        return [Send(peer, message) for peer in self._sample(askable)]
+        return [Send(peer, message) for peer in self._sample(reachable)]
 
 
-def _news(content: Mapping[str, Any]) -> dict[str, Any]:
+def _without_load(content: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in content.items() if name not in LOAD and value}
 
 
-def _cut(content: Mapping[str, Any]) -> dict[str, Any]:
+def _trim_to_limit(content: Mapping[str, Any]) -> dict[str, Any]:
     """Drop fields until the state fits in an entry: files first, then models, and so on."""
     found = {name: value for name, value in content.items() if value}
     for name in ("files", "models", "speeds", "gpus", "resources", "addresses"):

@@ -18,12 +18,12 @@ from ringraft.reach.address_book import AddressBook
 log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.1
-LOOK_S: Final = 1.0
+REFRESH_S: Final = 1.0
 """Interval at which the membership and this node's own state are read."""
-KEEP_FIRST_S: Final = 5.0
-KEEP_S: Final = 60.0
+FIRST_SAVE_S: Final = 5.0
+SAVE_INTERVAL_S: Final = 60.0
 """Delay of the first save of the known peers, and the interval of later saves."""
-ASKS_MAX: Final = 64
+REQUESTS_MAX: Final = 64
 """Maximum requests in flight. Further ones are skipped, and the next round repeats them."""
 REACHABLE: Final = (MemberState.ALIVE, MemberState.SUSPECT)
 
@@ -76,15 +76,15 @@ class Gossiper:
         self._voters = voters
         self._own_state = own_state
         self._cluster_id = cluster_id
-        self._keep = keep
+        self._save = keep
         self._is_guest = is_guest
-        self._kept: SavedPeers = {}
-        self._asks: set[asyncio.Task[None]] = set()
-        self._askable: dict[str, str] = {}
+        self._saved: SavedPeers = {}
+        self._requests: set[asyncio.Task[None]] = set()
+        self._reachable: dict[str, str] = {}
         self._votes: set[str] = set()
         self._not_before_s: dict[str, float] = {}
-        self._look_s = 0.0
-        self._keep_s = clock.monotonic_s() + KEEP_FIRST_S
+        self._refresh_s = 0.0
+        self._save_s = clock.monotonic_s() + FIRST_SAVE_S
         self._failed = 0
         self._bytes_sent = 0
         self._bytes_received = 0
@@ -96,43 +96,45 @@ class Gossiper:
                 await self.step()
                 await asyncio.sleep(TICK_S)
         finally:
-            for ask in self._asks:
+            for ask in self._requests:
                 ask.cancel()
-            await asyncio.gather(*self._asks, return_exceptions=True)
+            await asyncio.gather(*self._requests, return_exceptions=True)
 
     async def step(self) -> None:
         """Run one tick and start the requests that are due, without waiting for them."""
         now_s = self._clock.monotonic_s()
-        if now_s >= self._look_s:
-            self._look_s = now_s + LOOK_S
-            self.look(now_s)
-        for send in self._core.tick(now_s, self._to_ask(now_s)):
-            self._begin(send)
-        if now_s >= self._keep_s:
-            self._keep_s = now_s + KEEP_S
-            await self.keep()
+        if now_s >= self._refresh_s:
+            self._refresh_s = now_s + REFRESH_S
+            self.refresh(now_s)
+        for send in self._core.tick(now_s, self._contactable(now_s)):
+            self._start_request(send)
+        if now_s >= self._save_s:
+            self._save_s = now_s + SAVE_INTERVAL_S
+            await self.save_peers()
 
-    def look(self, now_s: float) -> None:
+    def refresh(self, now_s: float) -> None:
         """Read the members, their addresses and this node's own state."""
         members, voters, core = self._members(), self._voters(), self._core
         core.cluster_id = self._cluster_id()
         own = members.get(core.node_id)
         if own is not None and own.incarnation > core.incarnation:
             core.raise_incarnation(own.incarnation, now_s)
-        core.meet({node_id: member.incarnation for node_id, member in members.items()}, now_s)
+        core.set_members({node_id: member.incarnation for node_id, member in members.items()}, now_s)
         core.publish(self._own_state(), now_s)
         self._votes = votes = {*voters, *(node_id for node_id, member in members.items() if "voter" in member.roles)}
         # Voters first, because an address belongs to the first node that claims it.
         for node_id in sorted(dict.fromkeys((*voters, *members)), key=lambda node_id: node_id not in votes):
-            said = members[node_id].addresses if node_id in members else ()
-            where = (voters[node_id],) if node_id in voters else ()
+            reported = members[node_id].addresses if node_id in members else ()
+            configured = (voters[node_id],) if node_id in voters else ()
             # Voters receive credentials, so their addresses come only from the log and from themselves, never from
             # gossip.
-            heard = () if node_id in votes else core.content(node_id).get("addresses", ())
-            self._book.learn(node_id, [address for address in (*where, *said, *heard) if _is_address(address)])
+            gossiped = () if node_id in votes else core.content(node_id).get("addresses", ())
+            self._book.learn(
+                node_id, [address for address in (*configured, *reported, *gossiped) if _is_address(address)]
+            )
         for node_id in [node_id for node_id in self._book.nodes() if node_id not in members and node_id not in voters]:
             self._book.forget(node_id)
-        self._askable = {
+        self._reachable = {
             node_id: addresses[0]
             for node_id, member in members.items()
             if node_id != core.node_id
@@ -208,35 +210,35 @@ class Gossiper:
             "staleness_s": round(self._core.staleness_s(self._clock.monotonic_s()), 3),
         }
 
-    async def keep(self) -> None:
+    async def save_peers(self) -> None:
         """Save the peers' addresses for the next start, if they changed."""
         voters = {node_id for node_id, member in self._members().items() if "voter" in member.roles} | {*self._voters()}
         others = [node_id for node_id in self._book.nodes() if node_id != self._core.node_id]
-        kept = {n: {"addresses": list(self._book.addresses_of(n)), "votes": n in voters} for n in others}
-        if kept != self._kept:
-            await self._keep(kept)
-            self._kept = kept
+        saved = {n: {"addresses": list(self._book.addresses_of(n)), "votes": n in voters} for n in others}
+        if saved != self._saved:
+            await self._save(saved)
+            self._saved = saved
 
     # Internals.
 
-    def _to_ask(self, now_s: float) -> list[str]:
+    def _contactable(self, now_s: float) -> list[str]:
         """Return the peers that may be contacted now: their circuit breaker is closed or due for a probe."""
         return [
             node_id
-            for node_id, address in self._askable.items()
+            for node_id, address in self._reachable.items()
             if self._not_before_s.get(node_id, 0.0) <= now_s and self._book.would_admit(address)
         ]
 
-    def _begin(self, send: Send) -> None:
-        address = self._askable.get(send.to)
-        if address is None or len(self._asks) >= ASKS_MAX or not self._book.admits(address):
+    def _start_request(self, send: Send) -> None:
+        address = self._reachable.get(send.to)
+        if address is None or len(self._requests) >= REQUESTS_MAX or not self._book.admits(address):
             return
-        ask = asyncio.create_task(self._ask(send, address), name=f"gossip-{send.to}")
-        self._asks.add(ask)
-        ask.add_done_callback(self._asks.discard)
+        ask = asyncio.create_task(self._exchange(send, address), name=f"gossip-{send.to}")
+        self._requests.add(ask)
+        ask.add_done_callback(self._requests.discard)
 
-    async def _ask(self, send: Send, address: str) -> None:
-        raw, begun_s = dump(send.message), self._clock.monotonic_s()
+    async def _exchange(self, send: Send, address: str) -> None:
+        raw, started_s = dump(send.message), self._clock.monotonic_s()
         self._bytes_sent += len(raw)
         try:
             content = await self._transport.ask(send.to, address, raw)
@@ -254,11 +256,11 @@ class Gossiper:
         self._bytes_received += len(content)
         log.debug(
             "gossip answered action=gossip_answered to=%s bytes=%d entries=%d took_s=%.3f",
-            send.to, len(content), len(answer.entries), now_s - begun_s,
+            send.to, len(content), len(answer.entries), now_s - started_s,
         )  # fmt: skip
         # Only voters are known to have the cluster secret, so only they may pass on others' entries.
         for following in self._core.answered(send.to, answer, now_s, relays=send.to in self._votes):
-            self._begin(following)
+            self._start_request(following)
 
 
 def _is_address(text: str) -> bool:

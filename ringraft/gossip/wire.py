@@ -109,7 +109,7 @@ class Model(NamedTuple):
     """The number of the promotion within its config."""
     sha256: str
 
-    def said(self) -> str:
+    def encode(self) -> str:
         """Return the wire format."""
         return f"{self.version} {self.sha256}"
 

@@ -17,7 +17,7 @@ class MemberState(StrEnum):
     LEFT = "left"
 
 
-UNWELL = "unhealthy"
+HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
 
 
@@ -92,12 +92,12 @@ class Report:
         return replace(self, resources=figures, gpus=tuple(load.get("gpus", ())))
 
 
-def unwell(members: Mapping[str, Member]) -> dict[str, str]:
+def health_faults(members: Mapping[str, Member]) -> dict[str, str]:
     """Return the health fault of each live node that reports one, by lower-case node id."""
     return {
-        member.node_id.lower(): str(member.resources[UNWELL])
+        member.node_id.lower(): str(member.resources[HEALTH_FAULT_KEY])
         for member in members.values()
-        if member.state is MemberState.ALIVE and member.resources.get(UNWELL)
+        if member.state is MemberState.ALIVE and member.resources.get(HEALTH_FAULT_KEY)
     }
 
 

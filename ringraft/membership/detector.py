@@ -19,16 +19,16 @@ class HeartbeatHistory(NamedTuple):
     incarnation: int
     first_s: float
     """Time of this incarnation's first report, on the local clock."""
-    heard_s: float | None
+    last_report_s: float | None
     """Time of this incarnation's last report, or None."""
-    by_silence: MemberState
+    heartbeat_state: MemberState
     """The status according to heartbeats alone."""
 
 
 class FailureDetector(Protocol):
     """Decides the status of a node that has not announced its departure."""
 
-    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
+    def status_of(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         """Return the node's status. Does not block."""
         ...
 
@@ -40,8 +40,8 @@ class FailureDetector(Protocol):
 class HeartbeatDetector:
     """Mode ``http``: a node is alive while its heartbeats arrive."""
 
-    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
-        return seen.by_silence
+    def status_of(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
+        return seen.heartbeat_state
 
     def reports(self) -> Iterable[Report]:
         return ()

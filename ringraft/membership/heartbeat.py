@@ -35,7 +35,7 @@ from ringraft.membership.wire import (
 
 log = logging.getLogger(__name__)
 
-JUDGE_SHARE = 0.5
+REVIEW_FRACTION = 0.5
 """Node statuses are recomputed at this fraction of the heartbeat interval."""
 
 
@@ -131,13 +131,13 @@ class VoterMembership:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        own = self._present(left=True)
-        farewells = (self._send(node_id, address, own) for node_id, address in self._others.items())
-        await asyncio.gather(*farewells)
+        own = self._refresh_own_report(left=True)
+        leave_messages = (self._send(node_id, address, own) for node_id, address in self._others.items())
+        await asyncio.gather(*leave_messages)
 
     def members(self) -> Mapping[str, Member]:
         """Return all known nodes, including this one with its current load."""
-        self._present(left=self._table.own.left)
+        self._refresh_own_report(left=self._table.own.left)
         return self._table.members(self._clock.monotonic_s())
 
     def watch(self) -> AsyncIterator[MemberChange]:
@@ -151,22 +151,22 @@ class VoterMembership:
         """Set the failure detector. ``mode`` is passed on to workers."""
         self._table.detector = detector
         self._mode = mode
-        self.look()
+        self.refresh()
 
     def announce_swim(self, address: str) -> None:
         """Advertise this node's SWIM address. Empty if SWIM does not run."""
-        self._table.present(replace(self._table.own, swim=address))
+        self._table.set_own_report(replace(self._table.own, swim=address))
 
     def swim_seeds(self) -> Mapping[str, str]:
         """Return the SWIM addresses that the other nodes have advertised."""
         return self._table.swim_addresses()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Take in the detector's new reports and notify the watchers."""
         now_s = self._clock.monotonic_s()
         self._notify([*self._table.take_reports(now_s), *self._table.review(now_s)])
 
-    def has_listened(self) -> bool:
+    def is_past_startup_grace(self) -> bool:
         """Return True if this node has been up long enough to declare a silent node down."""
         return self._clock.monotonic_s() - self._started_s >= self._timers.grace_s
 
@@ -176,7 +176,7 @@ class VoterMembership:
         if beat.cluster_id is not None and beat.cluster_id != self._cluster_id:
             return self._answer(beat, Refusal("foreign_cluster", 0))
         now_s = self._clock.monotonic_s()
-        heard = self._refusal_by_log(beat.report, now_s) or self._table.hear(beat.report, now_s=now_s)
+        heard = self._refusal_by_log(beat.report, now_s) or self._table.receive(beat.report, now_s=now_s)
         if isinstance(heard, Refusal):
             self._refusals.log(
                 log, beat.report.node_id, "heartbeat refused action=heartbeat_refused node=%s incarnation=%d reason=%s",
@@ -190,7 +190,7 @@ class VoterMembership:
         self._notify(heard)
         # Reports about other nodes are accepted only from voters.
         for report, age_s in beat.heard if beat.report.node_id in self._others else ():
-            passed_on = self._table.hear(report, now_s=now_s, age_s=age_s, relayed=True)
+            passed_on = self._table.receive(report, now_s=now_s, age_s=age_s, relayed=True)
             if not isinstance(passed_on, Refusal):
                 self._notify(passed_on)
         return self._answer(beat, None)
@@ -199,7 +199,7 @@ class VoterMembership:
 
     def _refusal_by_log(self, report: Report, now_s: float) -> Refusal | None:
         """Check an unknown worker's incarnation against the Raft log, because the member table is lost on restart."""
-        if "voter" in report.roles or self._table.has_heard(report.node_id) or self._table.in_use(report, now_s):
+        if "voter" in report.roles or self._table.has_report(report.node_id) or self._table.in_use(report, now_s):
             return None
         logged = self._registered(report.node_id)
         is_starting = now_s - self._started_s < self._timers.suspect_s
@@ -207,10 +207,10 @@ class VoterMembership:
             return Refusal("starting", logged.incarnation)  # The worker that holds the leases may still report.
         return Refusal("stale_incarnation", logged.incarnation) if report.incarnation < logged.incarnation else None
 
-    def _present(self, *, left: bool) -> Report:
+    def _refresh_own_report(self, *, left: bool) -> Report:
         own = self._table.own.with_load(self._resources())
         fresh = replace(own, left=left, applied_index=self._applied_index())
-        self._table.present(fresh)
+        self._table.set_own_report(fresh)
         return fresh
 
     def _answer(self, beat: Heartbeat, refusal: Refusal | None) -> dict[str, Any]:
@@ -235,7 +235,9 @@ class VoterMembership:
             "swim": own.swim,
             "holder": asdict(refusal.holder) if refusal and refusal.holder else None,
             # Only voters get this report. A worker finds the same data in the member list.
-            "report": report_fields(self._present(left=own.left)) if refusal is None and beat.view is None else None,
+            "report": report_fields(self._refresh_own_report(left=own.left))
+            if refusal is None and beat.view is None
+            else None,
         }
 
     async def _beat(self, node_id: str, address: str) -> None:
@@ -243,11 +245,11 @@ class VoterMembership:
         loop = asyncio.get_running_loop()
         next_s = loop.time()
         while True:
-            answer = await self._send(node_id, address, self._present(left=False))
+            answer = await self._send(node_id, address, self._refresh_own_report(left=False))
             if answer is not None and not answer.accepted:
                 await self._refused(node_id, answer)
             elif answer is not None and answer.report is not None and answer.report.node_id == node_id:
-                heard = self._table.hear(answer.report, now_s=self._clock.monotonic_s())
+                heard = self._table.receive(answer.report, now_s=self._clock.monotonic_s())
                 self._notify(heard if not isinstance(heard, Refusal) else [])
             next_s = max(next_s + self._timers.heartbeat_s, loop.time())
             await asyncio.sleep(next_s - loop.time())
@@ -270,11 +272,11 @@ class VoterMembership:
         own = self._table.own
         if answer.reason == "stale_incarnation" and answer.known_incarnation >= own.incarnation:
             incarnation = await self._raise_incarnation(answer.known_incarnation)
-            self._table.present(replace(self._table.own, incarnation=incarnation))
+            self._table.set_own_report(replace(self._table.own, incarnation=incarnation))
 
     async def _detector(self) -> None:
         while True:
-            await asyncio.sleep(self._timers.heartbeat_s * JUDGE_SHARE)
+            await asyncio.sleep(self._timers.heartbeat_s * REVIEW_FRACTION)
             self._notify(self._table.review(self._clock.monotonic_s()))
 
     def _notify(self, changes: list[MemberChange]) -> None:
@@ -284,4 +286,4 @@ class VoterMembership:
                 "member is %s action=member_%s node=%s incarnation=%d before=%s",
                 member.state, member.state, member.node_id, member.incarnation, change.before,
             )  # fmt: skip
-        self._watchers.tell(changes)
+        self._watchers.notify(changes)

@@ -108,7 +108,7 @@ class Sightings:
         found = self._by_id.get(node_id)
         return found if found is not None and found.report.incarnation == incarnation else None
 
-    def is_met(self, node_id: str) -> bool:
+    def is_live(self, node_id: str) -> bool:
         """Return True if SWIM considers the node alive or suspect."""
         found = self._by_id.get(node_id)
         return found is not None and found.state in (MemberState.ALIVE, MemberState.SUSPECT)
@@ -146,12 +146,12 @@ class SwimDetector:
         self._begun_s = begun_s
         self._grace_s = grace_s
 
-    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
+    def status_of(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         sighting = self._swim.sighting(seen.node_id, seen.incarnation)
         if sighting is not None:
             return sighting.state
         if now_s - max(self._begun_s, seen.first_s) < self._grace_s:
-            return seen.by_silence
+            return seen.heartbeat_state
         return MemberState.DEAD
 
     def reports(self) -> Iterator[Report]:
@@ -168,12 +168,16 @@ class HybridDetector:
     def __init__(self, swim: Sightings) -> None:
         self._swim = swim
 
-    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
+    def status_of(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         sighting = self._swim.sighting(seen.node_id, seen.incarnation)
         if sighting is None:
-            return seen.by_silence
-        if sighting.state is MemberState.DEAD and seen.heard_s is not None and seen.heard_s > sighting.suspected_s:
-            return seen.by_silence
+            return seen.heartbeat_state
+        if (
+            sighting.state is MemberState.DEAD
+            and seen.last_report_s is not None
+            and seen.last_report_s > sighting.suspected_s
+        ):
+            return seen.heartbeat_state
         return sighting.state
 
     def reports(self) -> Iterable[Report]:

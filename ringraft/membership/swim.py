@@ -64,7 +64,7 @@ class SwimTimers(NamedTuple):
     gossip_s: float
     probe_timeout_s: float
     probe_s: float
-    tend_s: float
+    rejoin_s: float
     """Interval of attempts to join nodes that send heartbeats but are not in SWIM."""
     push_pull_s: float
 
@@ -139,7 +139,7 @@ class Swim:
         cluster = await self._open()
         self._tasks = [
             asyncio.create_task(self._follow(cluster, cluster.events()), name="swim-events"),
-            asyncio.create_task(self._tend(), name="swim-tend"),
+            asyncio.create_task(self._rejoin_loop(), name="swim-tend"),
         ]
         return cluster.local.addr
 
@@ -189,9 +189,9 @@ class Swim:
                     suspicion_max_mult=SUSPICION_MAX_MULT,
                     gossip_interval=timers.gossip_s,
                     push_pull_interval=timers.push_pull_s,
-                    reconnect_interval=timers.tend_s,
+                    reconnect_interval=timers.rejoin_s,
                     tcp_fallback_ping=True,
-                    tcp_timeout=2 * timers.tend_s,
+                    tcp_timeout=2 * timers.rejoin_s,
                     **({"keys": list(place.keys)} if place.keys else {}),
                     **({"advertise": await numeric(place.advertise)} if place.advertise is not None else {}),
                 )
@@ -232,9 +232,9 @@ class Swim:
 
     def _resync(self, cluster: kinship.Cluster) -> bool:
         """Resynchronise with the member list after events were lost."""
-        present = cluster.members()
-        news = [self._see(member) for member in present]
-        names = {member.name for member in present}
+        current = cluster.members()
+        news = [self._see(member) for member in current]
+        names = {member.name for member in current}
         for node_id, sighting in list(self.sightings.all().items()):
             name = member_name(node_id, sighting.report.incarnation)
             if name not in names:
@@ -256,7 +256,7 @@ class Swim:
             log.debug("swim: %s is %s action=swim_sighting at=%s", member.name, member.state, member.addr)
         return news
 
-    async def _tend(self) -> None:
+    async def _rejoin_loop(self) -> None:
         """Join known nodes that SWIM has not seen, and rejoin under a new name when the incarnation rises."""
         while True:
             own = self._own()
@@ -265,7 +265,7 @@ class Swim:
             missing = [
                 address
                 for node_id, address in self._seeds().items()
-                if node_id != own.node_id and not self.sightings.is_met(node_id)
+                if node_id != own.node_id and not self.sightings.is_live(node_id)
             ]
             if missing and self._cluster is not None:
                 try:
@@ -273,7 +273,7 @@ class Swim:
                 except kinship.JoinError as fault:
                     log.debug("no SWIM seed node answered action=swim_join_failed fault=%s", fault)
             self.sightings.forget_old(self._clock.monotonic_s())
-            await asyncio.sleep(self._timers.tend_s)
+            await asyncio.sleep(self._timers.rejoin_s)
 
     async def _rename(self) -> None:
         assert self._cluster is not None

@@ -63,7 +63,7 @@ class Refusal:
 
 
 @dataclass(frozen=True, slots=True)
-class _Heard:
+class _Record:
     report: Report
     at_s: float
     state: MemberState
@@ -82,7 +82,7 @@ class MemberTable:
         self._timers = timers
         self._started_s = now_s
         self.detector: FailureDetector = HeartbeatDetector()
-        self._heard: dict[str, _Heard] = {}
+        self._records: dict[str, _Record] = {}
         self._spellings: dict[str, str] = {}
         """The newest spelling of each node id, by its lower-case form. The log ignores letter case."""
         self._silent_voters = {node_id: MemberState.SUSPECT for node_id in self._voters if node_id != own.node_id}
@@ -91,7 +91,7 @@ class MemberTable:
 
     def follow(self, voters: Mapping[str, str]) -> None:
         """Set the voters. A former voter is forgotten like any other node."""
-        for node_id in voters.keys() - self._voters.keys() - self._heard.keys() - {self._own.node_id}:
+        for node_id in voters.keys() - self._voters.keys() - self._records.keys() - {self._own.node_id}:
             self._silent_voters[node_id] = MemberState.SUSPECT
         for node_id in self._voters.keys() - voters.keys():
             self._silent_voters.pop(node_id, None)
@@ -102,11 +102,11 @@ class MemberTable:
     def own(self) -> Report:
         return self._own
 
-    def present(self, own: Report) -> None:
+    def set_own_report(self, own: Report) -> None:
         """Replace this node's own report."""
         self._own = own
 
-    def hear(
+    def receive(
         self, report: Report, *, now_s: float, age_s: float = 0.0, relayed: bool = False
     ) -> list[MemberChange] | Refusal:
         """Process a report that is ``age_s`` seconds old. Return the changes, or the reason for refusing it."""
@@ -114,10 +114,10 @@ class MemberTable:
             return []
         if refusal := self.in_use(report, now_s):
             return refusal
-        known = self._heard.get(report.node_id)
+        known = self._records.get(report.node_id)
         at_s = now_s - max(0.0, age_s)
         if known is None:
-            if len(self._heard) >= MEMBERS_MAX:
+            if len(self._records) >= MEMBERS_MAX:
                 return Refusal("members_full", 0)
             return self._install(report, at_s, None, now_s=now_s, relayed=relayed)
         if report.data_id != known.report.data_id and report.incarnation <= known.report.incarnation:
@@ -141,20 +141,20 @@ class MemberTable:
         own = self._own
         if report.node_id.lower() == own.node_id.lower():
             return Refusal("node_id_in_use", own.incarnation, Holder(next(iter(own.addresses), ""), 0.0))
-        known = self._heard.get(self._spellings.get(report.node_id.lower(), ""))
+        known = self._records.get(self._spellings.get(report.node_id.lower(), ""))
         if known is None or known.report.left or known.report.data_id == report.data_id:
             return None
         if "voter" in report.roles and report.incarnation > known.report.incarnation:
             return None
         silent_s = max(0.0, now_s - known.at_s)
-        if silent_s >= self._timers.dead_s and self._verdict(known, now_s) is MemberState.DEAD:
+        if silent_s >= self._timers.dead_s and self._status_of(known, now_s) is MemberState.DEAD:
             return None
         holder = Holder(next(iter(known.report.addresses), ""), silent_s)
         return Refusal("node_id_in_use", known.report.incarnation, holder)
 
-    def has_heard(self, node_id: str) -> bool:
+    def has_report(self, node_id: str) -> bool:
         """Return True if the table has a report of this node id."""
-        return node_id in self._heard
+        return node_id in self._records
 
     def take_reports(self, now_s: float) -> list[MemberChange]:
         """Merge the reports that the failure detector received.
@@ -163,51 +163,51 @@ class MemberTable:
         """
         changes = []
         for report in self.detector.reports():
-            known = self._heard.get(report.node_id)
+            known = self._records.get(report.node_id)
             if known is not None and report.incarnation == known.report.incarnation:
                 if known.report.left or not report.left:
                     continue
                 report = replace(known.report, left=True)
             elif report.left:
                 continue  # Ignore a node that left before it was ever seen here.
-            heard = self.hear(report, now_s=now_s, relayed=True)
+            heard = self.receive(report, now_s=now_s, relayed=True)
             changes += heard if not isinstance(heard, Refusal) else []
         return changes
 
     def review(self, now_s: float) -> list[MemberChange]:
         """Return the status changes since the last call, and forget long-silent nodes."""
         changes = []
-        for node_id, known in list(self._heard.items()):
-            state = self._verdict(known, now_s)
+        for node_id, known in list(self._records.items()):
+            state = self._status_of(known, now_s)
             if state is not known.state:
-                self._heard[node_id] = replace(known, state=state)
-                changes.append(MemberChange(self._member(self._heard[node_id], now_s), known.state))
+                self._records[node_id] = replace(known, state=state)
+                changes.append(MemberChange(self._member(self._records[node_id], now_s), known.state))
             forgettable = state in (MemberState.DEAD, MemberState.LEFT) and node_id not in self._voters
             if forgettable and now_s - known.at_s > FORGET_S:
-                del self._heard[node_id]
+                del self._records[node_id]
                 if self._spellings.get(node_id.lower()) == node_id:
                     del self._spellings[node_id.lower()]
         for node_id, before in self._silent_voters.items():
-            state = self._verdict_of_silence(now_s)
+            state = self._unseen_voter_status(now_s)
             if state is not before:
                 self._silent_voters[node_id] = state
-                changes.append(MemberChange(self._never_heard(node_id, now_s), before))
+                changes.append(MemberChange(self._unseen_voter(node_id, now_s), before))
         self.changes += len(changes)
         return changes
 
     def members(self, now_s: float) -> dict[str, Member]:
         """Return all nodes, including this one, with their status at ``now_s``."""
-        own = _Heard(self._own, now_s, MemberState.LEFT if self._own.left else MemberState.ALIVE, now_s, now_s)
+        own = _Record(self._own, now_s, MemberState.LEFT if self._own.left else MemberState.ALIVE, now_s, now_s)
         members = {self._own.node_id: self._member(own, now_s)}
         for node_id in self._silent_voters:
-            members[node_id] = self._never_heard(node_id, now_s)
-        for node_id, known in self._heard.items():
-            members[node_id] = self._member(replace(known, state=self._verdict(known, now_s)), now_s)
+            members[node_id] = self._unseen_voter(node_id, now_s)
+        for node_id, known in self._records.items():
+            members[node_id] = self._member(replace(known, state=self._status_of(known, now_s)), now_s)
         return members
 
     def swim_addresses(self) -> dict[str, str]:
         """Return the SWIM addresses of the nodes that have not left."""
-        reports = (known.report for known in self._heard.values())
+        reports = (known.report for known in self._records.values())
         return {report.node_id: report.swim for report in reports if report.swim and not report.left}
 
     def relays(self, now_s: float, limit: int) -> list[tuple[Report, float]]:
@@ -218,7 +218,7 @@ class MemberTable:
         """
         heard = (
             (known.report, known.direct_s if node_id in self._voters else known.at_s)
-            for node_id, known in self._heard.items()
+            for node_id, known in self._records.items()
         )
         fresh = [
             (report, now_s - at_s) for report, at_s in heard if at_s is not None and now_s - at_s < self._timers.dead_s
@@ -227,45 +227,45 @@ class MemberTable:
         return fresh[:limit]
 
     def _install(
-        self, report: Report, at_s: float, known: _Heard | None, *, now_s: float, relayed: bool
+        self, report: Report, at_s: float, known: _Record | None, *, now_s: float, relayed: bool
     ) -> list[MemberChange]:
         before = known.state if known else self._silent_voters.pop(report.node_id, None)
         is_same = known is not None and report.incarnation == known.report.incarnation
         before_s = known.direct_s if known and is_same else None
         first_s = known.first_s if known and is_same else at_s
-        heard = _Heard(report, at_s, MemberState.ALIVE, first_s, before_s if relayed else at_s)
-        state = self._verdict(heard, now_s)
+        heard = _Record(report, at_s, MemberState.ALIVE, first_s, before_s if relayed else at_s)
+        state = self._status_of(heard, now_s)
         heard = replace(heard, state=state)
-        self._heard[report.node_id] = heard
+        self._records[report.node_id] = heard
         if not relayed or report.node_id.lower() not in self._spellings or state is MemberState.ALIVE:
             self._spellings[report.node_id.lower()] = report.node_id
-        unchanged = known is not None and is_same and state is before and _reached(report) == _reached(known.report)
+        unchanged = known is not None and is_same and state is before and _route(report) == _route(known.report)
         if unchanged:
             return []
         self.changes += 1
         return [MemberChange(self._member(heard, now_s), before)]
 
-    def _verdict(self, known: _Heard, now_s: float) -> MemberState:
+    def _status_of(self, known: _Record, now_s: float) -> MemberState:
         if known.report.left:
             return MemberState.LEFT
         report = known.report
-        by_silence = self._by_silence(now_s - known.at_s, now_s)
-        return self.detector.verdict(
-            HeartbeatHistory(report.node_id, report.incarnation, known.first_s, known.at_s, by_silence), now_s
+        heartbeat_state = self._heartbeat_state(now_s - known.at_s, now_s)
+        return self.detector.status_of(
+            HeartbeatHistory(report.node_id, report.incarnation, known.first_s, known.at_s, heartbeat_state), now_s
         )
 
-    def _by_silence(self, silence_s: float, now_s: float) -> MemberState:
+    def _heartbeat_state(self, silence_s: float, now_s: float) -> MemberState:
         if silence_s < self._timers.suspect_s:
             return MemberState.ALIVE
         if silence_s < self._timers.dead_s or now_s - self._started_s < self._timers.grace_s:
             return MemberState.SUSPECT
         return MemberState.DEAD
 
-    def _verdict_of_silence(self, now_s: float) -> MemberState:
+    def _unseen_voter_status(self, now_s: float) -> MemberState:
         in_grace = now_s - self._started_s < self._timers.grace_s
         return MemberState.SUSPECT if in_grace else MemberState.DEAD
 
-    def _member(self, known: _Heard, now_s: float) -> Member:
+    def _member(self, known: _Record, now_s: float) -> Member:
         report = known.report
         return Member(
             node_id=report.node_id,
@@ -282,10 +282,10 @@ class MemberTable:
             relay=report.relay,
         )
 
-    def _never_heard(self, node_id: str, now_s: float) -> Member:
+    def _unseen_voter(self, node_id: str, now_s: float) -> Member:
         return Member(
             node_id=node_id,
-            state=self._verdict_of_silence(now_s),
+            state=self._unseen_voter_status(now_s),
             incarnation=0,
             addresses=(self._voters[node_id],),
             roles=("voter",),
@@ -293,6 +293,6 @@ class MemberTable:
         )
 
 
-def _reached(report: Report) -> tuple[tuple[str, ...], str]:
+def _route(report: Report) -> tuple[tuple[str, ...], str]:
     """Return the addresses and the relay through which a node is reached."""
     return report.addresses, report.relay

@@ -18,7 +18,7 @@ class Watchers:
     def __init__(self) -> None:
         self._queues: list[tuple[deque[MemberChange], asyncio.Event]] = []
 
-    def tell(self, changes: Iterable[MemberChange]) -> None:
+    def notify(self, changes: Iterable[MemberChange]) -> None:
         found = tuple(changes)
         if not found:
             return

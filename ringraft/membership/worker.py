@@ -95,8 +95,8 @@ class WorkerMembership:
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
         self._own = replace(self._own, left=True)
-        heard_by = self._members.get(self._answer.node_id) if self._answer is not None else None
-        first = (self._target or self._next_target(), *(heard_by.addresses[:1] if heard_by is not None else ()))
+        last_voter = self._members.get(self._answer.node_id) if self._answer is not None else None
+        first = (self._target or self._next_target(), *(last_voter.addresses[:1] if last_voter is not None else ()))
         for target in dict.fromkeys((*first, self._next_target(), self._next_target())):
             if await self._send(target) is not None:
                 return
@@ -111,12 +111,12 @@ class WorkerMembership:
             known = seen.get(report.node_id)
             is_newer = known is None or known.incarnation < report.incarnation
             if is_newer and not report.left and report.node_id != self._own.node_id:
-                seen[report.node_id] = _met(report)
+                seen[report.node_id] = _member_from_report(report)
             elif known is not None and known.incarnation == report.incarnation and report.left:
                 seen[report.node_id] = replace(known, state=MemberState.LEFT)
         for node_id, member in seen.items():
             silent_s = None if member.last_seen_s is None else member.last_seen_s + age_s
-            state = self._verdict(member, silent_s, now_s)
+            state = self._status_of(member, silent_s, now_s)
             seen[node_id] = replace(member, state=state, last_seen_s=silent_s)
         return {**seen, self._own.node_id: self._own_member()}
 
@@ -128,7 +128,7 @@ class WorkerMembership:
         """Set the failure detector."""
         del mode
         self._detector = detector
-        self.look()
+        self.refresh()
 
     def announce_swim(self, address: str) -> None:
         """Advertise this node's SWIM address. Empty if SWIM does not run."""
@@ -142,7 +142,7 @@ class WorkerMembership:
         """Return the voter's SWIM address, through which the other nodes are discovered."""
         return {self._answer.node_id: self._answer.swim} if self._answer is not None and self._answer.swim else {}
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Notify the watchers of status changes."""
         changes = []
         members = self.members()
@@ -151,7 +151,7 @@ class WorkerMembership:
             if node_id != self._own.node_id and before != (member.state, member.incarnation):
                 changes.append(MemberChange(member, before[0] if before else None))
         self._notified = {node_id: (member.state, member.incarnation) for node_id, member in members.items()}
-        self._watchers.tell(changes)
+        self._watchers.notify(changes)
 
     def watch(self) -> AsyncIterator[MemberChange]:
         return self._watchers.watch()
@@ -182,7 +182,7 @@ class WorkerMembership:
             return Leader(None, None, self._answer.term if self._answer is not None else 0)
         return Leader(self._answer.leader_id, self._answer.leader_url, self._answer.term)
 
-    def trouble(self) -> str:
+    def explain_no_leader(self) -> str:
         """Explain why this node knows no leader, with the next step if there is one."""
         refusal = self._refusal
         if refusal is not None and refusal.reason == "foreign_cluster":
@@ -205,8 +205,8 @@ class WorkerMembership:
         if refusal is not None:
             return f"{refusal.reason}: {refusal.node_id} refused this node's heartbeat"
         silent_s = self.silent_s()
-        is_heard = silent_s is not None and silent_s <= self._timers.dead_s
-        return "the voters have no leader" if is_heard else "no voter answers"
+        has_response = silent_s is not None and silent_s <= self._timers.dead_s
+        return "the voters have no leader" if has_response else "no voter answers"
 
     def silent_s(self) -> float | None:
         """Seconds since a voter answered; None before the first answer."""
@@ -214,13 +214,13 @@ class WorkerMembership:
 
     # Internals.
 
-    def _verdict(self, member: Member, silent_s: float | None, now_s: float) -> MemberState:
+    def _status_of(self, member: Member, silent_s: float | None, now_s: float) -> MemberState:
         if member.state is MemberState.LEFT:
             return member.state
-        heard_s = None if silent_s is None else now_s - silent_s
+        last_report_s = None if silent_s is None else now_s - silent_s
         # Count the node as new, so that the voter's status applies until the local detector has seen it.
-        return self._detector.verdict(
-            HeartbeatHistory(member.node_id, member.incarnation, now_s, heard_s, member.state), now_s
+        return self._detector.status_of(
+            HeartbeatHistory(member.node_id, member.incarnation, now_s, last_report_s, member.state), now_s
         )
 
     def _own_member(self) -> Member:
@@ -246,7 +246,7 @@ class WorkerMembership:
             if answer is None:
                 self._target = self._refusal = None
             else:
-                await self._heard(target, answer)
+                await self._on_response(target, answer)
             share = QUICK_SHARE if self._beats < QUICK_BEATS and not self.admitted.is_set() else 1.0
             next_s = max(next_s + share * self._timers.heartbeat_s, loop.time())
             await asyncio.sleep(next_s - loop.time())
@@ -271,11 +271,11 @@ class WorkerMembership:
         except (Unreachable, BadHeartbeat) as fault:
             log.debug("heartbeat failed action=heartbeat_failed to=%s fault=%s", address, fault)
             if not self.admitted.is_set():
-                told = "cannot register yet action=register_waits voter=%s error=%s"
-                self._refusals.log(log, address, told, address, str(fault))
+                message = "cannot register yet action=register_waits voter=%s error=%s"
+                self._refusals.log(log, address, message, address, str(fault))
             return None
 
-    async def _heard(self, target: str, answer: Answer) -> None:
+    async def _on_response(self, target: str, answer: Answer) -> None:
         if answer.accepted and self._founding_id not in (None, answer.founding_id or self._founding_id):
             # Heartbeats carry only the cluster id, so the voters cannot detect this case.
             answer = replace(answer, accepted=False, reason="foreign_cluster")
@@ -328,15 +328,15 @@ class WorkerMembership:
         if self._in_use_since_s is None:
             self._in_use_since_s = now_s
         elif now_s - holder.silent_s > self._in_use_since_s + self._timers.heartbeat_s:
-            self._on_id_in_use(self.trouble())
+            self._on_id_in_use(self.explain_no_leader())
 
     def _install(self, members: Sequence[Member]) -> None:
         self._members = {member.node_id: member for member in members if member.node_id != self._own.node_id}
         self._members_at_s = self._clock.monotonic_s()
-        self.look()
+        self.refresh()
 
 
-def _met(report: Report) -> Member:
+def _member_from_report(report: Report) -> Member:
     """Build the member for a node that only the local detector knows. The detector then sets its status."""
     return Member(
         node_id=report.node_id,

@@ -286,7 +286,7 @@ class Node:
             await self.worker.stop(drain_s=None if graceful else 0.0, owns_id=self._refusal is None)
         await self.loops.stop()
         if graceful:
-            await self.gossip.keep()
+            await self.gossip.save_peers()
             if self.voter is not None:
                 await self.voter.transfer_leadership()
             await self.membership.stop()
@@ -524,7 +524,7 @@ class Node:
             "gpus": list(gpus),
             "addresses": list(self._advertised),
             "files": self.files.newest(),
-            "models": {one.config: one.said() for one in promoted if self.announcer.has(one.sha256)},
+            "models": {one.config: one.encode() for one in promoted if self.announcer.has(one.sha256)},
             "speeds": dict(self.worker.speeds()) if self.worker is not None else {},
         }
 

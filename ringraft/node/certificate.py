@@ -32,4 +32,4 @@ def follow_files(channel: Channel, loops: Loops) -> None:
     """Watch the certificate files and reload them when they change."""
     contexts = channel.contexts()
     if contexts is not None:
-        loops.every("tls", LOOK_S, contexts.look)
+        loops.every("tls", LOOK_S, contexts.reload)

@@ -69,7 +69,7 @@ class Detection:
         return sorted(
             member.node_id
             for member in members
-            if member.node_id != own and member.state not in gone and not self.swim.sightings.is_met(member.node_id)
+            if member.node_id != own and member.state not in gone and not self.swim.sightings.is_live(member.node_id)
         )
 
     async def _detector(self, mode: MembershipMode) -> FailureDetector:

@@ -121,7 +121,7 @@ def build_detection(
             clock=at.clock,
             own=membership.own,
             seeds=seeds,
-            on_change=membership.look,
+            on_change=membership.refresh,
             on_failure=on_failure,
         )
 

@@ -12,7 +12,7 @@ from ringraft.base.address import ANY_HOSTS, split_address
 from ringraft.membership.base import MemberState
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.network import Network
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 from ringraft.relay.responder import Responder
 from ringraft.relay.tunnel import RelayVoter, Tunnel
 from ringraft.relay.wire import Head
@@ -59,7 +59,7 @@ def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Tun
             for name, member in membership.members().items()
             if "voter" in member.roles and member.state in (MemberState.ALIVE, MemberState.SUSPECT)
         ]
-        return [RelayVoter(name, bare(url), name == leader_id) for name, url in found if url is not None]
+        return [RelayVoter(name, strip_scheme(url), name == leader_id) for name, url in found if url is not None]
 
     def query() -> Mapping[str, str]:
         always = {"always": "true"} if config.mode is RelayMode.ALWAYS else {}

@@ -11,7 +11,7 @@ from typing import Any
 from ringraft.base.loops import Loops
 from ringraft.data.transfer import Transfers
 from ringraft.gossip.driver import Gossiper
-from ringraft.membership.base import UNWELL, MemberState, unwell
+from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState, health_faults
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.node.load import Load
@@ -50,7 +50,7 @@ def machine_report(load: Load, worker: Worker | None, cost_per_hour: float | Non
     report = {**load.resources(), "gpus": load.gpu_use}
     if cost_per_hour is not None:
         report["cost_per_hour"] = cost_per_hour
-    return report | ({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
+    return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
 
 
 def status_fields(node: NodeParts) -> dict[str, Any]:
@@ -118,7 +118,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
-    waiting = pending_by_reason(replica.machine.tables, unwell(node.network.membership.members()))
+    waiting = pending_by_reason(replica.machine.tables, health_faults(node.network.membership.members()))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
     gauges["locks"] = float(len(replica.machine.tables.locks))
     if node.voter.replicator.leads():

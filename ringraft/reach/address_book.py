@@ -25,7 +25,7 @@ SCORE_STEPS: Final = 10
 """Scores are compared in tenths, so that similar addresses keep their given order."""
 
 
-class _Known:
+class _AddressState:
     """The state of one address."""
 
     __slots__ = ("breaker", "reputation")
@@ -45,7 +45,7 @@ class AddressBook:
         # Used only for jitter, so it need not be secret.
         self._rng = rng or random.Random()
         self._has_tailnet = has_tailnet
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _AddressState] = {}
         self._groups: dict[str, list[str]] = {}
         """Each node's addresses, preferred one first."""
         self._owner: dict[str, str] = {}
@@ -88,7 +88,7 @@ class AddressBook:
         now_s = self._now_s()
         ranked = sorted(
             dict.fromkeys(addresses),
-            key=lambda address: (self._is_shut(address, now_s), address != first, -self._score(address, now_s)),
+            key=lambda address: (self._is_blocked(address, now_s), address != first, -self._score(address, now_s)),
         )
         if ranked and (known := self._known.get(ranked[0])) is not None:
             known.breaker.admits(now_s)
@@ -101,7 +101,7 @@ class AddressBook:
 
     def would_admit(self, address: str) -> bool:
         """Return True if ``admits`` would, without reserving the single probe of a half-open circuit."""
-        return not self._is_shut(address, self._now_s())
+        return not self._is_blocked(address, self._now_s())
 
     def circuit(self, address: str) -> Circuit:
         """Return the state of the address's circuit."""
@@ -161,16 +161,16 @@ class AddressBook:
 
     # Internals.
 
-    def _of(self, address: str) -> _Known:
+    def _of(self, address: str) -> _AddressState:
         found = self._known.pop(address, None)
         if found is None:
-            found = _Known(self._now_s())
+            found = _AddressState(self._now_s())
             if len(self._known) >= ADDRESSES_MAX:
                 del self._known[next(iter(self._known))]
         self._known[address] = found  # Reinsert as the most recently used.
         return found
 
-    def _is_shut(self, address: str, now_s: float) -> bool:
+    def _is_blocked(self, address: str, now_s: float) -> bool:
         known = self._known.get(address)
         return known is not None and not known.breaker.would_admit(now_s)
 
@@ -179,6 +179,6 @@ class AddressBook:
         return SCORE_STEPS // 2 if known is None else int(known.reputation.score(now_s) * SCORE_STEPS)
 
 
-def bare(url: str) -> str:
+def strip_scheme(url: str) -> str:
     """Strip the scheme from a URL, giving the ``host:port`` form that the book uses."""
     return url.rpartition("://")[2].rstrip("/")

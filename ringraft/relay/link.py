@@ -46,7 +46,7 @@ class Stream:
         """Wait for the peer's request or response head (start line and headers). Raises Reset, StreamTimeout."""
         end_s = _after(within_s)
         while (head := self._link.mux.head(self._number)) is None:
-            await self._link.moved(end_s)
+            await self._link.wait_for_activity(end_s)
         return head
 
     async def read(self, *, within_s: float) -> bytes | None:
@@ -59,7 +59,7 @@ class Stream:
                 return data
             if mux.is_peer_done(self._number):
                 return None
-            await self._link.moved(end_s)
+            await self._link.wait_for_activity(end_s)
 
     async def chunks(self, *, within_s: float) -> AsyncGenerator[bytes]:
         """Yield the body's chunks. Raises Reset, StreamTimeout."""
@@ -88,7 +88,7 @@ class Stream:
             part = data[first : first + CHUNK_BYTES]
             end_s = _after(within_s)
             while mux.room(self._number) < len(part):
-                await self._link.moved(end_s)
+                await self._link.wait_for_activity(end_s)
             mux.put(self._number, part)
             self._link.wake()
 
@@ -117,18 +117,18 @@ class Link:
         self._socket = socket
         self._serve = serve
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        self._something = asyncio.Event()
+        self._send_ready = asyncio.Event()
         """Set when there may be a frame to send."""
-        self._moves: asyncio.Future[None] | None = None
-        self._is_over = False
+        self._activity: asyncio.Future[None] | None = None
+        self._is_closed = False
 
     @property
     def is_open(self) -> bool:
-        return not self._is_over
+        return not self._is_closed
 
     def open(self, head: Head) -> Stream:
         """Start a request. Raises Full, ValueError, or Reset if the connection is closed."""
-        if self._is_over:
+        if self._is_closed:
             raise Reset("the relay connection is closed")
         stream = Stream(self, self.mux.open(head))
         self.served += 1
@@ -137,17 +137,17 @@ class Link:
 
     def wake(self) -> None:
         """Wake the sender."""
-        self._something.set()
+        self._send_ready.set()
 
-    async def moved(self, end_s: float) -> None:
+    async def wait_for_activity(self, end_s: float) -> None:
         """Wait for any activity on the connection. Raises StreamTimeout at ``end_s``, or Reset if it is closed."""
-        if self._is_over:
+        if self._is_closed:
             raise Reset("the relay connection is closed")
-        if self._moves is None or self._moves.done():
-            self._moves = asyncio.get_running_loop().create_future()
+        if self._activity is None or self._activity.done():
+            self._activity = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout_at(end_s):
-                await asyncio.shield(self._moves)
+                await asyncio.shield(self._activity)
         except TimeoutError:
             raise StreamTimeout("timed out waiting for the other end of the relay connection") from None
 
@@ -158,18 +158,18 @@ class Link:
         try:
             reason = await self._receive()
         finally:
-            self._is_over = True
+            self._is_closed = True
             tasks = [sender, *self._tasks.values()]
             for task in tasks:
                 task.cancel()
-            self._move()
+            self._signal_activity()
             await asyncio.gather(*tasks, return_exceptions=True)
         return reason
 
     async def close(self, code: int = CLOSE_GOING_AWAY, message: bytes = b"") -> None:
         """Close the connection and wake all waiting streams."""
-        self._is_over = True
-        self._move()
+        self._is_closed = True
+        self._signal_activity()
         await self._socket.close(code=code, message=message)
 
     # Internals.
@@ -194,7 +194,7 @@ class Link:
                 task.add_done_callback(partial(self._answered, number))
             if frame.kind is Kind.RESET and frame.stream in self._tasks:
                 self._tasks[frame.stream].cancel()
-            self._move()
+            self._signal_activity()
             self.wake()
 
     def _answered(self, number: int, _task: asyncio.Task[None]) -> None:
@@ -214,18 +214,18 @@ class Link:
             while True:
                 frame = self.mux.next_frame()
                 if frame is None:
-                    self._something.clear()
-                    await self._something.wait()
+                    self._send_ready.clear()
+                    await self._send_ready.wait()
                     continue
                 await self._socket.send_bytes(frame.raw())
-                self._move()
+                self._signal_activity()
         except (ConnectionError, ClientError, RuntimeError) as fault:
             log.debug("relay connection broke action=relay_broken fault=%r", fault)
             await self._socket.close()
 
-    def _move(self) -> None:
-        if self._moves is not None and not self._moves.done():
-            self._moves.set_result(None)
+    def _signal_activity(self) -> None:
+        if self._activity is not None and not self._activity.done():
+            self._activity.set_result(None)
 
 
 def _after(within_s: float) -> float:

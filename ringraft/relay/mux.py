@@ -28,7 +28,7 @@ class _Stream:
     head: Head | None = None
     """The peer's request head or response head."""
     incoming: deque[bytes] = field(default_factory=deque)
-    owed: int = 0
+    unacknowledged: int = 0
     """Bytes that were read here, but not yet returned to the peer as flow-control credit."""
     open_window: int = WINDOW_BYTES
     """Bytes that the peer may still send."""
@@ -52,8 +52,8 @@ class Mux:
         self._streams_max = streams_max
         self._streams: dict[int, _Stream] = {}
         self._newest = 0
-        self._urgent: deque[Frame] = deque()
-        self._turns: deque[int] = deque()
+        self._control_frames: deque[Frame] = deque()
+        self._send_queue: deque[int] = deque()
         """Round-robin queue of the streams that have data to send."""
 
     def __len__(self) -> int:
@@ -71,7 +71,7 @@ class Mux:
             raise ValueError("the request's URL and headers are too large to be relayed")
         self._newest += 1
         self._streams[self._newest] = _Stream()
-        self._urgent.append(Frame(self._newest, Kind.OPEN, head))
+        self._control_frames.append(Frame(self._newest, Kind.OPEN, head))
         return self._newest
 
     def answer(self, number: int, head: Head) -> None:
@@ -83,7 +83,7 @@ class Mux:
         if not head_fits(head):
             raise ValueError("the response's headers are too large to be relayed")
         stream.has_answered = True
-        self._urgent.append(Frame(number, Kind.HEAD, head))
+        self._control_frames.append(Frame(number, Kind.HEAD, head))
 
     def room(self, number: int) -> int:
         """Return the number of bytes that ``put`` accepts now. Raises Reset."""
@@ -97,17 +97,17 @@ class Mux:
             "data must be 1 to CHUNK_BYTES bytes, and the stream must not have ended"
         )
         stream.outgoing.append(data)
-        self._take_turn(number)
+        self._schedule(number)
 
     def end(self, number: int) -> None:
         """End this direction of the stream. Raises Reset."""
         self._usable(number).wants_end = True
-        self._take_turn(number)
+        self._schedule(number)
 
     def reset(self, number: int, reason: str) -> None:
         """Reset a stream. Does nothing if it is already gone."""
         if self._streams.pop(number, None) is not None:
-            self._urgent.append(Frame(number, Kind.RESET, reason[:200]))
+            self._control_frames.append(Frame(number, Kind.RESET, reason[:200]))
 
     def head(self, number: int) -> Head | None:
         """Return the peer's request or response head, or None if it has not arrived. Raises Reset."""
@@ -119,11 +119,11 @@ class Mux:
         if not stream.incoming:
             return None
         data = stream.incoming.popleft()
-        stream.owed += len(data)
-        if stream.owed >= WINDOW_BYTES // 2 and not stream.is_peer_done:
-            self._urgent.append(Frame(number, Kind.CREDIT, stream.owed))
-            stream.open_window += stream.owed
-            stream.owed = 0
+        stream.unacknowledged += len(data)
+        if stream.unacknowledged >= WINDOW_BYTES // 2 and not stream.is_peer_done:
+            self._control_frames.append(Frame(number, Kind.CREDIT, stream.unacknowledged))
+            stream.open_window += stream.unacknowledged
+            stream.unacknowledged = 0
         return data
 
     def is_peer_done(self, number: int) -> bool:
@@ -148,10 +148,10 @@ class Mux:
 
     def next_frame(self) -> Frame | None:
         """Return the next frame to send, or None if no frame may be sent now."""
-        if self._urgent:
-            return self._urgent.popleft()
-        for _ in range(len(self._turns)):
-            number = self._turns.popleft()
+        if self._control_frames:
+            return self._control_frames.popleft()
+        for _ in range(len(self._send_queue)):
+            number = self._send_queue.popleft()
             stream = self._streams.get(number)
             if stream is None:
                 continue
@@ -172,7 +172,7 @@ class Mux:
             stream.outgoing.appendleft(later)
         stream.credit -= len(now)
         if stream.outgoing or stream.wants_end:
-            self._turns.append(number)
+            self._send_queue.append(number)
         return Frame(number, Kind.DATA, now)
 
     def receive(self, frame: Frame) -> int | None:
@@ -203,7 +203,7 @@ class Mux:
                 stream.credit += frame.body
                 if stream.credit > WINDOW_BYTES:
                     raise BadFrame(f"stream {number} granted more credit than its flow-control window")
-                self._take_turn(number)
+                self._schedule(number)
             case Kind.RESET:
                 stream.fault = frame.body
                 stream.outgoing.clear()
@@ -223,10 +223,10 @@ class Mux:
             return None
         return frame.stream
 
-    def _take_turn(self, number: int) -> None:
+    def _schedule(self, number: int) -> None:
         stream = self._streams[number]
-        if (stream.outgoing or stream.wants_end) and not stream.has_ended and number not in self._turns:
-            self._turns.append(number)
+        if (stream.outgoing or stream.wants_end) and not stream.has_ended and number not in self._send_queue:
+            self._send_queue.append(number)
 
     def _usable(self, number: int) -> _Stream:
         stream = self._streams.get(number)

@@ -19,7 +19,7 @@ class Refused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _Connection:
     link: Link
     incarnation: int
 
@@ -29,20 +29,20 @@ class TunnelRegistry:
 
     def __init__(self, *, connections_max: int) -> None:
         self._connections_max = connections_max
-        self._held: dict[str, _Held] = {}
+        self._connections: dict[str, _Connection] = {}
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._connections)
 
     def check(self, node_id: str, incarnation: int) -> None:
         """Raise Refused if a connection from this node would not be accepted."""
-        known = self._held.get(node_id)
+        known = self._connections.get(node_id)
         if known is not None and known.incarnation > incarnation:
             raise Refused(
                 "conflict",
                 f"{node_id} is already connected to this relay with the newer incarnation {known.incarnation}",
             )
-        if known is None and len(self._held) >= self._connections_max:
+        if known is None and len(self._connections) >= self._connections_max:
             raise Refused(
                 "rate_limited",
                 f"this node holds {self._connections_max} relay connections (relay.connections_max); ask another voter",
@@ -51,19 +51,19 @@ class TunnelRegistry:
     async def hold(self, node_id: str, incarnation: int, link: Link) -> str:
         """Run ``link`` until it ends, replacing an older one. Return the reason why it ended. Raises Refused."""
         self.check(node_id, incarnation)
-        before = self._held.get(node_id)
-        self._held[node_id] = held = _Held(link, incarnation)
+        before = self._connections.get(node_id)
+        self._connections[node_id] = held = _Connection(link, incarnation)
         try:
             if before is not None:
                 await before.link.close(message=b"the node has a newer connection")
             return await link.run()
         finally:
-            if self._held.get(node_id) is held:
-                del self._held[node_id]
+            if self._connections.get(node_id) is held:
+                del self._connections[node_id]
 
     def link(self, node_id: str) -> Link | None:
         """Return the open connection to a node, or None."""
-        held = self._held.get(node_id)
+        held = self._connections.get(node_id)
         return held.link if held is not None and held.link.is_open else None
 
     def rows(self) -> list[Mapping[str, Any]]:
@@ -77,10 +77,10 @@ class TunnelRegistry:
                 "requests": held.link.served,
                 "under_way": len(held.link.mux),
             }
-            for node_id, held in sorted(self._held.items())
+            for node_id, held in sorted(self._connections.items())
         ]
 
     async def close(self) -> None:
         """Close all connections. The workers then connect to another voter."""
-        for held in list(self._held.values()):
+        for held in list(self._connections.values()):
             await held.link.close(message=b"this node is stopping")

@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 PATH: Final = "/relay/connect"
 CONNECT_S: Final = 10.0
 """Time allowed for a voter to test this node's address and respond."""
-UNMET_S: Final = 0.2
+NO_VOTER_POLL_S: Final = 0.2
 """Polling interval while no voter is known."""
 STEADY_S: Final = 30.0
 """A connection that lasted this long resets the back-off."""
@@ -112,7 +112,7 @@ class Tunnel:
         while True:
             voter = self.choose(self._voters())
             if voter is None:
-                await asyncio.sleep(UNMET_S)
+                await asyncio.sleep(NO_VOTER_POLL_S)
                 continue
             await asyncio.sleep(await self.once(voter))
 

@@ -29,7 +29,7 @@ NODE_DAYS: Final = 365
 """Validity of a node's certificate, which limits the use of a stolen key. Renewal needs no restart."""
 SKEW: Final = datetime.timedelta(hours=1)
 """Certificates are backdated by this much, in case the verifying machine's clock is behind."""
-HERE: Final = ("localhost", "127.0.0.1", "::1")
+LOCAL_NAMES: Final = ("localhost", "127.0.0.1", "::1")
 """These names are in every node's certificate, so that local clients can connect."""
 
 _KEY_USE: Final = dict.fromkeys(
@@ -58,7 +58,7 @@ def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> KeyPair:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     unsigned = (
-        _begun(subject, subject, key.public_key(), days)
+        _builder(subject, subject, key.public_key(), days)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(x509.KeyUsage(**{**_KEY_USE, "key_cert_sign": True, "crl_sign": True}), critical=True)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
@@ -85,11 +85,11 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, VOTER if is_voter else WORKER)
         subject = x509.Name([unit, x509.NameAttribute(NameOID.COMMON_NAME, node_id)])
-        names = [x509.DNSName(server_name(node_id)), *(_name(host) for host in dict.fromkeys((*hosts, *HERE)))]
+        names = [x509.DNSName(server_name(node_id)), *(_name(host) for host in dict.fromkeys((*hosts, *LOCAL_NAMES)))]
         issuer = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         unsigned = (
-            _begun(subject, self._certificate.subject, key.public_key(), days)
+            _builder(subject, self._certificate.subject, key.public_key(), days)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.KeyUsage(**{**_KEY_USE, "digital_signature": True}), critical=True)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
@@ -126,7 +126,7 @@ def write(path: Path, content: bytes, *, is_secret: bool) -> None:
     made.replace(path)
 
 
-def _begun(
+def _builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: float
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.now(datetime.UTC)
@@ -163,10 +163,10 @@ def _name(host: str) -> x509.GeneralName:
 def _described(found: x509.Certificate) -> dict[str, Any]:
     def names(kind: type[x509.DNSName] | type[x509.IPAddress]) -> Sequence[str]:
         try:
-            said = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            alt_names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except x509.ExtensionNotFound:
             return []
-        return [str(value) for value in said.get_values_for_type(kind)]
+        return [str(value) for value in alt_names.get_values_for_type(kind)]
 
     def first(oid: x509.ObjectIdentifier) -> str | None:
         values = found.subject.get_attributes_for_oid(oid)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.tls.contexts import Contexts
-from ringraft.tls.names import party, server_name
+from ringraft.tls.names import peer_identity, server_name
 
 
 class NotAVoter(Exception):
@@ -60,7 +60,7 @@ class TlsChannel(Channel):
         return self._contexts.client
 
     def voter(self, certificate: Mapping[str, Any] | None) -> str:
-        shown = party(certificate)
+        shown = peer_identity(certificate)
         if shown is None:
             raise NotAVoter("the peer presented no node certificate")
         if not shown.is_voter:

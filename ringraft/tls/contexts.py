@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.tls.names import party, server_name
+from ringraft.tls.names import peer_identity, server_name
 
 log = logging.getLogger(__name__)
 
@@ -51,18 +51,18 @@ class Contexts:
     def __init__(self, files: Files) -> None:
         """Load and test the files. Raises TlsFault."""
         self._files = files
-        self._used = self._seen = self._mark()
+        self._used = self._seen = self._file_signature()
         self.server, self.client, self.ends_s = _read(files)
         self._warned_s = 0.0
 
-    async def look(self) -> None:
+    async def reload(self) -> None:
         """Reload the files if they have changed and are valid. Open connections are not affected."""
         # In a thread, because the disk can hang and the handshake takes milliseconds.
-        await asyncio.to_thread(self._look)
+        await asyncio.to_thread(self._reload_if_changed)
 
-    def _look(self) -> None:
+    def _reload_if_changed(self) -> None:
         self._warn()
-        before, self._seen = self._seen, self._mark()
+        before, self._seen = self._seen, self._file_signature()
         # The three files are not replaced at the same instant, so wait until they stop changing.
         if self._seen == self._used or self._seen != before or None in self._seen:
             return
@@ -89,11 +89,13 @@ class Contexts:
                 self.days_left, self._files.certificate,
             )  # fmt: skip
 
-    def _mark(self) -> tuple[tuple[int, ...] | None, ...]:
-        return tuple(_mark(path) for path in (self._files.certificate, self._files.key, self._files.authority))
+    def _file_signature(self) -> tuple[tuple[int, ...] | None, ...]:
+        return tuple(
+            _file_signature(path) for path in (self._files.certificate, self._files.key, self._files.authority)
+        )
 
 
-def _mark(path: Path) -> tuple[int, ...] | None:
+def _file_signature(path: Path) -> tuple[int, ...] | None:
     try:
         found = path.stat()
     except OSError:
@@ -114,8 +116,8 @@ def _read(files: Files) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         _load(context, files)
     for name in (server_name(files.node_id), *files.hosts):
-        shown = _greet(server, client, name, files)
-    who = party(shown)
+        shown = _test_handshake(server, client, name, files)
+    who = peer_identity(shown)
     if files.votes and (who is None or not who.is_voter):
         raise TlsFault(
             f"tls.cert_file {files.certificate} is a worker certificate, but {files.node_id} is a voter; "
@@ -143,7 +145,7 @@ def _why(fault: OSError, otherwise: str) -> str:
     return otherwise if isinstance(fault, ssl.SSLError) else str(fault.strerror or fault)
 
 
-def _greet(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Files) -> Mapping[str, Any]:
+def _test_handshake(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Files) -> Mapping[str, Any]:
     """Run a handshake in memory, and return the certificate that ``server`` received. Raises TlsFault."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = client.wrap_bio(back, there, server_hostname=name), server.wrap_bio(there, back, server_side=True)
@@ -155,8 +157,8 @@ def _greet(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Fil
                 except ssl.SSLWantReadError:
                     continue
     except ssl.SSLCertVerificationError as fault:
-        said = fault.verify_message.rstrip(".")
-        raise TlsFault(f"tls.cert_file {files.certificate}: {said}; {_remedy(files)}") from fault
+        reason = fault.verify_message.rstrip(".")
+        raise TlsFault(f"tls.cert_file {files.certificate}: {reason}; {_remedy(files)}") from fault
     except ssl.SSLError as fault:
         raise TlsFault(f"tls.cert_file {files.certificate}: the handshake fails ({fault.reason})") from fault
     shown = sides[1].getpeercert()

@@ -13,7 +13,7 @@ from typing import Any, Final
 SUFFIX: Final = ".node.ringraft"
 VOTER: Final = "voter"
 WORKER: Final = "worker"
-NOBODY: Final = f"nobody{SUFFIX}.invalid"
+INVALID_SERVER_NAME: Final = f"nobody{SUFFIX}.invalid"
 """The server name for an id that is not valid in a certificate. No certificate has it, so verification fails."""
 
 
@@ -25,20 +25,20 @@ class PeerIdentity:
     is_voter: bool
 
 
-def is_nameable(node_id: str) -> bool:
+def is_valid_in_certificate(node_id: str) -> bool:
     """Return True if a node id can be part of a certificate's DNS name: it has no leading, trailing or double dot."""
     return all(node_id.split("."))
 
 
 def server_name(node_id: str) -> str:
     """Return the DNS name that identifies the node ``node_id`` in its certificate."""
-    return node_id + SUFFIX if is_nameable(node_id) else NOBODY
+    return node_id + SUFFIX if is_valid_in_certificate(node_id) else INVALID_SERVER_NAME
 
 
-def party(certificate: Mapping[str, Any] | None) -> PeerIdentity | None:
+def peer_identity(certificate: Mapping[str, Any] | None) -> PeerIdentity | None:
     """Return the holder of a verified ``peercert``, or None if it is missing or not a node's."""
-    said = (certificate or {}).get("subjectAltName", ())
-    names = [text for kind, text in said if kind == "DNS" and text.endswith(SUFFIX)]
+    alt_names = (certificate or {}).get("subjectAltName", ())
+    names = [text for kind, text in alt_names if kind == "DNS" and text.endswith(SUFFIX)]
     if len(names) != 1:
         return None
     subject = [pair for part in (certificate or {}).get("subject", ()) for pair in part]

@@ -11,7 +11,7 @@ import termios
 from collections.abc import Callable
 from typing import Any, Final
 
-from ringraft.base.endings import Broken
+from ringraft.base.endings import AttemptFailure
 
 ANSWER_BYTES_MAX: Final = 1_000_000
 """The same limit as for a result file."""
@@ -84,18 +84,20 @@ def unread_bytes(pipe: int) -> int:
     return count[0]
 
 
-def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | Broken:
+def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | AttemptFailure:
     """The fields of the completion, or the failure, that a program's answers to one item stand for.
 
     An object that is neither a completion nor an error is itself the result.
     """
     hint = "print one JSON object for each item, and other JSON to standard error"
     if len(answers) > 1:
-        return Broken(f"the warm program answered {len(answers)} times; {hint}", False)
+        return AttemptFailure(f"the warm program answered {len(answers)} times; {hint}", False)
     fields = {name: value for name, value in answers[0].items() if name != "work_id"}
     is_error = isinstance(fields.get("error"), str) and fields.keys() <= {"error", "retryable"}
     if not is_error and not fields.keys() <= COMPLETION_FIELDS:
         return {"result": answers[0]}
     if answers[0].get("work_id", work_id) != work_id:
-        return Broken(f"the warm program answered for another item, {answers[0]['work_id']!r:.80}; {hint}", True)
-    return Broken(fields["error"], fields.get("retryable") is not False) if is_error else fields
+        return AttemptFailure(
+            f"the warm program answered for another item, {answers[0]['work_id']!r:.80}; {hint}", True
+        )
+    return AttemptFailure(fields["error"], fields.get("retryable") is not False) if is_error else fields

@@ -207,7 +207,7 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
 def _offered_gb(gpu: Gpu) -> float | None:
     if gpu.vram_gb is None:
         return gpu_models.memory_gb(gpu.name)
-    return gpu.vram_gb if gpu.uuid is None else gpu_models.sold_gb(gpu.name, gpu.vram_gb)
+    return gpu.vram_gb if gpu.uuid is None else gpu_models.nominal_gb(gpu.name, gpu.vram_gb)
 
 
 def _listed(gpus: Iterable[Gpu]) -> str:

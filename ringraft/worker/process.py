@@ -24,7 +24,7 @@ from typing import Any, BinaryIO, Final
 import msgpack
 import psutil
 
-from ringraft.base.endings import ERROR_CHARS_MAX, Broken, exited
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
 from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
@@ -225,9 +225,9 @@ class Session:
         if self._group is not None:
             self._group.kill()
 
-    def explain(self, found: Finished | Broken) -> Finished | Broken:
+    def explain(self, found: Finished | AttemptFailure) -> Finished | AttemptFailure:
         """Add the OOM killer's part to a failure."""
-        if self._oom_message is not None and isinstance(found, Broken):
+        if self._oom_message is not None and isinstance(found, AttemptFailure):
             return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
         return found
 
@@ -313,7 +313,7 @@ class ItemProcess:
         """Kill the process and all its descendants."""
         self._session.kill()
 
-    def ending(self, code: int) -> Finished | Broken:
+    def ending(self, code: int) -> Finished | AttemptFailure:
         """The attempt's outcome, from the exit code and the files that the process left."""
         return self._session.explain(ending(self.context.run, code, self._log))
 
@@ -480,7 +480,7 @@ def traced() -> dict[str, str]:
     return {name.upper(): value for name, value in passed_on(traced_request()).items()}
 
 
-def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken:
+def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | AttemptFailure:
     """Determine the outcome from the files that a process left. Their content is untrusted and is validated."""
     if code == 0 and os.path.lexists(directory / RESULT_FILE):
         return read_result(directory / RESULT_FILE)
@@ -490,15 +490,15 @@ def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken
         return found if isinstance(found, Finished) else Finished()
     recorded = read_json(directory / ERROR_FILE)
     if isinstance(recorded, dict) and isinstance(recorded.get("error"), str):
-        return Broken(printable(recorded["error"], ERROR_CHARS_MAX), recorded.get("retryable") is not False)
+        return AttemptFailure(printable(recorded["error"], ERROR_CHARS_MAX), recorded.get("retryable") is not False)
     last = log.last_line(ERROR_CHARS_MAX - 100) if log is not None else ""
     if code > 0:
         return exited(code, last)
     how = f"ended by {SIGNAL_NAMES.get(-code, f'signal {-code}')}"
-    return Broken(f"{how}: {last}" if last else how, True)
+    return AttemptFailure(f"{how}: {last}" if last else how, True)
 
 
-def read_result(path: Path) -> Finished | Broken:
+def read_result(path: Path) -> Finished | AttemptFailure:
     """Read the result file of a process that exited successfully. The file is optional."""
     if not os.path.lexists(path):
         return Finished()
@@ -506,23 +506,25 @@ def read_result(path: Path) -> Finished | Broken:
     try:
         value = load_json(path)
     except UNREADABLE as error:
-        return Broken(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
+        return AttemptFailure(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
     if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
-        return Broken(f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False)
+        return AttemptFailure(
+            f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False
+        )
     return checked_result(value)
 
 
-def checked_result(value: Mapping[str, Any]) -> Finished | Broken:
+def checked_result(value: Mapping[str, Any]) -> Finished | AttemptFailure:
     """Validate the fields of a completion that a program has produced."""
     try:
         fields = {name: storable(field, name) for name, field in value.items()}
         for name in ("result", "artifacts"):
             check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
     except NotStorable as error:
-        return Broken(printable(str(error), ERROR_CHARS_MAX), False)
+        return AttemptFailure(printable(str(error), ERROR_CHARS_MAX), False)
     if _spawns_command(fields):
         # A worker that holds the cluster secret would lend its role to whoever controls the program's input.
-        return Broken(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
+        return AttemptFailure(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
     return Finished(**fields)
 
 

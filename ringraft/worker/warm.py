@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base.endings import ERROR_CHARS_MAX, Broken
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.worker.answers import Answers, interpret, unread_bytes
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
@@ -200,7 +200,7 @@ class WarmAttempt:
         self._log = log
         self._is_reused = process.idle_since_s > 0
         self._is_signalled = False
-        self._outcome: Finished | Broken | None = None
+        self._outcome: Finished | AttemptFailure | None = None
         self._may_reuse = False
         self._line = self._request()
         process.send(self._line, log)
@@ -236,7 +236,7 @@ class WarmAttempt:
             try:
                 self._process = await _Process.start(process.recipe)
             except OSError as error:
-                self._outcome = Broken(f"cannot start the executor: {error}", True)
+                self._outcome = AttemptFailure(f"cannot start the executor: {error}", True)
                 return 1
             self._pool.end(process)
             self._line = self._request()
@@ -252,7 +252,7 @@ class WarmAttempt:
         self._is_signalled = True
         self._process.session.kill()
 
-    def ending(self, code: int) -> Finished | Broken:
+    def ending(self, code: int) -> Finished | AttemptFailure:
         return self._process.session.explain(self._outcome or ending(self._item_context.run, code, self._log))
 
     def release(self) -> bool:
@@ -285,7 +285,7 @@ class WarmAttempt:
         process = self._process
         answers, process.answers.found, process.log = process.answers.found, [], None
         found = interpret(answers, self._item["work_id"])
-        if isinstance(found, Broken):
+        if isinstance(found, AttemptFailure):
             self._outcome = replace(found, error=printable(found.error, ERROR_CHARS_MAX))
             # An error that the program reports leaves it usable. One that the worker detects does not.
             self._may_reuse = len(answers) == 1 and found.error == answers[0].get("error")
@@ -298,7 +298,7 @@ class WarmAttempt:
             recorded = entry_point_code(self._item_context.run)
             return code if recorded is None else recorded
         if code == 0:
-            self._outcome = Broken(
+            self._outcome = AttemptFailure(
                 "the warm program exited without an answer; print one JSON object for each line", True
             )
         return code

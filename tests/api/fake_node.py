@@ -171,7 +171,7 @@ class FakeMembership:
             for node, role in known
         }
 
-    def trouble(self) -> str:
+    def explain_no_leader(self) -> str:
         return "no voter answers"
 
     def heartbeat(self, body: Mapping[str, Any]) -> dict[str, Any]:

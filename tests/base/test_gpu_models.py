@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from ringraft.api.server.verbs import capabilities
-from ringraft.base.gpu_models import card, memory_gb, sold_gb
+from ringraft.base.gpu_models import card, memory_gb, nominal_gb
 from ringraft.state.matching import mismatch
 from ringraft.worker.gpu_detection import detect
 
@@ -43,7 +43,7 @@ def test_the_longest_name_that_is_known_counts() -> None:
     ],
 )
 def test_what_a_driver_keeps_for_itself_counts_as_there(name: str, found_gb: float, told_gb: float) -> None:
-    assert sold_gb(name, found_gb) == told_gb
+    assert nominal_gb(name, found_gb) == told_gb
 
 
 NEED = msgpack.packb({"gpu": {"min_vram_gb": 24}})

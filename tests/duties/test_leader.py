@@ -26,7 +26,7 @@ class FakeMembership:
     def members(self):
         return self.seen
 
-    def has_listened(self):
+    def is_past_startup_grace(self):
         return True
 
     async def watch(self):

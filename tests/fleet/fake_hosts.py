@@ -11,7 +11,7 @@ from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
-from ringraft.fleet.update import Pace, Update
+from ringraft.fleet.update import Update, UpdateOptions
 from ringraft.settings.tree import NodeEntry
 
 OLD, NEW = "1.0-old", "1.1-new"
@@ -63,10 +63,10 @@ class Stage:
 
     async def update(self, **more: Any) -> dict[str, Any]:
         release = more.pop("release", self.release)
-        pace = Pace(**{"batch_size": 2, "settle_s": 0.0, **more.pop("pace", {})})
+        options = UpdateOptions(**{"batch_size": 2, "settle_s": 0.0, **more.pop("options", {})})
         plan = Deployment(Cluster(self.hosts, {}, ()), release, None, 1.0, certificates=more.pop("certificates", None))
         async with self.pool() as pool:
-            update = Update(pool, self.hosts, plan, pace, "me-1", **more)
+            update = Update(pool, self.hosts, plan, options, "me-1", **more)
             return {result.name: result for result in await update.run()}
 
     @property

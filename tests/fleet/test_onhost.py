@@ -19,7 +19,7 @@ import pytest
 from ringraft.base import credentials
 from ringraft.fleet import onhost
 from ringraft.fleet.onhost import verbs
-from ringraft.fleet.onhost.prefix import born
+from ringraft.fleet.onhost.prefix import process_identity
 from ringraft.fleet.ssh import program
 from tests.cli.fake_node import FakeNode
 
@@ -151,7 +151,7 @@ def test_one_that_does_not_end_is_killed(host: Host) -> None:
     host.ok("switch", release="a")
     pid = host.ok("start")["pid"]
     assert host.ok("stop", wait_s=0.3)["killed"] is True
-    assert born(pid) is None
+    assert process_identity(pid) is None
 
 
 def test_a_pid_that_became_somebody_elses_is_left_alone(host: Host) -> None:

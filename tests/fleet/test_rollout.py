@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.fleet.hosts import Host
-from ringraft.fleet.rollout import View, Voter, obstacle, read_view, successor, waves
+from ringraft.fleet.rollout import View, Voter, read_view, stop_blocker, successor, waves
 from ringraft.settings.tree import NodeEntry
 
 
@@ -71,7 +71,7 @@ def seen(leader: str | None, **voters: int | None) -> View:
 def test_a_voter_is_stopped_only_when_a_majority_with_the_log_is_left(
     view: View, voter: str, expected: str | None
 ) -> None:
-    found = obstacle(view, voter)
+    found = stop_blocker(view, voter)
     assert found is None if expected is None else expected in str(found)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.fleet.release import Release, sha256_of
-from ringraft.fleet.signing import NotSigned, check, make_key, read_release, sign, write_note
+from ringraft.fleet.signing import SignatureError, check, make_key, read_release, sign, write_signature
 from tests.fleet.fake_hosts import NEW, Stage
 
 KEY, PUBLIC = make_key()
@@ -23,7 +23,7 @@ def built(directory: Path, version: str, key: bytes = KEY) -> Path:
     bundle = directory / f"{version}-abc.tar"
     bundle.write_text(f"what is installed as {version}")
     made = Release(bundle.stem, version, "ringraft.whl", bundle, sha256_of(bundle), True, None)
-    write_note(sign(made, key))
+    write_signature(sign(made, key))
     return bundle
 
 
@@ -76,7 +76,7 @@ def take_its_signature(bundle: Path) -> Path:
 def test_a_release_is_taken_as_it_was_signed_only(tmp_path: Path, harm: Callable[[Path], Path], sentence: str) -> None:
     bundle = built(tmp_path, "1.0")
     check(read_release(bundle), PUBLIC.decode())
-    with pytest.raises(NotSigned, match=sentence):
+    with pytest.raises(SignatureError, match=sentence):
         check(read_release(harm(bundle)), PUBLIC.decode())
 
 

@@ -58,8 +58,8 @@ async def test_a_rollback_never_goes_to_what_did_not_run(stage: Stage) -> None:
     stage.leader = "n1"  # so that n2 is the first
     stage.sick.add(("n2", "1.2-bad"))
     bad = dataclasses.replace(stage.release, release_id="1.2-bad")
-    assert "rolled back to 1.1-new" in (await stage.update(release=bad, pace={"leaves_out_others": True}))["n2"].detail
-    results = await stage.update(release=None, pace={"leaves_out_others": True})
+    assert "rolled back to 1.1-new" in (await stage.update(release=bad, options={"skips_workers": True}))["n2"].detail
+    results = await stage.update(release=None, options={"skips_workers": True})
     assert all(result.is_ok for result in results.values())
     assert {stage.running[name] for name in ("n1", "n2", "n3")} == {OLD}
 
@@ -76,7 +76,7 @@ async def test_a_node_that_was_stopped_is_not_left_lying(stage: Stage, verb: str
 
 async def test_one_that_is_sick_on_both_says_so(stage: Stage) -> None:
     stage.sick |= {("w1", NEW), ("w1", OLD)}
-    results = await stage.update(pace={"batch_size": 1})
+    results = await stage.update(options={"batch_size": 1})
     assert "rolling back to 1.0-old failed too" in results["w1"].detail
     assert stage.restarts == ["w1", "w1"]
 
@@ -128,10 +128,10 @@ async def test_rollback_brings_each_to_what_it_had(stage: Stage) -> None:
 
 
 async def test_voters_or_the_others_can_be_left_out(stage: Stage) -> None:
-    await stage.update(pace={"leaves_out_voters": True})
+    await stage.update(options={"skips_voters": True})
     assert sorted(stage.restarts) == ["w1", "w2", "w3"]
     stage.done.clear()
-    await stage.update(pace={"leaves_out_others": True})
+    await stage.update(options={"skips_workers": True})
     assert sorted(stage.restarts) == ["n1", "n2", "n3"]
 
 

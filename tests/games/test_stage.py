@@ -226,7 +226,7 @@ def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_typ
     with pytest.raises(ArgumentError, match="; expected ") as caught:
         stage.run(task(work_type, script, argument))
     assert words in str(caught.value)
-    assert endings.raised(caught.value) == endings.Broken(str(caught.value), retryable=False)
+    assert endings.raised(caught.value) == endings.AttemptFailure(str(caught.value), retryable=False)
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ class Network:
     def _tick(self, node_id: str, node: Gossip) -> None:
         if self.nodes[node_id] is not node or node_id in self.down:
             return
-        node.meet(self.incarnations, self.now_s)
+        node.set_members(self.incarnations, self.now_s)
         for send in node.tick(self.now_s, [n for n in self.nodes if n != node_id]):
             self._ask(node_id, node, send)
         self._at(self.now_s + TICK_S, lambda: self._tick(node_id, node))

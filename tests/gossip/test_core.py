@@ -31,7 +31,7 @@ from tests.gossip.network import Network
 def core(node_id: str = "n1", *others: str, incarnation: int = 1) -> Gossip:
     """One node that knows itself and ``others``, all in incarnation 1."""
     gossip = Gossip(node_id, incarnation, random.Random(1))
-    gossip.meet({node_id: incarnation, **dict.fromkeys(others, 1)}, 0.0)
+    gossip.set_members({node_id: incarnation, **dict.fromkeys(others, 1)}, 0.0)
     gossip.publish({"addresses": [f"{node_id}:1"]}, 0.0)
     return gossip
 
@@ -132,7 +132,7 @@ def test_an_older_word_changes_nothing() -> None:
 def test_a_replayed_old_incarnation_changes_nothing() -> None:
     gossip = core("n1", "n2")
     gossip.receive(said("n2", 1, 900), 0.0)
-    gossip.meet({"n1": 1, "n2": 2}, 1.0)
+    gossip.set_members({"n1": 1, "n2": 2}, 1.0)
     assert gossip.content("n2") == {}, "what the last life said counts no longer"
     gossip.receive(said("n2", 1, 901), 2.0)
     assert gossip.content("n2") == {}
@@ -152,10 +152,10 @@ def test_nobody_is_made_up() -> None:
 
 def test_a_node_that_was_never_heard_is_believed_in_any_incarnation() -> None:
     gossip = core("n1")
-    gossip.meet({"n1": 1, "n2": 0}, 0.0)
+    gossip.set_members({"n1": 1, "n2": 0}, 0.0)
     gossip.receive(said("n2", 6, 1), 0.0)
     assert gossip.content("n2") == {"addresses": ["n2:1"]}
-    gossip.meet({"n1": 1, "n2": 4}, 1.0)
+    gossip.set_members({"n1": 1, "n2": 4}, 1.0)
     assert gossip.content("n2") == {}
 
 

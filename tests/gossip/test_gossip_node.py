@@ -33,14 +33,14 @@ TOKENS = {
 }
 
 
-def meet(node: FakeNode, *others: str) -> None:
+def set_members(node: FakeNode, *others: str) -> None:
     """Let gossip know these members, as the membership would."""
-    node.gossip._core.meet({"n1": 1, **dict.fromkeys(others, 1)}, 0.0)
+    node.gossip._core.set_members({"n1": 1, **dict.fromkeys(others, 1)}, 0.0)
 
 
 async def test_what_is_said_is_kept_and_listed() -> None:
     async with one_node() as node, Asker(node) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         models = {"hex8": f"2 {'ab' * 32}", "hex7": "of another form"}
         status, body, _ = await asker.post("/gossip", {**OWN, "entries": [{**ENTRY, "models": models}]})
         assert (status, body["sender"]) == (200, "n1")
@@ -74,7 +74,7 @@ async def test_only_nodes_may_gossip(token: str | None, expected: int) -> None:
 
 async def test_a_worker_speaks_for_itself_only() -> None:
     async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, Asker(node, "worker-token") as asker:
-        meet(node, "n2", "n3")
+        set_members(node, "n2", "n3")
         status, _, _ = await asker.post("/gossip", {**OWN, "sender": "n3"})
         assert status == 403
         entries = [{**ENTRY, "models": {"m": "1"}}, {**ENTRY, "node_id": "n3", "models": {"m": "evil"}}]
@@ -102,7 +102,7 @@ async def test_a_worker_speaks_for_itself_only() -> None:
 )
 async def test_a_bad_body_is_refused_and_changes_nothing(raw: bytes, expected: set[int]) -> None:
     async with one_node() as node, Asker(node) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         before = node.gossip._core.summary()
         status, _, _ = await asker.ask(
             "POST", "/gossip", data=io.BytesIO(raw), headers={"Content-Type": "application/json"}
@@ -113,7 +113,7 @@ async def test_a_bad_body_is_refused_and_changes_nothing(raw: bytes, expected: s
 
 async def test_another_cluster_is_not_heard() -> None:
     async with one_node() as node, Asker(node) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         status, body, _ = await asker.post("/gossip", {**OWN, "cluster_id": "c-other", "entries": [ENTRY]})
         assert (status, body["code"]) == (409, "conflict")
         assert node.gossip.content("n2") == {}
@@ -130,7 +130,7 @@ async def test_a_forged_message_changes_nothing(fault: str) -> None:
         version, said, mac, guests = signed.split(".")
         signed = ".".join((version, said, mac[:-1] + ("0" if mac[-1] != "0" else "1"), guests))
     async with one_node() as node, Asker(node, None) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         sent = raw.replace(b"evil", b"EVIL") if fault == "body" else raw
         headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
         status, _, _ = await asker.ask("POST", "/gossip", data=sent, headers=headers)
@@ -140,13 +140,13 @@ async def test_a_forged_message_changes_nothing(fault: str) -> None:
 
 async def test_a_replayed_message_changes_nothing() -> None:
     async with one_node() as node, Asker(node) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         first = {**OWN, "entries": [{**ENTRY, "models": {"m": "1"}}]}
         second = {**OWN, "entries": [{**ENTRY, "sequence": 2, "models": {"m": "2"}}]}
         for body in (first, second, first, first):
             assert (await asker.post("/gossip", body))[0] == 200
         assert node.gossip.content("n2") == {"models": {"m": "2"}}
-        node.gossip._core.meet({"n1": 1, "n2": 2}, 1.0)
+        node.gossip._core.set_members({"n1": 1, "n2": 2}, 1.0)
         assert (await asker.post("/gossip", second))[0] == 200
         assert node.gossip.content("n2") == {}
 
@@ -158,7 +158,7 @@ async def test_poisoned_gossip_changes_neither_voters_nor_leader_nor_members_nor
         return status, table, node.replica.machine.digest(), node.membership.members(), node.leader()
 
     async with one_node() as node, Asker(node) as asker:
-        meet(node, "n2")
+        set_members(node, "n2")
         before = seen(node)
         entries = [
             {**ENTRY, "node_id": name, "incarnation": incarnation, "sequence": 2**52, "addresses": ["203.0.113.9:1"]}
@@ -174,13 +174,13 @@ async def test_poisoned_gossip_changes_neither_voters_nor_leader_nor_members_nor
         }
         for _ in range(3):
             assert (await asker.post("/gossip", body))[0] == 200
-        node.gossip.look(1.0)
+        node.gossip.refresh(1.0)
         assert seen(node) == before
         assert node.peer_url("evil") is None
         assert "evil" not in {row["node_id"] for row in node.gossip.peers()}
 
 
-async def keep(kept: SavedPeers) -> None:
+async def save_peers(kept: SavedPeers) -> None:
     """Nothing is kept."""
 
 
@@ -203,10 +203,10 @@ async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters
         Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=AddressBook(lambda: 0.0), clock=ManualClock(),
         members=lambda: {node_id: member(node_id, role) for node_id, role in roles.items()},
         voters=lambda: {"n2": "n2.example:1"},
-        own_state=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
+        own_state=dict, cluster_id=lambda: "c-test", keep=save_peers, is_guest=is_guest,
     )  # fmt: skip
     await gossip.step()
-    await asyncio.gather(*gossip._asks)
+    await asyncio.gather(*gossip._requests)
     assert asked == ({"n2"} if is_guest else {"n2", "w2", "w3"})
     assert [node_id for node_id in speaks_of if gossip.content(node_id)] == ["w2"]
 
@@ -223,12 +223,12 @@ def test_where_a_voter_is_nobody_else_says() -> None:
     clock, book = ManualClock(), AddressBook(lambda: 0.0)
     gossip = Gossiper(
         Gossip("n1", 1, random.Random(1)), transport=Nowhere(), book=book, clock=clock, members=lambda: members,
-        voters=lambda: {"n2": "n2.example:1"}, own_state=dict, cluster_id=lambda: "c-test", keep=keep,
+        voters=lambda: {"n2": "n2.example:1"}, own_state=dict, cluster_id=lambda: "c-test", keep=save_peers,
     )  # fmt: skip
-    gossip.look(0.0)
+    gossip.refresh(0.0)
     entries = [{**ENTRY, "node_id": name, "addresses": ["203.0.113.9:1"]} for name in members]
     gossip.receive(parse({**OWN, "entries": entries}), relays=True)
-    gossip.look(1.0)
+    gossip.refresh(1.0)
     for address in ("n2.example:1", "n3.example:1"):
         book.failed(address)
         assert book.best(address) == address

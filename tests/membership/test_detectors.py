@@ -24,8 +24,8 @@ def report(node_id="w1", incarnation=1, data_id="d", **fields):
     return Report(node_id, data_id, incarnation, ("worker",), ("h:1",), "0", swim="h:2", **fields)
 
 
-def seen(by_silence=ALIVE, heard_s=0.0, incarnation=1, first_s=0.0):
-    return HeartbeatHistory("w1", incarnation, first_s, heard_s, by_silence)
+def seen(heartbeat_state=ALIVE, last_report_s=0.0, incarnation=1, first_s=0.0):
+    return HeartbeatHistory("w1", incarnation, first_s, last_report_s, heartbeat_state)
 
 
 def test_what_a_member_says_survives_its_name_and_metadata():
@@ -63,27 +63,27 @@ def test_the_newest_run_counts_and_an_older_one_never_again():
 def test_in_swim_an_unmet_node_is_believed_for_the_grace_and_then_dead():
     sightings = Sightings("n1")
     detector = SwimDetector(sightings, begun_s=100, grace_s=10)
-    assert detector.verdict(seen(first_s=104), 113) is ALIVE
-    assert detector.verdict(seen(SUSPECT, first_s=104), 113) is SUSPECT
-    assert detector.verdict(seen(first_s=104), 114) is DEAD
+    assert detector.status_of(seen(first_s=104), 113) is ALIVE
+    assert detector.status_of(seen(SUSPECT, first_s=104), 113) is SUSPECT
+    assert detector.status_of(seen(first_s=104), 114) is DEAD
     sightings.see(report(), ALIVE, 114)
-    assert detector.verdict(seen(DEAD, first_s=104), 500) is ALIVE, "heartbeats have no say"
+    assert detector.status_of(seen(DEAD, first_s=104), 500) is ALIVE, "heartbeats have no say"
 
 
 def test_in_hybrid_each_node_has_one_detector_at_a_time():
     sightings = Sightings("n1")
     detector = HybridDetector(sightings)
-    assert detector.verdict(seen(DEAD), 1) is DEAD, "SWIM never met it"
+    assert detector.status_of(seen(DEAD), 1) is DEAD, "SWIM never met it"
     sightings.see(report(), ALIVE, 10)
-    assert detector.verdict(seen(DEAD, 2), 20) is ALIVE, "SWIM reaches it, so silence says nothing"
+    assert detector.status_of(seen(DEAD, 2), 20) is ALIVE, "SWIM reaches it, so silence says nothing"
     sightings.see(report(), SUSPECT, 30)
     sightings.see(report(), DEAD, 33)
-    assert detector.verdict(seen(ALIVE, 29.5), 33) is DEAD, "no heartbeat since the suspicion began"
-    assert detector.verdict(seen(ALIVE, 31), 33) is ALIVE, "only its datagrams are lost"
-    assert detector.verdict(seen(DEAD, 31), 40) is DEAD, "and then its heartbeats stopped"
-    assert detector.verdict(seen(ALIVE, 50, incarnation=2), 50) is ALIVE, "a run that SWIM has not met"
+    assert detector.status_of(seen(ALIVE, 29.5), 33) is DEAD, "no heartbeat since the suspicion began"
+    assert detector.status_of(seen(ALIVE, 31), 33) is ALIVE, "only its datagrams are lost"
+    assert detector.status_of(seen(DEAD, 31), 40) is DEAD, "and then its heartbeats stopped"
+    assert detector.status_of(seen(ALIVE, 50, incarnation=2), 50) is ALIVE, "a run that SWIM has not met"
     sightings.see(report(), ALIVE, 60)
-    assert detector.verdict(seen(DEAD, 31), 60) is ALIVE, "SWIM met it again"
+    assert detector.status_of(seen(DEAD, 31), 60) is ALIVE, "SWIM met it again"
 
 
 def test_the_table_takes_what_swim_was_told_and_keeps_what_heartbeats_say_more():
@@ -92,7 +92,7 @@ def test_the_table_takes_what_swim_was_told_and_keeps_what_heartbeats_say_more()
     table.detector = SwimDetector(sightings, begun_s=0, grace_s=10)
     sightings.see(report("n2"), ALIVE, 1)
     assert [c.member.node_id for c in table.take_reports(1)] == ["n2"]
-    table.hear(report("w1", resources={"cpu_percent": 5.0}), now_s=2)
+    table.receive(report("w1", resources={"cpu_percent": 5.0}), now_s=2)
     sightings.see(report("w1"), ALIVE, 2)
     assert table.take_reports(3) == []
     assert table.members(3)["w1"].resources == {"cpu_percent": 5.0}
@@ -110,6 +110,6 @@ def test_the_key_is_hkdf_and_the_timers_have_an_order():
     # What openssl's HKDF gives: SHA-256, no salt, key "a secret", info "ringraft swim v1".
     assert swim_key("a secret").hex() == "5d9ae32c462bf477e63be025faf19d624f34339ea881f6776a04c790682e8984"
     timers = SwimTimers.derive(heartbeat_s=1, dead_s=5)
-    assert timers.gossip_s < timers.probe_timeout_s < timers.probe_s < timers.tend_s < timers.push_pull_s
+    assert timers.gossip_s < timers.probe_timeout_s < timers.probe_s < timers.rejoin_s < timers.push_pull_s
     with pytest.raises(ValueError, match=r"peer_timeout_s \(1.5\) must exceed 1.5 × membership.heartbeat_s \(1\)"):
         SwimTimers.derive(heartbeat_s=1, dead_s=1.5)

@@ -194,7 +194,7 @@ async def test_a_guest_takes_no_other_cluster_of_the_same_id_for_its_own():
         founding["founding_id"] = "f1"
         await eventually(lambda: learned == [("c", "f1")])
         founding["founding_id"] = "f2"
-        await eventually(lambda: "with bootstrap id f2" in w1.trouble())
+        await eventually(lambda: "with bootstrap id f2" in w1.explain_no_leader())
         await eventually(lambda: w1.leader().node_id is None)
         founding["founding_id"] = "f1"
         await eventually(lambda: w1.leader().node_id == "n1")

@@ -23,24 +23,24 @@ def state(table, node_id, now_s):
 
 
 def test_silence_makes_a_node_suspect_and_then_dead(table):
-    table.hear(report(), now_s=100)
+    table.receive(report(), now_s=100)
     assert state(table, "w1", 102.4) is MemberState.ALIVE
     assert state(table, "w1", 102.6) is MemberState.SUSPECT
     assert state(table, "w1", 105.1) is MemberState.DEAD
 
 
 def test_changes_are_told_once(table):
-    (new,) = table.hear(report(), now_s=100)
+    (new,) = table.receive(report(), now_s=100)
     assert (new.member.node_id, new.before) == ("w1", None)
-    assert table.hear(report(), now_s=101) == []
+    assert table.receive(report(), now_s=101) == []
     told = [c for now in (102, 104, 105, 110, 111) for c in table.review(now) if c.member.node_id == "w1"]
     assert [c.member.state for c in told] == [MemberState.SUSPECT, MemberState.DEAD]
-    (back,) = table.hear(report(), now_s=112)
+    (back,) = table.receive(report(), now_s=112)
     assert (back.member.state, back.before) == (MemberState.ALIVE, MemberState.DEAD)
 
 
 def test_nobody_is_dead_before_this_node_has_listened(table):
-    table.hear(report(), now_s=1)
+    table.receive(report(), now_s=1)
     assert state(table, "w1", 9.9) is MemberState.SUSPECT
     assert state(table, "n2", 9.9) is MemberState.SUSPECT
     assert state(table, "w1", 10.1) is MemberState.DEAD
@@ -54,60 +54,60 @@ def test_a_configured_voter_is_known_before_it_is_heard(table):
 
 
 def test_who_said_goodbye_has_left_until_it_starts_again(table):
-    table.hear(report(), now_s=100)
-    table.hear(report(left=True), now_s=101)
-    table.hear(report(), now_s=101.1)
+    table.receive(report(), now_s=100)
+    table.receive(report(left=True), now_s=101)
+    table.receive(report(), now_s=101.1)
     assert state(table, "w1", 101.2) is MemberState.LEFT
     assert state(table, "w1", 200) is MemberState.LEFT
-    table.hear(report(incarnation=2), now_s=201)
+    table.receive(report(incarnation=2), now_s=201)
     assert state(table, "w1", 201) is MemberState.ALIVE
 
 
 def test_an_older_incarnation_does_not_count(table):
-    table.hear(report(incarnation=3), now_s=100)
-    assert table.hear(report(incarnation=2), now_s=101) == Refusal("stale_incarnation", 3)
+    table.receive(report(incarnation=3), now_s=100)
+    assert table.receive(report(incarnation=2), now_s=101) == Refusal("stale_incarnation", 3)
 
 
 def test_a_second_process_with_the_same_name_is_refused(table):
-    table.hear(report(incarnation=3), now_s=100)
-    assert table.hear(report(incarnation=3, data_id="other"), now_s=101) == Refusal("node_id_in_use", 3)
-    assert table.hear(report("n1", data_id="other"), now_s=101) == Refusal("node_id_in_use", 1)
+    table.receive(report(incarnation=3), now_s=100)
+    assert table.receive(report(incarnation=3, data_id="other"), now_s=101) == Refusal("node_id_in_use", 3)
+    assert table.receive(report("n1", data_id="other"), now_s=101) == Refusal("node_id_in_use", 1)
 
 
 def test_a_wiped_directory_learns_which_incarnation_to_exceed(table):
-    table.hear(report(incarnation=3), now_s=100)
-    assert table.hear(report(incarnation=1, data_id="new"), now_s=120) == Refusal("stale_incarnation", 3)
-    assert not isinstance(table.hear(report(incarnation=4, data_id="new"), now_s=121), Refusal)
+    table.receive(report(incarnation=3), now_s=100)
+    assert table.receive(report(incarnation=1, data_id="new"), now_s=120) == Refusal("stale_incarnation", 3)
+    assert not isinstance(table.receive(report(incarnation=4, data_id="new"), now_s=121), Refusal)
 
 
 def test_the_newest_hearing_counts_whoever_heard(table):
-    table.hear(report(), now_s=100)
-    table.hear(report(), now_s=104, age_s=0.5, relayed=True)
+    table.receive(report(), now_s=100)
+    table.receive(report(), now_s=104, age_s=0.5, relayed=True)
     member = table.members(104)["w1"]
     assert (member.state, member.last_seen_s, member.reachable_via) == (MemberState.ALIVE, 0.5, "direct")
-    table.hear(report(), now_s=104.1, age_s=3, relayed=True)
+    table.receive(report(), now_s=104.1, age_s=3, relayed=True)
     assert table.members(104.1)["w1"].last_seen_s == pytest.approx(0.6)
 
 
 def test_a_voter_is_passed_on_by_who_heard_it_itself(table):
-    table.hear(report("n2"), now_s=100)
-    table.hear(report("n2"), now_s=103, relayed=True)
+    table.receive(report("n2"), now_s=100)
+    table.receive(report("n2"), now_s=103, relayed=True)
     assert [(r.node_id, age) for r, age in table.relays(104, 10)] == [("n2", 4)]
     assert table.relays(106, 10) == []
-    table.hear(report("n2", incarnation=2), now_s=106, relayed=True)
+    table.receive(report("n2", incarnation=2), now_s=106, relayed=True)
     assert table.relays(106, 10) == []
 
 
 def test_an_old_word_from_another_brings_nobody_back(table):
-    table.hear(report(), now_s=100)
+    table.receive(report(), now_s=100)
     (suspected,) = [change for change in table.review(103) if change.member.node_id == "w1"]
     assert suspected.member.state is MemberState.SUSPECT
-    assert table.hear(report(), now_s=103.1, age_s=3, relayed=True) == []
+    assert table.receive(report(), now_s=103.1, age_s=3, relayed=True) == []
 
 
 def test_the_newest_are_passed_on_first(table):
-    table.hear(report("w1"), now_s=100)
-    table.hear(report("w2"), now_s=101)
+    table.receive(report("w1"), now_s=100)
+    table.receive(report("w2"), now_s=101)
     assert [(r.node_id, age) for r, age in table.relays(102, 10)] == [("w2", 1), ("w1", 2)]
     assert [r.node_id for r, _ in table.relays(102, 1)] == ["w2"]
     assert table.relays(110, 10) == []
@@ -115,10 +115,10 @@ def test_the_newest_are_passed_on_first(table):
 
 def test_members_are_bounded_and_the_silent_are_forgotten(table):
     for number in range(MEMBERS_MAX):
-        table.hear(report(f"w{number}"), now_s=100)
-    assert table.hear(report("one-more"), now_s=100) == Refusal("members_full", 0)
+        table.receive(report(f"w{number}"), now_s=100)
+    assert table.receive(report("one-more"), now_s=100) == Refusal("members_full", 0)
     table.review(100 + FORGET_S + 1)
-    assert not isinstance(table.hear(report("one-more"), now_s=5000), Refusal)
+    assert not isinstance(table.receive(report("one-more"), now_s=5000), Refusal)
     assert set(table.members(5000)) == {"n1", "n2", "one-more"}
 
 
@@ -130,7 +130,7 @@ def test_the_order_of_the_timers_is_checked():
 
 def test_a_voters_priority_is_what_it_says_itself(table):
     assert table.members(0)["n2"].priority is None
-    table.hear(report("n2", priority=7), now_s=1)
+    table.receive(report("n2", priority=7), now_s=1)
     assert table.members(1)["n2"].priority == 7
 
 
@@ -146,24 +146,24 @@ def test_voters_that_come_and_go_are_followed(table):
 @pytest.mark.parametrize("node_id", ["w1", "W1"])
 @pytest.mark.parametrize("incarnation", [1, 3, 4, 100])
 def test_a_clone_is_refused_until_the_worker_is_dead_however_often_it_was_started(table, node_id, incarnation):
-    table.hear(report(incarnation=3), now_s=100)
+    table.receive(report(incarnation=3), now_s=100)
     clone = report(node_id, incarnation, "other")
     for now_s in (101, 104):
         for relayed in (False, True):
-            refusal = table.hear(clone, now_s=now_s, relayed=relayed)
+            refusal = table.receive(clone, now_s=now_s, relayed=relayed)
             assert (refusal.reason, refusal.holder) == ("node_id_in_use", Holder("h:9", now_s - 100))
     assert table.members(104)["w1"].incarnation == 3
-    assert table.hear(report(node_id, 101, "other"), now_s=106)[0].member.state is MemberState.ALIVE
+    assert table.receive(report(node_id, 101, "other"), now_s=106)[0].member.state is MemberState.ALIVE
 
 
 def test_a_restart_and_a_successor_of_a_worker_that_left_are_accepted_at_once(table):
-    table.hear(report(), now_s=100)
-    assert table.hear(report(incarnation=2), now_s=100.1)[0].member.incarnation == 2
-    table.hear(report(incarnation=2, left=True), now_s=101)
-    assert table.hear(report(incarnation=3, data_id="new"), now_s=101.1)[0].member.state is MemberState.ALIVE
+    table.receive(report(), now_s=100)
+    assert table.receive(report(incarnation=2), now_s=100.1)[0].member.incarnation == 2
+    table.receive(report(incarnation=2, left=True), now_s=101)
+    assert table.receive(report(incarnation=3, data_id="new"), now_s=101.1)[0].member.state is MemberState.ALIVE
 
 
 def test_a_voter_that_heard_the_losing_clone_follows_the_other_voters(table):
-    table.hear(report(data_id="loser"), now_s=100)
-    table.hear(report(data_id="winner"), now_s=106, relayed=True)
+    table.receive(report(data_id="loser"), now_s=100)
+    table.receive(report(data_id="winner"), now_s=106, relayed=True)
     assert state(table, "w1", 106) is MemberState.ALIVE

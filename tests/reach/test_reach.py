@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from ringraft.base.address import by_preference, is_tailnet, unreachable_reason
-from ringraft.reach.address_book import ADDRESSES_MAX, AddressBook, bare
+from ringraft.reach.address_book import ADDRESSES_MAX, AddressBook, strip_scheme
 from ringraft.reach.backoff import CAP_S, LEAST_S, pause_s, retry_after_s
 from ringraft.reach.breaker import FAILURES_MAX, OPEN_MAX_S, OPEN_S, PROBE_S, Breaker, Circuit
 from ringraft.reach.reputation import HALF_LIFE_S, NEUTRAL, Reputation, quality
@@ -285,4 +285,4 @@ def test_the_book_is_bounded(book: AddressBook, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("url", ["http://h:1", "h:1", "https://h:1/"])
 def test_an_address_is_known_without_its_scheme(url: str) -> None:
-    assert bare(url) == "h:1"
+    assert strip_scheme(url) == "h:1"

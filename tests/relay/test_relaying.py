@@ -393,7 +393,7 @@ async def test_no_chain_is_longer_than_the_holder() -> None:
         n1.membership.others["w1"] = worker("w1", "203.0.113.7:1", relay="n2")
         link = n1.app[RELAY].holder.link("w1")
         assert link is not None
-        n1.app[RELAY].holder._held.clear()
+        n1.app[RELAY].holder._connections.clear()
         status, body, _ = await asker.get("/relay/to/w1/whoami")
         assert (status, body["code"]) == (503, "unreachable")
 

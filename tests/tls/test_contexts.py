@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringraft.tls.contexts import FLIGHTS_MAX, Contexts, Files, TlsFault
-from ringraft.tls.names import PeerIdentity, party, server_name
+from ringraft.tls.names import PeerIdentity, peer_identity, server_name
 from tests.tls.kit import Vault
 
 
@@ -41,9 +41,9 @@ def test_both_sides_learn_who_the_other_is_and_what_it_may(vault: Vault) -> None
     voter = Contexts(files(vault))
     worker = Contexts(Files(*vault.paths("w"), vault.ca_file, "W.1_a-b", False, ()))
     theirs, ours = shown(voter.server, worker.client, server_name("N1"))
-    assert party(theirs) == PeerIdentity("n1", is_voter=True)
-    assert party(ours) == PeerIdentity("W.1_a-b", is_voter=False)
-    assert party(None) is None
+    assert peer_identity(theirs) == PeerIdentity("n1", is_voter=True)
+    assert peer_identity(ours) == PeerIdentity("W.1_a-b", is_voter=False)
+    assert peer_identity(None) is None
 
 
 def test_a_node_called_like_a_host_is_not_that_host(vault: Vault) -> None:
@@ -76,7 +76,7 @@ def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vau
     with pytest.raises(TlsFault, match="certificate has expired; create a new certificate with"):
         Contexts(files(vault))
     vault.issue("n1")
-    with pytest.raises(TlsFault, match=r"not valid for '10.0.0.1'; make .* n1 --host 10.0.0.1"):
+    with pytest.raises(TlsFault, match=r"not valid for '10.0.0.1'; create .* n1 --host 10.0.0.1"):
         Contexts(files(vault, hosts=("10.0.0.1",)))
     other = Vault(tmp_path / "other")
     with pytest.raises(TlsFault, match="unable to get local issuer certificate"):
@@ -95,12 +95,12 @@ async def test_another_certificate_is_used_once_all_its_files_are_there(vault: V
     made = vault.issue("n1", days=2)
     vault.paths("n1")[1].write_bytes(old_key)
     for _ in range(3):
-        await contexts.look()
+        await contexts.reload()
     assert contexts.server is first, "a key that does not fit takes no place"
     vault.paths("n1")[1].write_bytes(made.key)
-    await contexts.look()
+    await contexts.reload()
     assert contexts.server is first, "it may still be being written"
-    await contexts.look()
+    await contexts.reload()
     assert contexts.server is not first
     assert 1.9 < contexts.days_left < 2.1
 
@@ -118,10 +118,10 @@ async def test_a_key_that_could_not_be_read_is_read_once_the_node_may(
     with monkeypatch.context() as patched:
         patched.setattr("ringraft.tls.contexts._load", refused)
         for _ in range(3):
-            await contexts.look()
+            await contexts.reload()
     vault.paths("n1")[1].chmod(0o640)
     for _ in range(2):
-        await contexts.look()
+        await contexts.reload()
     assert contexts.server is not first
 
 
@@ -131,5 +131,5 @@ async def test_a_certificate_that_ends_soon_is_warned_of_once_a_day(
     vault.issue("n1", days=29)
     contexts = Contexts(files(vault))
     for _ in range(3):
-        await contexts.look()
+        await contexts.reload()
     assert [record.levelname for record in caplog.records if "tls_ends" in record.message] == ["WARNING"]

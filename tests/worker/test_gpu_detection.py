@@ -20,7 +20,7 @@ def nvml(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("name", "mib", "sold_gb"),
+    ("name", "mib", "nominal_gb"),
     [
         (H100, 81559, 80), ("NVIDIA H100 NVL", 95830, 94), ("NVIDIA H100", 95830, 94), ("NVIDIA H200", 143771, 141),
         ("NVIDIA H200 NVL", 143771, 141), ("NVIDIA H20", 97871, 96), ("NVIDIA H20-3e", 143771, 141),
@@ -36,9 +36,9 @@ def nvml(monkeypatch):
         ("NVIDIA H200 MIG 1g.18gb", 16384, 18), ("NVIDIA A10-12Q", 12288, 12), ("NVIDIA L40S", 20480, 20),
     ],
 )  # fmt: skip
-def test_a_card_is_offered_with_the_memory_that_it_is_sold_with(nvml, name, mib, sold_gb):
+def test_a_card_is_offered_with_the_memory_that_it_is_sold_with(nvml, name, mib, nominal_gb):
     nvml.cards = [Card(name, "GPU-a", mib)]
-    assert detect({}).offered == [{"name": name, "vram_gb": sold_gb}]
+    assert detect({}).offered == [{"name": name, "vram_gb": nominal_gb}]
 
 
 @pytest.mark.parametrize("code", [pynvml.NVML_ERROR_NOT_SUPPORTED, pynvml.NVML_ERROR_NO_PERMISSION])

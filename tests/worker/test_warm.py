@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from ringraft.base.endings import Broken
+from ringraft.base.endings import AttemptFailure
 from ringraft.worker.answers import ANSWER_BYTES_MAX, Answers, interpret
 from ringraft.worker.process import clear_leftovers
 from ringraft.worker.warm_entry import RECORD_AFTER_S
@@ -211,7 +211,7 @@ def test_answers_are_found_however_the_output_is_cut(size):
 def test_an_endless_answer_is_refused():
     answers = Answers(lambda data: None)
     answers.feed(b'{"a": "' + b"x" * ANSWER_BYTES_MAX)
-    assert interpret(answers.found, "w") == Broken(
+    assert interpret(answers.found, "w") == AttemptFailure(
         f"the answer is longer than {ANSWER_BYTES_MAX} bytes; write large data to a file", False
     )
 

@@ -62,7 +62,7 @@ def checks(call: Call) -> list[Check]:
         out.append(_standing(status))
     else:
         leader = call.node.leader_url()
-        out.append(("cluster", leader is not None, leader or call.node.membership.trouble()))
+        out.append(("cluster", leader is not None, leader or call.node.membership.explain_no_leader()))
     disk = call.node.resources().get("disk_percent")
     if disk is not None:
         out.append(("disk", disk < DISK_PERCENT_MAX, f"{disk:.0f} % used"))

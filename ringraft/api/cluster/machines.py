@@ -27,7 +27,7 @@ from ringraft.archive.usage import NO_GPU, SUMS, Report
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, Integer
-from ringraft.membership.base import UNWELL, MemberState
+from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, MEASURES, WORK_IDS_MAX, Machine, figure
 from ringraft.state.view import rfc3339
 
@@ -68,7 +68,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
         "version": member.version,
         "last_seen_s": member.last_seen_s,
         "drained": call.node.replica.is_drained(member.node_id),
-        "unhealthy": str(member.resources[UNWELL]) if member.resources.get(UNWELL) else None,
+        "unhealthy": str(member.resources[HEALTH_FAULT_KEY]) if member.resources.get(HEALTH_FAULT_KEY) else None,
         **{name: figure(member.resources.get(name)) for name in LOADS},
         "leases": machine.lease_count,
         "work_ids": [tables.items[key].spec.work_id for key in islice(leases, WORK_IDS_MAX)],

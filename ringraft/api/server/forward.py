@@ -19,7 +19,7 @@ from ringraft.api.server.read_your_writes import MIN_INDEX_HEADER
 from ringraft.api.server.route import JSON_TYPE, Call, Reply
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 from ringraft.telemetry.trace import passed_on
 
 log = logging.getLogger(__name__)
@@ -91,8 +91,8 @@ async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) 
     if index := call.service.acknowledged.needed_by(call.request.headers):
         headers[MIN_INDEX_HEADER] = str(index)
     failure: NotSent | NoAnswer = NotSent("no address of the cluster is known")
-    by_address = {bare(url): url for url in urls}
-    leader = bare(urls[0]) if urls else None
+    by_address = {strip_scheme(url): url for url in urls}
+    leader = strip_scheme(urls[0]) if urls else None
     for address in call.node.book.order(by_address, first=leader):
         url = by_address[address]
         try:
@@ -119,7 +119,7 @@ async def _send(
     timeout = aiohttp.ClientTimeout(
         total=call.left_s() + ANSWER_MARGIN_S, sock_connect=min(CONNECT_S_MAX, call.left_s() + ANSWER_MARGIN_S)
     )
-    book, address, begun_s = call.node.book, bare(url), time.monotonic()
+    book, address, begun_s = call.node.book, strip_scheme(url), time.monotonic()
     try:
         async with call.node.client.request(
             forwarded.method,

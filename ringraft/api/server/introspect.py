@@ -13,7 +13,7 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.client.tokens import digest_of
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +56,7 @@ class Introspector:
         return found
 
     async def _ask(self, authorization: str) -> Principal | None:
-        urls = {bare(url): url for url in self._node.cluster_addresses}
+        urls = {strip_scheme(url): url for url in self._node.cluster_addresses}
         for address in self._node.book.order(urls):
             try:
                 async with self._node.client.get(

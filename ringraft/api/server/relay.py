@@ -13,7 +13,7 @@ from ringraft.api.server.route import Route
 from ringraft.api.server.service import Service
 from ringraft.auth.problems import Problem
 from ringraft.membership.base import Member, MemberState
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 from ringraft.relay.address_guard import AddressGuard, AddressRefused
 from ringraft.relay.headers import pattern_fits, segments
 from ringraft.relay.registry import TunnelRegistry
@@ -78,22 +78,22 @@ class Relay:
         service = self._service
         member = service.node.membership.members().get(node_id)
         if node_id == service.node_id:
-            return node_id, bare(service.node.peer_url(node_id) or ""), ""
+            return node_id, strip_scheme(service.node.peer_url(node_id) or ""), ""
         voters = service.node.voter_addresses()
         if node_id in voters:
-            return node_id, bare(service.node.peer_url(node_id) or voters[node_id]), ""
+            return node_id, strip_scheme(service.node.peer_url(node_id) or voters[node_id]), ""
         if member is None or member.state is MemberState.LEFT:
             raise Problem("not_found", f"no node {node_id} is known here; /peers lists the known nodes")
         if member.relay and member.relay != service.node_id:
             if member.relay not in voters:
                 raise Problem("unreachable", f"{node_id} reports {member.relay} as its relay, which is not a voter")
             at = service.node.peer_url(member.relay) or voters[member.relay]
-            return member.relay, bare(at), f"{PREFIX}{node_id}"
+            return member.relay, strip_scheme(at), f"{PREFIX}{node_id}"
         if member.relay or not member.addresses:
             raise Problem("unreachable", f"{node_id} has no relay connection to this node")
         url = service.node.peer_url(node_id)
         try:
-            return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""
+            return node_id, await self._dial.checked(strip_scheme(url) if url else member.addresses[0]), ""
         except AddressRefused as fault:
             raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
 

@@ -17,7 +17,7 @@ from ringraft.api.server.relay import RELAY
 from ringraft.api.server.route import Call
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import Problem
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 from ringraft.relay.headers import ANSWER_HEADERS, REQUEST_HEADERS, only
 from ringraft.relay.link import Link, StreamTimeout
 from ringraft.relay.mux import Full, Reset
@@ -158,7 +158,7 @@ async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX)
     options: dict[str, Any] = {"headers": headers, "timeout": timeout, "allow_redirects": False}
     while True:
-        by_address = {bare(url): url for url in call.node.cluster_addresses}
+        by_address = {strip_scheme(url): url for url in call.node.cluster_addresses}
         for address in call.node.book.order(by_address):
             url = URL(by_address[address].rstrip("/") + forwarded.target, encoded=True)
             async with AsyncExitStack() as open_ones:

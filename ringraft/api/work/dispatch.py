@@ -31,7 +31,7 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Principal
 from ringraft.auth.problems import Problem, document, mark_unknown, of_rejected, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.reach.address_book import bare
+from ringraft.reach.address_book import strip_scheme
 from ringraft.replica.replica import WaitersFull, may_wait
 from ringraft.state.model import Command, Done, Outcome, Rejected
 from ringraft.telemetry import trace
@@ -283,12 +283,12 @@ class Dispatcher:
                     **self._service.node.channel.towards(leader),
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            self._service.node.book.failed(bare(url))
+            self._service.node.book.failed(strip_scheme(url))
             log.debug(
                 "could not connect to the leader action=upstream_connect_failed leader=%s error=%r", leader, error
             )
             return
-        self._service.node.book.succeeded(bare(url))
+        self._service.node.book.succeeded(strip_scheme(url))
         self._forgotten.clear()  # The calls of an earlier connection ended with it.
         log.info("stream to the leader opened action=upstream_open leader=%s", leader)
         sender = asyncio.create_task(self._send(socket, leader), name="upstream-sender")

@@ -22,7 +22,7 @@ from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
-from ringraft.membership.base import unwell
+from ringraft.membership.base import health_faults
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import WorkState
 from ringraft.state.scheduling.explain import capable_workers
@@ -196,7 +196,7 @@ async def for_node(call: Call) -> Reply:
 async def why(call: Call) -> Reply:
     """Explain why an item is not running."""
     work_id = call.params["id"]
-    per_s, sick = call.node.rates().get("claimed_per_minute", 0) / 60, unwell(call.node.membership.members())
+    per_s, sick = call.node.rates().get("claimed_per_minute", 0) / 60, health_faults(call.node.membership.members())
     found = call.node.replica.machine.why(work_id, per_s, sick)
     if found is None:
         raise Problem("not_found", f"there is no live item {work_id}")
@@ -209,7 +209,7 @@ async def capable(call: Call) -> Reply:
     found = tables.item(work_id)
     if found is None:
         raise Problem("not_found", f"there is no live item {work_id}")
-    return Reply({"items": capable_workers(tables, found, unwell(call.node.membership.members()))})
+    return Reply({"items": capable_workers(tables, found, health_faults(call.node.membership.members()))})
 
 
 ITEM_ID = {"id": Field(ID, "The item's id, in any letter case.")}

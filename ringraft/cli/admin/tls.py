@@ -89,7 +89,7 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
     """
     from ringraft.settings.convert import Fault, convert
     from ringraft.tls.authority import check_host
-    from ringraft.tls.names import is_nameable
+    from ringraft.tls.names import is_valid_in_certificate
 
     try:
         convert("node.node_id", node_id, text=True)
@@ -97,7 +97,7 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
             check_host(host)
     except (Fault, ValueError) as fault:
         raise CommandFailed(ExitCode.USAGE, f"{node_id}: {fault}") from None
-    if not is_nameable(node_id):
+    if not is_valid_in_certificate(node_id):
         raise CommandFailed(ExitCode.USAGE, f"{node_id} is not a valid TLS name: it has an empty part between dots")
     made = read_authority(directory).issue(node_id, hosts, is_voter=not is_worker, days=days)
     certificate, key = directory / f"{node_id}.pem", directory / f"{node_id}.key"
@@ -119,7 +119,7 @@ def show(files: tuple[Path, ...], as_json: bool) -> int:
     Examples:
       ringraft tls show tls/gpu-1.pem
     """
-    from ringraft.tls.authority import HERE, describe
+    from ringraft.tls.authority import LOCAL_NAMES, describe
 
     rows = []
     for path in files or sorted(DIRECTORY.glob("*.pem")):
@@ -134,7 +134,7 @@ def show(files: tuple[Path, ...], as_json: bool) -> int:
         lines = [
             (
                 row["file"], row["node_id"] or row["name"], row["role"], f"{row['days_left']:g}",
-                ", ".join(host for host in row["hosts"] if host not in HERE) or None,
+                ", ".join(host for host in row["hosts"] if host not in LOCAL_NAMES) or None,
             )
             for row in rows
         ]  # fmt: skip

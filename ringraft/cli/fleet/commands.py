@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ringraft.fleet.fanout import HostPool, Result
     from ringraft.fleet.hosts import Cluster, Host
     from ringraft.fleet.remote import Access
-    from ringraft.fleet.update import Pace
+    from ringraft.fleet.update import UpdateOptions
 
 PREFIX = "/opt/ringraft"
 HEALTH_S = 60.0
@@ -326,7 +326,7 @@ async def repair(
     Examples:
       ringraft fleet repair --hosts hosts.yaml --secret-file secret --daemon
     """
-    from ringraft.fleet.deploy import Deployment, covered, deploy
+    from ringraft.fleet.deploy import Deployment, check_coverage, deploy
     from ringraft.fleet.rollout import coverage_percent
 
     secret = read_secret(secret_file)
@@ -336,7 +336,7 @@ async def repair(
         while True:
             number += 1
             async with shared.pool() as pool:
-                results = await covered(pool, shared.hosts)
+                results = await check_coverage(pool, shared.hosts)
                 lacking = [host for host, seen in zip(shared.hosts, results, strict=True) if not seen.is_ok]
                 if lacking and release is not None:
                     signed = certificates(tls_directory, insecure_transport)
@@ -344,7 +344,7 @@ async def repair(
                     if restart:
                         await stop_unhealthy(pool, lacking)
                     await deploy(pool, lacking, plan)
-                    results = await covered(pool, shared.hosts)
+                    results = await check_coverage(pool, shared.hosts)
             percent = coverage_percent(sum(result.is_ok for result in results), len(results))
             is_enough = percent >= min_coverage
             echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node; the target is {min_coverage:g} %")
@@ -370,15 +370,17 @@ async def start(shared: FleetOptions, check: bool, restart: bool, health_s: floa
     Examples:
       ringraft fleet start --hosts hosts.yaml --nodes gpu-1
     """
-    from ringraft.fleet.deploy import Deployment, covered, deploy
-    from ringraft.fleet.update import Pace, Update
+    from ringraft.fleet.deploy import Deployment, check_coverage, deploy
+    from ringraft.fleet.update import Update, UpdateOptions
 
     plan = Deployment(shared.cluster, None, None, health_s, configures=False)
     async with shared.pool() as pool:
         if check:
-            return _report_results(shared, await covered(pool, shared.hosts))
+            return _report_results(shared, await check_coverage(pool, shared.hosts))
         if restart:
-            update = Update(pool, shared.hosts, plan, Pace(batch_size=shared.concurrency), holder(), stays=True)
+            update = Update(
+                pool, shared.hosts, plan, UpdateOptions(batch_size=shared.concurrency), holder(), keeps_release=True
+            )
             return _report_results(shared, await update.run())
         return _report_results(shared, await deploy(pool, shared.hosts, plan))
 
@@ -467,11 +469,11 @@ async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, healt
       ringraft fleet rollback --hosts hosts.yaml
     """
     from ringraft.fleet.deploy import Deployment
-    from ringraft.fleet.update import Pace, Update
+    from ringraft.fleet.update import Update, UpdateOptions
 
     plan = Deployment(shared.cluster, None, None, health_s, configures=False)
     async with shared.pool() as pool:
-        results = await Update(pool, shared.hosts, plan, Pace(batch_size, settle_s=settle_s), holder()).run()
+        results = await Update(pool, shared.hosts, plan, UpdateOptions(batch_size, settle_s=settle_s), holder()).run()
     return _report_results(shared, results)
 
 
@@ -504,15 +506,15 @@ def needing_attention(found: Sequence[Result]) -> list[Result]:
     return [result for result in found if result.facts.get("advice") != "OK"]
 
 
-def read_pace(given: dict[str, Any]) -> Pace:
-    from ringraft.fleet.update import Pace
+def read_pace(given: dict[str, Any]) -> UpdateOptions:
+    from ringraft.fleet.update import UpdateOptions
 
-    return Pace(
+    return UpdateOptions(
         batch_size=given["batch_size"],
         batch_delay_s=given["batch_delay_s"],
         settle_s=given["settle_s"],
-        leaves_out_voters=given["skip_voters"],
-        leaves_out_others=given["skip_non_voters"],
+        skips_voters=given["skip_voters"],
+        skips_workers=given["skip_non_voters"],
         restarts=given["restarts"],
     )
 
@@ -541,11 +543,11 @@ def holder() -> str:
 
 async def stop_unhealthy(pool: HostPool, hosts: Sequence[Host]) -> None:
     """Stop the nodes on these hosts, so that deploying starts them again."""
-    from ringraft.fleet.deploy import end
+    from ringraft.fleet.deploy import stop_node
     from ringraft.fleet.fanout import Result
 
     async def stop(host: Host) -> Result:
-        await end(pool, host)
+        await stop_node(pool, host)
         return Result(host.name, "stopped")
 
     await pool.each(hosts, stop, is_quiet=True)

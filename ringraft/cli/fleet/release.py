@@ -82,7 +82,7 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
     Examples:
       ringraft fleet build --commit main
     """
-    from ringraft.fleet.signing import NotSigned, sign, write_note
+    from ringraft.fleet.signing import SignatureError, sign, write_signature
 
     if source["wheel"] is None and (hint := missing_extra("fleet", "hatchling")):
         raise CommandFailed(ExitCode.ERROR, f"building a wheel needs {hint}")
@@ -92,10 +92,10 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
             made = sign(asyncio.run(build_release(source, Path(workspace))), key_file.read_bytes())
             out.mkdir(parents=True, exist_ok=True)
             bundle = Path(shutil.move(made.bundle, out / made.bundle.name))
-            write_note(replace(made, bundle=bundle))
+            write_signature(replace(made, bundle=bundle))
         except OSError as fault:
             raise CommandFailed(ExitCode.USAGE, f"{fault.filename}: {fault.strerror}") from None
-        except NotSigned as fault:
+        except SignatureError as fault:
             raise CommandFailed(ExitCode.USAGE, f"{key_file}: {fault}") from None
     click.echo(bundle)
     return ExitCode.OK
@@ -103,7 +103,7 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
 
 async def release_of(given: dict[str, Any], workspace: Path) -> Release:
     """Read or build the release that the options describe."""
-    from ringraft.fleet.signing import NotSigned, check, read_release
+    from ringraft.fleet.signing import SignatureError, check, read_release
 
     file, key_file = given["release"], given["release_key"]
     if file is None:
@@ -122,7 +122,7 @@ async def release_of(given: dict[str, Any], workspace: Path) -> Release:
             check(release, release.key or "")
     except (OSError, UnicodeDecodeError) as fault:
         raise CommandFailed(ExitCode.USAGE, f"--release-key {key_file} cannot be read: {fault}") from None
-    except NotSigned as fault:
+    except SignatureError as fault:
         raise CommandFailed(ExitCode.ERROR, f"nothing was done: {fault}") from None
     return release
 

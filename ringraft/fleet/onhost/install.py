@@ -32,7 +32,7 @@ def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     release, bundle = params["release"], Path(params["bundle"])
     if here.is_finished(release):
         bundle.unlink(missing_ok=True)
-        keep_key(here, params["key"])
+        store_release_key(here, params["key"])
         return {"installed": False}
     if sys.version_info[:2] < PYTHON_MIN:
         raise Refused("python", f"{sys.executable} is Python {platform.python_version()}, but 3.11 or newer is needed")
@@ -48,11 +48,11 @@ def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     directory.mkdir(parents=True)
     try:
         unpack(bundle, params["sha256"], incoming)
-        needs = _needs(incoming)
-        _fill(directory, incoming, params["online"], _alike(here, needs))
+        needs = _dependency_hash(incoming)
+        _create_venv(directory, incoming, params["online"], _reusable_venv(here, needs))
         note = {"release": release, "python": platform.python_version(), "wheel": params["wheel"], "needs": needs}
         write(directory / "release.json", json.dumps(note), 0o644)
-        keep_key(here, params["key"])
+        store_release_key(here, params["key"])
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise
@@ -62,7 +62,7 @@ def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     return {"installed": True}
 
 
-def keep_key(here: Prefix, key: str | None) -> None:
+def store_release_key(here: Prefix, key: str | None) -> None:
     """Store the release key, if one is given. From then on only releases signed with it are installed."""
     if key is not None:
         write(here.release_key, key, 0o644)
@@ -88,19 +88,19 @@ def unpack(bundle: Path, sha256: str, directory: Path) -> None:
                 shutil.copyfileobj(content, target)
 
 
-def _needs(incoming: Path) -> str:
+def _dependency_hash(incoming: Path) -> str:
     """Return a hash of the release's dependencies and the Python version."""
-    text = (incoming / "build.txt").read_text("utf-8") + _lines(incoming)[0]
+    text = (incoming / "build.txt").read_text("utf-8") + _split_run_lock(incoming)[0]
     return hashlib.sha256(f"{platform.python_version()}\n{text}".encode()).hexdigest()
 
 
-def _lines(incoming: Path) -> tuple[str, str]:
+def _split_run_lock(incoming: Path) -> tuple[str, str]:
     """Split ``run.txt`` into the dependencies and its last line, which is ringraft."""
     packages, _, own = (incoming / "run.txt").read_text("utf-8").strip().rpartition("\n")
     return packages, own
 
 
-def _alike(here: Prefix, needs: str) -> Path | None:
+def _reusable_venv(here: Prefix, needs: str) -> Path | None:
     """Return the environment of an installed release with the same dependencies, or None."""
     for note in here.releases.glob("*/release.json"):
         if json.loads(note.read_text("utf-8")).get("needs") == needs:
@@ -108,7 +108,7 @@ def _alike(here: Prefix, needs: str) -> Path | None:
     return None
 
 
-def _share(source: str, target: str) -> None:
+def _link_or_copy(source: str, target: str) -> None:
     """Hard-link a file, or else copy it. pip replaces files and never writes into them, so sharing is safe."""
     try:
         os.link(source, target)
@@ -116,18 +116,18 @@ def _share(source: str, target: str) -> None:
         shutil.copy2(source, target)
 
 
-def _fill(directory: Path, incoming: Path, online: bool, alike: Path | None) -> None:
+def _create_venv(directory: Path, incoming: Path, online: bool, reusable: Path | None) -> None:
     """Create the release's virtual environment.
 
-    If ``alike`` is given, hard-link that one and reinstall only ringraft.
+    If ``reusable`` is given, hard-link that one and reinstall only ringraft.
     """
     # pysyncobj has no wheel. It is pure Python, and is built with the tools from the previous step.
     steps = {"build.txt": [], "run.txt": ["--no-binary", "pysyncobj", "--no-build-isolation"]}
-    if alike is None:
+    if reusable is None:
         venv.create(directory / "venv", with_pip=False, symlinks=True)
     else:
-        shutil.copytree(alike, directory / "venv", symlinks=True, copy_function=_share)
-        (incoming / "own.txt").write_text(_lines(incoming)[1] + "\n", "utf-8")
+        shutil.copytree(reusable, directory / "venv", symlinks=True, copy_function=_link_or_copy)
+        (incoming / "own.txt").write_text(_split_run_lock(incoming)[1] + "\n", "utf-8")
         steps, online = {"own.txt": ["--force-reinstall"]}, False
     tools = incoming / "tools"
     (pip,) = incoming.glob("pip-*.whl")

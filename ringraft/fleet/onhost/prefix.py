@@ -78,11 +78,15 @@ class Prefix:
             found = systemctl("show", "--property=MainPID", "--value", UNIT).strip()
             return int(found) if found.isdigit() and int(found) > 0 else None
         try:
-            noted = json.loads(self.pid_file.read_text("utf-8"))
+            recorded = json.loads(self.pid_file.read_text("utf-8"))
         except (FileNotFoundError, ValueError):
             return None
         # Compare the start time too, because pids are reused.
-        return noted["pid"] if noted["born"] is not None and noted["born"] == born(noted["pid"]) else None
+        return (
+            recorded["pid"]
+            if recorded["born"] is not None and recorded["born"] == process_identity(recorded["pid"])
+            else None
+        )
 
     def log_tail(self) -> str:
         if self.has_unit():
@@ -96,7 +100,7 @@ class Prefix:
         return "\n".join(lines[-LOG_LINES:])
 
 
-def born(pid: int) -> str | None:
+def process_identity(pid: int) -> str | None:
     """Return the boot id and start time that identify a process, or None if it does not exist."""
     try:
         words = Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(")")[2].split()

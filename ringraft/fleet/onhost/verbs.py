@@ -26,10 +26,10 @@ from ringraft.fleet.onhost.prefix import (
     UNIT_FILE,
     Prefix,
     Refused,
-    born,
     free_bytes,
     has_content,
     link,
+    process_identity,
     systemctl,
     write,
 )
@@ -134,7 +134,7 @@ def start(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
             command, cwd=here.prefix, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             start_new_session=True, close_fds=True,
         )  # fmt: skip
-    write(here.pid_file, json.dumps({"pid": node.pid, "born": born(node.pid), "release": release}), 0o644)
+    write(here.pid_file, json.dumps({"pid": node.pid, "born": process_identity(node.pid), "release": release}), 0o644)
     return {"started": True, "pid": node.pid}
 
 
@@ -147,19 +147,19 @@ def stop(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         return {"stopped": pid is not None, "killed": False}
     if pid is None:
         return {"stopped": False, "killed": False}
-    birth = born(pid)
+    identity = process_identity(pid)
     killed = False
     for number, wait_s in ((signal.SIGTERM, params["wait_s"]), (signal.SIGKILL, 10.0)):
-        if born(pid) == birth:
+        if process_identity(pid) == identity:
             killed = number == signal.SIGKILL
             try:
                 os.kill(pid, number)
             except ProcessLookupError:
                 break
             until_s = time.monotonic() + wait_s
-            while born(pid) == birth and time.monotonic() < until_s:
+            while process_identity(pid) == identity and time.monotonic() < until_s:
                 threading.Event().wait(POLL_S)
-    if born(pid) == birth:
+    if process_identity(pid) == identity:
         raise Refused("stop", f"the node (pid {pid}) did not exit after SIGKILL")
     return {"stopped": True, "killed": killed}
 
