@@ -1,9 +1,9 @@
 """Creates the scripts' virtual environment if needed, and prints its interpreter. Uses only the standard library.
 
 The environment is ``.venv`` in this checkout, or RINGRAFT_VENV. It is installed from ``requirements/NAME.txt`` with
-hash checking. A marker file records the installed locks, so later starts are free and a changed lock causes a rebuild.
-A file lock serialises builds, and an interrupted build starts over. An interpreter that already has every locked
-package, as in a container, is used directly.
+hash checking. A marker file records the installed locks, so later starts skip the installation, and a changed lock
+causes a rebuild. A file lock serialises builds, and an interrupted build starts over. An interpreter that already has
+every locked package, as in a container, is used directly.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 LOCKS = {"run": ("run",), "test": ("run", "test"), "docs": ("run", "docs")}
-"""The locks that each environment satisfies. The test lock includes the run lock."""
-NOTE = "ringraft-environment.json"
+"""The lock files that each environment satisfies. The test and docs locks include the run lock."""
+MARKER = "ringraft-environment.json"
 
 
 def main() -> int:
@@ -60,15 +60,19 @@ def has_all(name: str) -> bool:
 
 def is_ready(directory: Path, name: str) -> bool:
     """Return True if the environment was built from the current lock with the current Python."""
-    note = read_note(directory)
-    return note.get(name) == lock_hash(name) and note.get("python") == version() and (directory / "bin/python").exists()
+    marker = read_marker(directory)
+    return (
+        marker.get(name) == lock_hash(name)
+        and marker.get("python") == version()
+        and (directory / "bin/python").exists()
+    )
 
 
-def read_note(directory: Path) -> dict[str, str]:
+def read_marker(directory: Path) -> dict[str, str]:
     """Read the marker file. It is empty if the environment is missing or unfinished."""
     try:
-        note: dict[str, str] = json.loads((directory / NOTE).read_text())
-        return note
+        marker: dict[str, str] = json.loads((directory / MARKER).read_text())
+        return marker
     except (FileNotFoundError, ValueError):
         return {}
 
@@ -86,48 +90,48 @@ def lock_hash(name: str) -> str:
 
 def build(directory: Path, name: str) -> str | None:
     """Create the environment, or extend one that has a smaller lock. Return an error message on failure."""
-    note = read_note(directory)
-    grows = name == "test" and note.get("run") == lock_hash("run") and is_ready(directory, "run")
+    marker = read_marker(directory)
+    grows = name == "test" and marker.get("run") == lock_hash("run") and is_ready(directory, "run")
     if directory.exists() and not grows:
-        if not (directory / NOTE).exists():
+        if not (directory / MARKER).exists():
             return f"{directory} exists and was not made by this script; move it away, or set RINGRAFT_VENV"
         shutil.rmtree(directory)
-    say(f"making {directory} for Python {version()}: about a minute, once")
+    print_progress(f"creating {directory} for Python {version()}; this takes about a minute, the first time only")
     try:
         if not grows:
             directory.mkdir()
-            (directory / NOTE).write_text("{}")
+            (directory / MARKER).write_text("{}")
             venv.create(directory, with_pip=True, symlinks=True)
         install(directory, name)
     except subprocess.CalledProcessError as error:
         if "ensurepip" in str(error.cmd):
-            return f"{sys.executable} cannot make environments; install its venv package (apt install python3-venv)"
-        return f"installing failed with exit code {error.returncode}; what pip said is above"
+            return f"{sys.executable} cannot create a venv; install its venv package (apt install python3-venv)"
+        return f"installing failed with exit code {error.returncode}; see pip's output above"
     except OSError as error:
-        return f"{directory} cannot be made: {error}"
-    write_note(directory, {"python": version(), **{lock: lock_hash(lock) for lock in LOCKS[name]}})
+        return f"{directory} cannot be created: {error}"
+    write_marker(directory, {"python": version(), **{lock: lock_hash(lock) for lock in LOCKS[name]}})
     return None
 
 
 def install(directory: Path, name: str) -> None:
-    """Install the lock, hashes checked. CalledProcessError when pip fails."""
+    """Install the lock file's packages with hash checking. Raises CalledProcessError if pip fails."""
     pip = [str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
     pip += ["--no-input", "--require-hashes", "--only-binary", ":all:"]
-    # The one package without a wheel is pure Python; building it with what was installed a line before
-    # keeps every download under a hash.
+    # pysyncobj has no wheel. It is built with the setuptools of the build lock, without build isolation, so that every
+    # download is checked against a hash.
     for lock, more in (("build", []), (name, ["--no-binary", "pysyncobj", "--no-build-isolation"])):
         requirement = ["--requirement", str(ROOT / "requirements" / f"{lock}.txt")]
         subprocess.run([*pip, *more, *requirement], check=True, stdin=subprocess.DEVNULL, stdout=sys.stderr)
 
 
-def write_note(directory: Path, note: dict[str, str]) -> None:
+def write_marker(directory: Path, marker: dict[str, str]) -> None:
     """Write the marker file, which marks the environment as finished."""
-    temporary = directory / f"{NOTE}.tmp"
-    temporary.write_text(json.dumps(note, indent=2))
-    temporary.replace(directory / NOTE)
+    temporary = directory / f"{MARKER}.tmp"
+    temporary.write_text(json.dumps(marker, indent=2))
+    temporary.replace(directory / MARKER)
 
 
-def say(sentence: str) -> None:
+def print_progress(sentence: str) -> None:
     """Print a progress message to stderr. Stdout carries only the interpreter's path."""
     print(sentence, file=sys.stderr, flush=True)
 

@@ -1,4 +1,4 @@
-# Sourced by the scripts beside it: sets $python to an interpreter that has what $needs (run or test) asks for.
+# Sourced by the scripts in bin/. Sets $python to an interpreter with the packages of $needs (run, test or docs).
 # RINGRAFT_PYTHON names the Python to build the environment from, RINGRAFT_VENV the directory to put it in.
 
 root=$(CDPATH= cd -- "$(dirname -- "$0")/.." && pwd)

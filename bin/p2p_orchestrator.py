@@ -1,5 +1,5 @@
 #!/bin/sh
-# Start a node. The same as: ringraft node, except that a node that is alone also runs work.
+# Start a node. The same as: ringraft node, except that a single node also runs work items.
 # This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu

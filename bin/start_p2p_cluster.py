@@ -1,5 +1,5 @@
 #!/bin/sh
-# Start the nodes that do not run. The same as: ringraft fleet start
+# Start the stopped nodes. The same as: ringraft fleet start
 # This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu

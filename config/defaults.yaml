@@ -5,7 +5,7 @@
 
 node:
   node_id: null            # unique name of this node, at most 48 characters; null means the host name
-  roles: []                # voter, worker or both; empty: voter if listed in cluster.voters or alone, else worker
+  roles: []                # voter, worker or both; empty: voter if listed in cluster.voters or if there is no other node, else worker
   bind: 127.0.0.1:8770     # host:port for REST, Raft and heartbeats; loopback, so that nothing is exposed by accident
   port: null               # overrides only the port of node.bind
   advertise: null          # host:port that others use to reach this node; null: its entry in cluster.voters, else node.bind
@@ -39,16 +39,16 @@ raft:
   heartbeat_ms: 75         # interval of the leader's heartbeats; the next two settings scale with it unless you set them
   election_min_ms: 300     # shortest election timeout: 4 heartbeats, so that two lost ones are harmless
   election_max_ms: 500     # longest election timeout: 6 2/3 heartbeats; the spread avoids split votes
-  snapshot_entries: 20000  # log entries between snapshots, fewer if they reach 64 MiB, more if the snapshot is much larger than they are
+  snapshot_entries: 20000  # log entries between snapshots; fewer if the entries reach 64 MiB, more if the snapshot is much larger than the entries
   entry_bytes_max: 8388608 # 8 MiB; largest log entry, so that one entry is sent within a heartbeat or two
-  entry_commands_max: 4096 # maximum commands, and maximum grants, in one entry
+  entry_commands_max: 4096 # maximum commands, and maximum leases granted, in one log entry
   segment_bytes: 67108864  # 64 MiB; size of a WAL segment; the log is truncated in whole segments
   formation_wait_ms: 3000  # how long a majority of new voters waits for the rest before it bootstraps the cluster
 
 consensus:
-  mode: raft               # raft: Raft's election; bully: the highest priority leads, by leases; hybrid: raft, then transfer to the highest priority. cluster-wide
-  lease_s: 10              # bully: duration of the leader lease; a partitioned leader stops much earlier, through Raft
-  renew_s: 2               # bully: interval of lease renewals; four can be lost
+  mode: raft               # raft: Raft's election; bully: the voter with the highest priority takes a leader lease; hybrid: Raft's election, then a transfer to that voter. cluster-wide
+  lease_s: 10              # bully: duration of the leader lease; Raft makes a partitioned leader step down much earlier
+  renew_s: 2               # bully: interval of leader lease renewals; the lease survives four lost ones
   election_timeout_s: null # bully: time for a candidate to win the lease, and then to become Raft leader; null: twice raft.election_max_ms
   settle_s: 5              # bully, hybrid: time that a higher-priority voter must be up to date before it takes over
   drift_max: 0.01          # bully: largest relative clock drift; quartz has 0.0001, a busy virtual machine more
@@ -78,9 +78,9 @@ queue:
   depends_on_max: 64       # dependencies of one item. cluster-wide
   dependents_max: 10000    # items that may wait for one item. cluster-wide
   excluded_nodes_max: 16   # excluded nodes of one item. cluster-wide
-  group_items_max: 10000   # unfinished items in one group, so that cancelling it stays one step. cluster-wide
+  group_items_max: 10000   # unfinished items in one group, so that one log entry can cancel the whole group. cluster-wide
   shapes_max: 4096         # distinct sets of requirements among pending items; a claim checks each. cluster-wide
-  classes_max: 4096        # distinct (type, config) classes with unfinished items. cluster-wide
+  classes_max: 4096        # distinct pairs of work type and game config that have unfinished items. cluster-wide
   nodes_max: 4096          # nodes that may be registered. cluster-wide
   node_leases_max: 4096    # leases one node may hold. cluster-wide
   keys_max: 2500000        # idempotency keys remembered; above items_max, so that keys never run out before items. cluster-wide
@@ -89,8 +89,8 @@ queue:
   error_chars_max: 4096    # longest error text kept. cluster-wide
   backoff_base_s: 1        # wait before the first retry; doubles with each attempt, with jitter. cluster-wide
   backoff_cap_s: 300       # longest wait before a retry. cluster-wide
-  quarantine_failures: 5   # consecutive fast failures that quarantine a config. cluster-wide
-  quarantine_nodes: 3      # they must occur on this many nodes, so that one broken node quarantines nothing. cluster-wide
+  quarantine_failures: 5   # consecutive fast failures that quarantine a game config. cluster-wide
+  quarantine_nodes: 3      # those failures must occur on this many nodes, so that one broken node quarantines nothing. cluster-wide
   quarantine_fast_s: 60    # a failure within this time of the start counts as fast. cluster-wide
   preempt_margin: 0        # an item with a checkpoint is preempted for one whose priority is higher by this much; 0: never. cluster-wide
   timers_per_entry: 1024   # timers fired per log entry, about 20 ms of work; the rest fire in the next. cluster-wide
@@ -98,19 +98,19 @@ queue:
 campaign:
   campaigns_max: 1000      # campaigns kept, including ended ones; a claim checks each. cluster-wide
   item_s: 600              # target duration of one campaign item; a lost worker loses at most this much work. cluster-wide
-  first_units: 10          # units (games) in a node's first item, before its speed is known. cluster-wide
+  first_units: 10          # units of work (games) in a node's first campaign item, before the node's speed is known. cluster-wide
   units_max: 100000        # maximum units in one item. cluster-wide
   failures_max: 20         # consecutive failed items after which a campaign pauses. cluster-wide
   training_games_min: 2000 # new games that trigger a training campaign's next item. cluster-wide
   training_cooldown_s: 600 # minimum time between two items of a training campaign. cluster-wide
-  training_window: 64      # newest self-play items whose files a training gets. cluster-wide
+  training_window: 64      # number of newest self-play items whose files a training item gets. cluster-wide
   schedules_max: 1000      # schedules kept. cluster-wide
   populate_s: 60           # how often the leader updates weights and checks queue depth and stop rules
-  pending_high: 500        # with this many runnable items of the cluster's own, campaigns feed only idle nodes
-  pending_low: 200         # campaigns resume at this many; must be below pending_high
-  mix_selfplay: 0.6        # self-play's share of the grants while campaigns run, among the types that have work
-  mix_training: 0.3        # share of the grants for training
-  mix_tournament: 0.1      # share of the grants for tournaments
+  pending_high: 500        # with this many runnable items that no user submitted, campaigns create items only for idle nodes
+  pending_low: 200         # campaigns resume when that number has fallen to this; must be below pending_high
+  mix_selfplay: 0.6        # self-play's share of the leases while campaigns run, among the types that have work
+  mix_training: 0.3        # share of the leases for training
+  mix_tournament: 0.1      # share of the leases for tournaments
 
 scaling:                   # read by the leader, so set it on every voter
   command: null            # [program, argument…] that is called with "add COUNT GPU" or "remove NODE…"; null: only export the metric
@@ -121,8 +121,8 @@ scaling:                   # read by the leader, so set it on every voter
   workers_min: 0           # never scale below this
   workers_max: 50          # never scale above this; it caps the cost of a mistake
   step_max: 3              # workers added or drained at once
-  cooldown_s: 600          # minimum time between two steps; make it longer than a new machine needs to start
-  idle_s: 900              # how long a worker must be surplus before it is drained
+  cooldown_s: 600          # minimum time between two scaling steps; make it longer than a new machine needs to start
+  idle_s: 900              # how long a worker must be unneeded before it is drained
   label: rented            # only workers with this key in worker.capabilities.labels are removed
 
 lease:
@@ -130,11 +130,11 @@ lease:
   min_s: 5                 # shortest lease; a shorter one could expire during an election. cluster-wide
   max_s: 3600              # longest lease; it bounds how long a lost worker blocks its items. cluster-wide
   locks_max: 10000         # named locks held at once. cluster-wide
-  lock_min_s: 0.1          # shortest ttl_s of a lock; a few commits, so that it can be renewed at all. cluster-wide
+  lock_min_s: 0.1          # shortest ttl_s of a lock; renewing a lock takes a commit, so this is the time of a few. cluster-wide
   lock_max_s: 86400        # longest ttl_s of a lock; it bounds how long a lost holder blocks others. cluster-wide
 
 stream:
-  window: 1024             # requests in flight on one /work/stream; beyond it 429 window_full
+  window: 1024             # requests in flight on one /work/stream; further requests get 429 window_full
 
 http:
   request_timeout_s: 5     # default time that a request waits for a leader and a commit
@@ -156,7 +156,7 @@ worker:
   lease_s: 30              # lease duration that a worker requests; renewed after a third of it
   orphan_s: 3600           # how long a worker keeps running its items while it cannot reach the cluster
   drain_s: 10              # how long running items may finish after SIGTERM, before they are released
-  warm_idle_s: 60          # how long the process of a warm executor waits for its next item before it is ended
+  warm_idle_s: 60          # how long an idle process that is reused between items (a warm executor) is kept
   checkpoint_s: 60         # how often a running item's checkpoint directory is stored, if it has changed
   disk_free_min_gb: 1      # the worker stops claiming below this much free disk, or above the next three limits; null: no check
   memory_percent_max: 95   # memory use of the machine or container
@@ -168,18 +168,18 @@ worker:
   item_processes_max: 2048 # processes and threads of one item
   item_cpus: null          # CPU limit of one item; null: no limit
   pass_environment: []     # names of the worker's variables that programs get too, such as https_proxy or HF_HOME
-  work_types: null         # types this worker takes; null: all it has an executor for
+  work_types: null         # work types that this worker claims; null: every type that it has an executor for
   capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
-  all_gpus: false          # offer every card of the models in capabilities.gpus; true where the host list has gpu without gpu_count
-  isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: those of declared executors see all
+  all_gpus: false          # offer every GPU of the models in capabilities.gpus; true where the host list has gpu without gpu_count
+  isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: items of worker.executors that ask for none see all GPUs
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect, warm
-  allow_code: false        # run bundles: code that admins and developers upload, as the user of programs; needs a cluster secret
+  allow_code: false        # run code that admins and developers upload (bundles), as worker.user; needs a cluster secret
   secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
   setup_timeout_s: 3600    # timeout of a bundle's setup command; enough to install PyTorch over a slow link
   bundle_cache_gb: 20      # cache of bundles and their setup output; above this size the least recently used idle ones are removed
 
 events:
-  ring_size: 10000         # newest events kept in memory for /events; a reader that is further behind is told that it lost events
+  ring_size: 10000         # newest events kept in memory for /events; a reader that is further behind gets a "lost" marker
 
 data:
   copies: 3                # replicas of each file; made before its item completes, and restored when a node is lost
@@ -196,7 +196,7 @@ relay:
   mode: auto               # a worker keeps a relay connection to a voter: auto (if no voter can connect to it), always or never
   connections_max: 256     # relay connections on one voter; a few hundred KiB each under load
   streams_max: 32          # concurrent requests on one relay connection; each has up to 256 KiB in flight
-  look_s: 60               # how often a directly reachable worker checks that it still is
+  look_s: 60               # how often a directly reachable worker checks that voters can still connect to it
   ping_s: 10               # ping interval of an idle relay connection; shorter than NAT timeouts
   idle_s: 75               # idle timeout of a relayed request; longer than a long poll
   request_s: 600           # total timeout of a relayed request; larger files are fetched in ranges

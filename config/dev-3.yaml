@@ -1,6 +1,6 @@
 # Three voters on this machine. In three terminals:
 #   bin/ringraft node --config config/dev-3.yaml --node-id n1 --set node.data_dir=data/n1
-# and the same with n2 and n3; a worker beside them:
+# Repeat that for n2 and n3. To add a worker:
 #   bin/ringraft node --config config/dev-3.yaml --node-id w1 --port 0 --set node.data_dir=data/w1
 cluster:
   voters:

@@ -1,8 +1,8 @@
-# Copy to config/distributed_hosts.yaml and put your machines in. It is read when no --config is given.
-# Voters keep the log and elect the leader: take an odd number of stable machines, three or five.
+# Copy this file to config/distributed_hosts.yaml and list your machines. That file is read when no --config is given.
+# Voters store the Raft log and elect the leader. Choose three or five stable machines.
 # "port" is a machine's SSH port; without it, ~/.ssh/config or 22 applies. Its node listens on 8770 (or its api_port).
-# Providers of containers (RunPod, Vast) forward another public port to it: expose TCP port 8770 there, and put the
-# number that they show into public_port. A voter must be reachable; a worker that is not connects through a voter.
+# Container providers (RunPod, Vast) forward a different public port to that one. Expose TCP port 8770 there, and set
+# public_port to the port that the provider shows. Voters must be reachable. An unreachable worker is relayed by a voter.
 
 # Voter nodes (stable, for quorum)
 voters:
@@ -43,8 +43,8 @@ nodes:
     gpu: RTX_5090
     labels: {region: eu}
 
-# Voters only vote. Where there is no other machine to work, have them do both:
+# By default voters run no work items. If you have no other machines, give them both roles:
 # node: {roles: [voter, worker]}
-# Any setting of config/defaults.yaml may stand here too. Nodes that others reach need the cluster secret:
+# Any setting of config/defaults.yaml may go here too. A node that other machines connect to needs the cluster secret:
 # node: {bind: "0.0.0.0:8770"}
 # auth: {secret_file: /etc/ringraft/secret}

@@ -75,7 +75,7 @@ ENV_RESERVED = frozenset(
     {"RINGRAFT_ADDR", "RINGRAFT_TOKEN", "RINGRAFT_TOKEN_FILE", "RINGRAFT_PYTHON", "RINGRAFT_VENV", ENV_FAILPOINT}
     | {"RINGRAFT_CA_FILE", "RINGRAFT_LOCK_TOKEN"}
 )
-"""Variables of the command line and the scripts. They are not settings."""
+"""Environment variables of the command line and the scripts in ``bin/``. They are not settings."""
 ENV_EXECUTOR = frozenset(
     f"RINGRAFT_{name}" for name in ("ITEM_FILE", "RESULT_FILE", "ERROR_FILE", "PROGRESS_FILE", "OUTPUT_DIR")
 )
@@ -178,7 +178,10 @@ def inherited_environment() -> dict[str, str]:
 
 
 def _without_services(environ: Mapping[str, str]) -> dict[str, str]:
-    """Drop what Kubernetes sets for a Service named like our variables: ringraft, ringraft-voter, p2p."""
+    """Drop the variables that Kubernetes sets for a Service.
+
+    A Service named ringraft or p2p would yield ``RINGRAFT_PORT`` or ``P2P_PORT``.
+    """
     return {
         name: value
         for name, value in environ.items()
@@ -189,7 +192,10 @@ def _without_services(environ: Mapping[str, str]) -> dict[str, str]:
 
 @functools.lru_cache(maxsize=1)
 def _parsed_defaults(text: str) -> Any:
-    """Parsing is three quarters of what loading settings costs. The result is shared: copy it before a change."""
+    """Parse ``defaults.yaml`` once, because parsing is three quarters of the time to load settings.
+
+    The result is shared, so copy it before changing it.
+    """
     return parse_yaml(text)
 
 
@@ -230,7 +236,7 @@ def _from_aliases(environ: Mapping[str, str], warnings: list[str]) -> Iterator[_
 
 
 def _contradictions(values: Values, environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield an error for each legacy switch that is off although the selected mode needs it."""
+    """Yield an error for each legacy ``RINGRIFT_*_ENABLED`` variable that is off although the mode needs it."""
     for name, key, _ in SWITCHES:
         value = str(values.by_key[key])
         if environ.get(name, "").strip().lower() in OFF and value in NEEDED_BY.get(name, ()):
@@ -253,7 +259,7 @@ def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_G
         if key in setting_types():
             yield _Given(key, text, name, ENV_RANK, is_text=True)
         else:
-            # Without the prefix, which would make every name resemble every other.
+            # Compare without the prefix, which would make all names look similar.
             near = closest(name.removeprefix(ENV_PREFIX), [k.upper().replace(".", "__") for k in setting_types()])
             hint = "; unset it, or use a name of your own without RINGRAFT_"
             if near is not None:
@@ -277,7 +283,7 @@ def _take(given: _Given, values: Values) -> None:
 
 
 def _mark_intended_uncertain(name: str, values: Values) -> None:
-    """After a misspelled name, mark the setting that was probably meant as uncertain."""
+    """Suppress follow-up errors about the setting that the misspelled ``name`` was probably meant to be."""
     if meant := closest(name, setting_types()):
         values.mark_uncertain(meant)
 

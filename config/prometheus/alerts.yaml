@@ -1,5 +1,5 @@
 # Alerts with severity "page" are urgent, and those with severity "ticket" can wait until morning.
-# docs/failures.md has the runbook of each.
+# docs/failures.md has a runbook for each alert.
 groups:
   - name: ringraft
     rules:
@@ -15,7 +15,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer; the next loss may stop writes."
+          summary: "{{ $labels.instance }} does not answer; another node failure may stop writes."
           runbook: docs/failures.md#a-node-does-not-answer
       - alert: RingraftVoterBehind
         expr: max by (job) (ringraft_raft_applied_index) - on (job) group_right ringraft_raft_applied_index > 10000
@@ -85,12 +85,12 @@ groups:
         expr: max by (job) (increase(ringraft_leases_fenced_total[15m])) > 10
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} late results of lost leases were refused; workers are out of contact for longer than a lease."
+          summary: "{{ $value | humanize }} results were refused because their leases were lost; workers are unreachable for longer than a lease lasts."
           runbook: docs/failures.md#leases-are-lost
       - alert: RingraftLoopStopped
         expr: ringraft_background_loops_failed > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} background loops of {{ $labels.instance }} have failed; its log says why."
+          summary: "{{ $value }} background loops of {{ $labels.instance }} have failed; see that node's log."
           runbook: docs/failures.md#a-node-is-degraded

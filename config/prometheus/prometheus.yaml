@@ -5,7 +5,7 @@ rule_files:
   - alerts.yaml
 scrape_configs:
   - job_name: ringraft
-    # A token of the role reader, where the cluster has a secret: ringraft token create reader --name prometheus
+    # A cluster with a secret requires a reader token: ringraft token create reader --name prometheus
     # authorization:
     #   credentials_file: /etc/prometheus/ringraft-token
     static_configs:

@@ -69,7 +69,7 @@ SECTIONS = {
         "relay": ("cluster.network:relay", "Inspect relayed connections to nodes behind NAT."),
     },
 }
-"""Heading, then command name, then its ``module:attribute`` under ``ringraft.cli`` and its summary.
+"""The subcommands by help section. Each name maps to its ``module:attribute`` under ``ringraft.cli`` and its summary.
 
 The summary repeats the first line of the command's help, so that ``ringraft --help`` imports no command.
 """
@@ -166,7 +166,7 @@ def _run(command: click.Command, name: str) -> int:
 
 
 def _config_error() -> type[ConfigError]:
-    """Import the settings code only when an exception gets as far as the ``except`` clause that calls this."""
+    """Return the class ConfigError. The import is slow, so it happens only when an ``except`` clause calls this."""
     from ringraft.config import ConfigError
 
     return ConfigError

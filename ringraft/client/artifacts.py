@@ -1,4 +1,4 @@
-"""Downloading the artifacts of items into a directory. Names come from programs, so none is trusted as a path."""
+"""Downloads items' artifacts into a directory. Their names come from users' programs, so they are sanitised first."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Item = Mapping[str, Any]
 
 
 class _Paths:
-    """Gives each artifact of an item a path of its own inside one directory."""
+    """Assigns each artifact of an item a unique path inside one directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -31,7 +31,7 @@ class _Paths:
         self._directories: set[Path] = set()
 
     def take(self, name: str) -> Path:
-        """A free path for ``name``, without ``..`` or a leading ``/``. A taken name gets a number: ``model.2.pt``."""
+        """Reserve a path for ``name``, without ``..`` or a leading ``/``. A duplicate gets a number: ``model.2.pt``."""
         *parents, last = [part for part in map(safe_name, name.split("/")) if part] or ["artifact"]
         path = self._directory
         for part in parents:
@@ -59,7 +59,10 @@ class Artifact:
     size_bytes: int
     path: Path
     unpack_to: _Paths | None = None
-    """Set when this artifact is the archive of the files that did not fit into the item's artifact list."""
+    """Where to unpack this artifact.
+
+    Set only for the tar archive of the files that exceeded the item's artifact limit.
+    """
 
 
 def completed(item: Item) -> Item:
@@ -72,7 +75,7 @@ def completed(item: Item) -> Item:
 async def group_items(client: Client, group: str) -> list[Item]:
     """The items of a group, including archived ones. Raises TransferError when there are none."""
     found: dict[str, Item] = {}
-    # Read the queue first, so that an item retired between the two reads is found in the archive.
+    # Read the queue first, so that an item that is archived between the two reads is still found.
     for path, fresh in (("/work/items", {"consistency": "leader"}), ("/work/history", {})):
         query = {"group": group, "limit": str(PAGE_MAX), **fresh}
         while True:
@@ -88,7 +91,7 @@ async def group_items(client: Client, group: str) -> list[Item]:
 
 
 def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
-    """The stored artifacts of ``items``. An entry without a SHA-256, such as a URL, names no stored file."""
+    """List the artifacts of ``items`` with their local paths. Entries without a SHA-256, such as URLs, are skipped."""
     wanted = []
     for item in items:
         paths = _Paths(to / (safe_name(item["work_id"]) or "item") if by_item else to)
@@ -132,7 +135,7 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
     if missing:
         names = ", ".join(f"{one.name} of {one.work_id}" for one in missing[:MISSING_SHOWN])
         raise TransferError(
-            f"no node that answers has {len(missing)} of the files ({names}); {len(saved)} others are in {to}. "
+            f"{len(missing)} of the files are on no reachable node ({names}); {len(saved)} others were saved in {to}. "
             "Files expire after data.retention_s"
         )
     return saved
@@ -155,7 +158,7 @@ def _is_downloaded(artifact: Artifact) -> bool:
 
 
 def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
-    """Replace the archive by its files. The archive is uncompressed, so its size bounds theirs."""
+    """Unpack a tar artifact and delete it. Only uncompressed archives are read, so the files cannot exceed its size."""
     assert archive.unpack_to is not None
     saved = []
     try:

@@ -15,11 +15,11 @@ from ringraft.client.records import FINAL
 
 BATCH_ITEMS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 2 << 20
-"""Well below the 8 MiB that a node accepts, so that one batch does not hold up the leader."""
+"""The size limit of one batch. It is well below the 8 MiB that a node accepts, so that no batch stalls the leader."""
 POLL_S: Final = 1.0
-"""How often the counts of a group are read during a wait."""
+"""The interval at which a wait polls the group's counts."""
 SINGLE_READS_MAX: Final = 20
-"""More remaining items than this are read in pages."""
+"""Up to this many items are read one by one. More are read as pages of their group."""
 
 Item = dict[str, Any]
 
@@ -49,7 +49,7 @@ def _batches(items: Sequence[Item]) -> Iterator[list[Item]]:
 
 
 async def group_counts(client: Client, group: str) -> dict[str, int]:
-    """The number of a group's items in each state, without those that are retired."""
+    """Return the number of a group's items in each state. Archived items are not counted."""
     page = await client.get("/work/groups", params={"group": group, "consistency": "leader"})
     return dict(page["items"][0]["by_state"]) if page["items"] else {}
 
@@ -57,9 +57,9 @@ async def group_counts(client: Client, group: str) -> dict[str, int]:
 async def wait_all(
     client: Client, group: str, work_ids: Sequence[str], progress: Callable[[int, int], None] | None
 ) -> list[Item]:
-    """The items, in order, once all are final. The group may hold other items too.
+    """Wait until all of ``work_ids`` have finished, and return those items in order. ``group`` may have others too.
 
-    ``progress`` gets the number that are final and the total.
+    ``progress`` is called with the number of finished items and the total.
     """
     final: dict[str, Item] = {}
     waiting = deque(work_ids)

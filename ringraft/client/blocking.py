@@ -30,7 +30,7 @@ def _blocking(
 
 
 class SyncQueue:
-    """Runs a ``Queue`` on its own thread until ``close``. Thread-safe."""
+    """A blocking ``Queue``. It runs an event loop on its own thread until ``close``, and is thread-safe."""
 
     def __init__(self, addresses: Iterable[str], **options: Any) -> None:
         """``options`` are passed to ``Client``."""
@@ -57,7 +57,7 @@ class SyncQueue:
     download = _blocking(Queue.download)
 
     def follow_logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> Iterator[str]:
-        """See ``Queue.follow_logs``."""
+        """Yield an item's output as it is written. See ``Queue.follow_logs``."""
         texts = self.queue.follow_logs(work_id, attempt, rank=rank)
 
         async def following() -> str | None:
@@ -67,7 +67,7 @@ class SyncQueue:
             yield text
 
     def events(self, *, since: int | None = None) -> Iterator[Event]:
-        """See ``Queue.events``."""
+        """Yield the cluster's events in order, from now on or after event ``since``. See ``Queue.events``."""
         found = self.queue.events(since=since)
 
         async def next_event() -> Event:

@@ -40,11 +40,17 @@ PLAIN_HINT: Final = "; a node with certificates needs https:// and --ca-file"
 READS: Final = frozenset({"GET", "HEAD"})
 CLUSTER_HEADER: Final = "X-Ringraft-Cluster"
 FOUNDING_HEADER: Final = "X-Ringraft-Founding"
-"""These two headers identify the cluster that a request is for. Any other cluster refuses the request."""
+"""``CLUSTER_HEADER`` has the cluster's id, and ``FOUNDING_HEADER`` the id that was generated at its bootstrap.
+
+A node with other ids refuses the request.
+"""
 BY_TOKEN: Final = frozenset({"/work/start", "/work/complete", "/work/fail", "/work/release"})
-"""Writes that the fencing token makes idempotent, unless the item has been granted again in the meantime."""
+"""The paths of writes that their fencing token makes idempotent, unless the item was leased again in the meantime."""
 KEYED_PATHS: Final = ("/work/", "/nodes/", "/lease/")
-"""Writes whose repeats a node recognises by idempotency key, fencing token or incarnation."""
+"""Path prefixes of the writes that are safe to retry.
+
+A node detects a repeat by its idempotency key, fencing token or node incarnation.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +124,10 @@ class Client:
             self._session = None
 
     def trust(self, addresses: Iterable[str]) -> None:
-        """Also send the credential to ``addresses``.
+        """Allow the credential to be sent to ``addresses`` too.
 
-        Pass only voters' addresses from the Raft log. An address that a node advertises for itself could be anyone's.
+        Pass only voters' addresses from the Raft log. A node can advertise any address for itself, including someone
+        else's.
         """
         self._trusted.update(base_url(address) for address in addresses)
 
@@ -148,7 +155,7 @@ class Client:
         return f"{self._key_prefix}-{self._keys}"
 
     def stream(self, *, window: int = STREAM_WINDOW) -> Stream:
-        """A pipelined connection to the queue. It connects at its first call."""
+        """Return a pipelined WebSocket connection to ``/work/stream``. It connects at its first call."""
         return Stream(self, window=window)
 
     async def get(self, path: str, **options: Any) -> Any:
@@ -235,7 +242,7 @@ class Client:
         ``target`` is the path and query. Raises ApiError, Unreachable.
         """
         all_headers = {**headers, **passed_on(traced_request()), **self._credential(address)}
-        body = None if data is None else io.BytesIO(data)  # aiohttp warns of large plain bytes
+        body = None if data is None else io.BytesIO(data)  # aiohttp warns when a large body is passed as bytes.
         return await self._once(method, URL(address + target, encoded=True), body, all_headers, timeout_s)
 
     async def download(
@@ -302,7 +309,11 @@ class Client:
         return url if same_scheme and url != asked and url in self.addresses else None
 
     def _pause_s(self, failure: ClientError, tries: int, alone: bool) -> float:
-        """Backoff with full jitter and at least the cluster's Retry-After; 0 while an address is still untried."""
+        """Return the delay before the next try.
+
+        It is 0 while an address is still untried. After that it is a backoff with full jitter, and at least the
+        response's Retry-After.
+        """
         busy = isinstance(failure, ApiError) and failure.status == 429
         if not alone and not busy and tries % len(self.addresses):
             return 0.0

@@ -1,4 +1,7 @@
-"""Finds this user's ``ringraft dev`` cluster, which runs code only after its owner has approved it with a file."""
+"""Finds this user's ``ringraft dev`` cluster.
+
+A dev cluster has no authentication. It runs uploaded code only if its owner has created an approval file for that code.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ APPROVED: Final = "approved-bundles"
 
 
 def approval_directory(addresses: Iterable[str]) -> Path | None:
-    """The directory of approvals, if one of the addresses is a node of this user's dev cluster."""
+    """Return the directory for approval files, or None unless an address belongs to this user's dev cluster."""
     private = Path(tempfile.gettempdir()) / f"{DIRECTORY_NAME}-{os.getuid()}"
     if directory_fault(private) is not None:
         return None

@@ -29,7 +29,7 @@ class TransferError(ClientError):
 
 
 class ApiError(ClientError):
-    """An error response: the HTTP status and the fields of its problem document."""
+    """An error response: the HTTP status and the fields of its JSON body (RFC 9457 problem details)."""
 
     def __init__(self, status: int, body: Any, headers: Mapping[str, str] | None = None) -> None:
         problem = body if isinstance(body, dict) else {}

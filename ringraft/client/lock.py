@@ -19,7 +19,7 @@ TTL_S: Final = 30.0
 RENEW_SHARE: Final = 3
 """The lock is renewed this many times per TTL, so two renewals may fail."""
 POLL_S: Final = 1.0
-"""The longest wait before asking again for a lock that another holder has."""
+"""The longest interval between attempts to acquire a lock that is held by someone else."""
 LOST: Final = frozenset({"stale_token", "lease_held"})
 
 

@@ -15,12 +15,15 @@ POLL_S: Final = 0.5
 
 
 def selection(attempt: int | None, rank: int) -> dict[str, int]:
-    """The query that picks an attempt and a member of its gang. Defaults are left out, for clusters of 0.2."""
+    """Return the query parameters that select an attempt and a gang member.
+
+    Default values are left out, because clusters of the previous release do not know these parameters.
+    """
     return ({} if attempt is None else {"attempt": attempt}) | ({"rank": rank} if rank else {})
 
 
 async def read_log(client: Client, work_id: str, attempt: int | None = None, rank: int = 0) -> str:
-    """The kept output of one attempt, by default the newest."""
+    """Return the stored output of one attempt, by default the newest."""
     answer = await client.request("GET", f"/work/item/{work_id}/log", params=selection(attempt, rank))
     return answer.content.decode(errors="replace")
 
@@ -32,9 +35,10 @@ async def follow_log(
     rank: int = 0,
     on_attempt: Callable[[int, str], None] = lambda number, node_id: None,
 ) -> AsyncIterator[str]:
-    """The output as it is written: of one attempt, or from the newest one on until the item is final.
+    """Yield an item's output as it is written.
 
-    ``on_attempt`` is called with the number and the node of each attempt, before its first text.
+    With ``attempt``, only that attempt is followed. Otherwise the newest attempt and all later ones are, until the item
+    finishes. ``on_attempt`` is called with the number and the node of each attempt, before its first output.
     """
     number, offset, announced, may_lag = attempt, 0, 0, True
     while True:
@@ -49,7 +53,7 @@ async def follow_log(
                 await client.get(f"/work/item/{work_id}")
                 await asyncio.sleep(POLL_S)
                 continue
-            yield await _log_when_final(client, work_id)  # The cluster's release does not have this route.
+            yield await _log_when_final(client, work_id)  # A cluster of the previous release does not have this route.
             return
         number, offset = page["attempt"] or None, page["next_offset"]
         if number is not None and number != announced:
@@ -61,7 +65,7 @@ async def follow_log(
         if number is None:
             return
         if offset == 0 and (text := await read_log(client, work_id, number, rank)):
-            yield text  # A worker of an earlier release keeps its output to itself.
+            yield text  # A worker of the previous release does not send its output to the voters.
             offset = len(text.encode())
         while attempt is None and page["attempts"] == number and page["state"] not in FINAL:
             await asyncio.sleep(POLL_S)

@@ -80,7 +80,7 @@ class Queue:
             ]
 
     async def group_counts(self, group: str) -> dict[str, int]:
-        """The number of a group's items in each state. Retired items are not counted."""
+        """Return the number of a group's items in each state. Archived items are not counted."""
         return await batches.group_counts(self.client, group)
 
     async def item(self, work_id: str) -> WorkItem:
@@ -130,22 +130,26 @@ class Queue:
         return list((await self.client.get(f"/work/item/{work_id}/attempts"))["items"])
 
     async def logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> str:
-        """The output of one attempt, by default the newest. ``rank`` picks a member of a gang."""
+        """Return the output of one attempt, by default the newest. ``rank`` selects a node of a multi-node item."""
         return await output.read_log(self.client, work_id, attempt, rank)
 
     def follow_logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> AsyncIterator[str]:
-        """The output as it is written: of one attempt, or from the newest one on until the item is final."""
+        """Yield an item's output as it is written.
+
+        With ``attempt``, only that attempt is followed. Otherwise the newest attempt and all later ones are, until the
+        item finishes.
+        """
         return output.follow_log(self.client, work_id, attempt, rank)
 
     async def metrics(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> list[dict[str, Any]]:
-        """The metric points of one attempt, or by default one curve over all attempts."""
+        """Return the metric points of one attempt, or by default those of all attempts as one series."""
         answer = await self.client.get(f"/work/item/{work_id}/metrics", params=output.selection(attempt, rank))
         return list(answer["items"])
 
     async def put_file(self, path: str | Path, *, progress: Progress | None = None) -> str:
-        """Upload a file under its name and return its SHA-256, once other nodes have copies. A broken upload resumes.
+        """Upload a file and return its SHA-256 once other nodes have copies. An interrupted upload resumes.
 
-        ``progress`` is called with the bytes done and the total. Raises TransferError and OSError too.
+        ``progress`` is called with the bytes done and the total. Also raises TransferError and OSError.
         """
         return await transfer.put_file(self.client, Path(path), progress)
 

@@ -12,7 +12,7 @@ FINAL: Final = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """The node that holds an item, and until when. Of two fencing tokens for one item, the higher one is valid."""
+    """A node's lease on an item. Of two fencing tokens for the same item, only the higher one is valid."""
 
     node_id: str
     token: int
@@ -58,7 +58,7 @@ class WorkItem:
 
     @property
     def is_final(self) -> bool:
-        """Whether the item has finished. Only ``retry`` changes a final item."""
+        """Whether the item is completed, failed or cancelled. Only ``retry`` changes such an item."""
         return self.state in FINAL
 
     @property
@@ -91,9 +91,9 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """An event derived from the Raft log, and therefore the same on every node.
+    """A cluster event. Events are derived from the Raft log, and are therefore the same on every node.
 
-    ``type`` is ``lost``, with empty ``data``, when the node no longer had the next events.
+    An event with the type ``lost`` and empty ``data`` marks a gap: the node had already discarded some events.
     """
 
     seq: int

@@ -15,7 +15,9 @@ logger = logging.getLogger(__name__)
 
 
 class Router:
-    """Use ``router.subscribe("LEADER_ELECTED", handler)``, then ``await router.run()``.
+    """Calls handlers for cluster events.
+
+    Use ``router.subscribe("LEADER_ELECTED", handler)``, then ``await router.run()``.
 
     Each event is delivered once and in order, also when a node fails. Handlers run one at a time, so a slow handler
     delays the others.

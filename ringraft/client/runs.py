@@ -1,4 +1,4 @@
-"""Submits commands as work items: the part of ``ringraft run`` that ``Queue.run`` shares."""
+"""Submits commands as work items. This implements ``Queue.run``, and thereby ``ringraft run``."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from ringraft.client.records import Job
 from ringraft.client.transfer import put_file
 
 ARRAY_ITEMS_MAX: Final = 10_000
-"""The default of ``queue.group_items_max``, up to which a group is cancelled in one step."""
+"""The most items in a job array. It equals the default of ``queue.group_items_max``, the size limit of a group."""
 CONFIG_BYTES_MAX: Final = 65_536
 LARGE_INPUT_BYTES: Final = 8 << 20
 CODE_SINCE: Final = 6
-"""The command version that introduced games and commands."""
+"""The version of the Raft log's command format that added users' games and ``ringraft run`` items."""
 SUBMIT_STEP: Final = "items"
 _RANGE: Final = re.compile(r"([0-9]{1,15})(?:-([0-9]{1,15})(?::([1-9][0-9]{0,14}))?)?")
 
@@ -44,10 +44,10 @@ Each = str | Path | Rows | Iterable[Mapping[str, Any]]
 
 @dataclass(slots=True)
 class Submission:
-    """One call of ``Queue.run``. Making it checks the arguments and reads the rows; nothing is sent yet."""
+    """The validated arguments of one ``Queue.run`` call, before anything is sent to the cluster."""
 
     configs: list[dict[str, Any]]
-    """One for each item, without the hashes of the bundle and the inputs."""
+    """The config of each item. The hashes of the working directory and the inputs are added after their upload."""
     workdir: Path | None
     inputs: dict[str, Path]
     warnings: list[str] = field(default_factory=list)
@@ -58,7 +58,7 @@ class Submission:
         env: Mapping[str, Any], secret_names: Iterable[str], array: str | Iterable[int] | None, each: Each | None,
         commas: Commas | None = None,
     ) -> Submission:  # fmt: skip
-        """Raises ValueError. Blocks on the disk."""
+        """Validate the arguments and read the rows of ``each``. Raises ValueError. Does blocking file I/O."""
         if isinstance(command, str) or isinstance(inputs, str | Path) or isinstance(secret_names, str):
             raise ValueError("command, inputs and secrets are lists; for a shell command write ['sh', '-c', TEXT]")
         if array is not None and each is not None:
@@ -84,9 +84,9 @@ class Submission:
         return found
 
     def _file_warnings(self, command: list[str]) -> list[str]:
-        """Name the arguments that are files here, but will not be on the worker."""
+        """Return a warning for each argument that names a local file which will not exist on the worker."""
         return [
-            f"{argument} is a file here, but is not in the command's working directory; "
+            f"{argument} is a local file that will not be in the command's working directory on the worker; "
             + (f"write {Path(argument).name}" if Path(argument).name in self.inputs else "use --workdir or --input")
             for argument in command
             if not argument.startswith("/")
@@ -110,10 +110,12 @@ def _common_config(
     if not arguments or not arguments[0]:
         raise ValueError("name the command to run, as in: ringraft run -- python3 train.py")
     if len(arguments) == 1 and " " in arguments[0] and not arguments[0].startswith(("/", ".")):
-        raise ValueError(f"no shell runs the command {shown(arguments[0])}; remove its quotes, or put sh -c before it")
+        raise ValueError(
+            f"the command {shown(arguments[0])} is run without a shell; unquote it, or put sh -c before it"
+        )
     variables, names = {name: as_argument(value) for name, value in env.items()}, sorted(set(secret_names))
     if both := variables.keys() & names:
-        raise ValueError(f"{min(both)} is both a variable and a secret; keep one")
+        raise ValueError(f"{min(both)} is both a variable and a secret; remove it from --env or --secret")
     optional = {"setup": setup, "env": variables, "secrets": names}
     config = {"command": arguments} | {name: value for name, value in optional.items() if value}
     _check(config, {})
@@ -121,7 +123,7 @@ def _common_config(
 
 
 def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
-    """Refuse what the cluster would refuse, before anything is uploaded or added."""
+    """Raise ValueError for a config that the cluster would refuse, before anything is uploaded or added."""
     whole = config | {"bundle": "0" * 64, "inputs": dict.fromkeys(inputs, "0" * 64)}
     if not run_config.CHECKER.accepts(whole):
         fault = run_config.CHECKER.faults(whole)[0]
@@ -147,7 +149,7 @@ def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
 
 
 def _indexes(array: str | Iterable[int]) -> list[int]:
-    """The indexes of ``1-100``, ``0-90:10`` or ``1,3,5-7``, in order and without repeats."""
+    """Parse an array such as ``1-100``, ``0-90:10`` or ``1,3,5-7`` into its indexes, without duplicates."""
     if not isinstance(array, Iterable):
         raise ValueError(f"array is {array!r}; give the indexes, as in range(100) or '1-100'")
     if isinstance(array, str):
@@ -200,15 +202,18 @@ def _configs_of_rows(
 
 
 def _placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]:
-    """Braces that are no placeholder stay as they are, so a misspelt column would otherwise go unnoticed."""
+    """Return warnings about placeholders that match no column, and about unused columns.
+
+    An unknown ``{name}`` is passed on unchanged, so a misspelled column would otherwise go unnoticed.
+    """
     known = run_config.values_of(config, "")
     columns = {name.lower(): name for name in config.get("values", {})}
     warnings = []
     for name in sorted(used - known.keys()):
         if (near := nearest(name.lower(), columns, likeness=0.75)) is not None:
-            warnings.append(f"{{{name}}} is no column and stays as it is; did you mean {{{columns[near]}}}?")
+            warnings.append(f"{{{name}}} is not a column and is not replaced; did you mean {{{columns[near]}}}?")
         elif name == "index":
-            warnings.append("{index} stays as it is without --array or --each")
+            warnings.append("{index} is only replaced with --array or --each")
     if columns and used.isdisjoint(columns.values()):
         warnings.append(f"the command uses none of the columns {', '.join(f'{{{name}}}' for name in columns.values())}")
     return warnings
@@ -217,7 +222,7 @@ def _placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str
 def with_resources(
     fields: dict[str, Any], gpus: float | None, cpus: float | None, memory_gb: float | None, nodes: int
 ) -> dict[str, Any]:
-    """An item's fields with these added to its ``requirements`` and ``gang``."""
+    """Return an item's ``fields`` with the resources added to ``requirements``, and ``nodes`` to ``gang``."""
     needs = dict(fields.get("requirements") or {})
     if gpus:
         gpu = needs.get("gpu") or {}
@@ -230,10 +235,11 @@ def with_resources(
     return fields | ({"requirements": needs} if needs else {}) | gang
 
 
-async def check_may_ship_code(client: Client, action: str) -> None:
-    """Raise ApiError before a long upload that would be in vain. ``action`` is the subject of the message.
+async def check_may_upload_code(client: Client, action: str) -> None:
+    """Raise ApiError if the cluster would refuse uploaded code, so that a long upload is not wasted.
 
-    The check of the voters is needed too: one of the previous release would accept a command as an ordinary item.
+    The credential needs the role developer or admin. Every voter must also be upgraded, because a voter of the previous
+    release would accept the command as an ordinary item. ``action`` starts the error message.
     """
     role = (await client.get("/whoami"))["role"]
     if role not in ("admin", "developer"):
@@ -260,7 +266,7 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     suffixes = [f"-{config['index']}" if "index" in config else "" for config in submission.configs]
     if faults := Checker(ID).faults(name + max(suffixes, key=len)):
         raise ValueError(f"--id: {faults[0].message}")
-    await check_may_ship_code(client, "running a command")
+    await check_may_upload_code(client, "running a command")
     files = await _upload(client, submission, report)
     items = [
         fields
@@ -291,12 +297,16 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
 
 
 async def _upload(client: Client, submission: Submission, report: StepProgress) -> dict[str, Any]:
-    """The config's fields ``bundle`` and ``inputs``, as far as they are needed."""
+    """Upload the working directory and the input files.
+
+    Return their hashes as the config fields ``bundle`` and ``inputs``.
+    """
     files: dict[str, Any] = {}
     if submission.workdir is not None or "setup" in submission.configs[0]:
         with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
             archive = Path(scratch) / "bundle.tar"
-            # A large input that lies in the directory is sent once. A small one stays, since the setup may read it.
+            # A large input inside the working directory is left out of the archive, so that it is uploaded only once. A
+            # small one is included, because the setup command may read it.
             large = [name for name, path in submission.inputs.items() if path.stat().st_size > LARGE_INPUT_BYTES]
             try:
                 await asyncio.to_thread(pack, submission.workdir or Path(scratch), archive, left_out=large)

@@ -25,14 +25,14 @@ STREAM_WINDOW: Final = 1024
 STREAM_CALLS_MAX: Final = 65_536
 """The most unanswered calls that a stream holds, sent or not."""
 FRAME_BYTES: Final = 1 << 20
-"""A frame is sent when it reaches this size. One large call may exceed it."""
+"""The size at which a WebSocket frame is full and is sent. A frame with one large call may exceed it."""
 FRAME_BYTES_MAX: Final = 16 << 20
 STREAM_PING_S: Final = 2.0
 """The ping interval. A connection without a pong for half of it is dropped and reopened at another address."""
 SWEEP_S: Final = 0.25
 """How often a stream checks for calls past their deadline."""
 KEYED_VERBS: Final = frozenset({"add", "add_batch", "claim", "cancel"})
-"""Verbs that need an idempotency key to be retried. The others are idempotent by fencing token."""
+"""The operations that need an idempotency key to be retried. The others are idempotent by fencing token."""
 
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -94,12 +94,15 @@ class Stream:
     def call(
         self, verb: str, body: Mapping[str, Any], key: str | None = None, *, deadline_s: float | None = None
     ) -> asyncio.Future[Any]:
-        """A future of the answer's body, which raises ApiError or Unreachable. ``body`` is serialised at once."""
+        """Send one call and return a future of its response body. The future raises ApiError or Unreachable.
+
+        ``body`` is serialised before this method returns.
+        """
         loop = asyncio.get_running_loop()
         if self._closed:
             raise Unreachable("the stream is closed", "not_applied")
         if len(self._calls) >= STREAM_CALLS_MAX:
-            raise Unreachable(f"{STREAM_CALLS_MAX} calls wait on this stream: await some first", "not_applied")
+            raise Unreachable(f"{STREAM_CALLS_MAX} calls are pending on this stream; await some first", "not_applied")
         if verb in KEYED_VERBS and "idempotency_key" not in body:
             body = {**body, "idempotency_key": key or self._client.new_key()}
         self._seq += 1
@@ -122,7 +125,7 @@ class Stream:
         return await asyncio.gather(*futures, return_exceptions=True)
 
     async def close(self) -> None:
-        """Close the connection. NoResponse calls raise Unreachable."""
+        """Close the connection. Unanswered calls raise Unreachable."""
         self._closed = True
         if self._sweeper is not None:
             self._sweeper.cancel()
@@ -187,7 +190,7 @@ class Stream:
                     continue
                 await ws.send_bytes(frame)
         except (aiohttp.ClientError, OSError):
-            await ws.close()  # ends the reader, which then opens a new connection
+            await ws.close()  # Closing ends the receive loop, which then reconnects.
 
     def _frame(self) -> bytes | None:
         """The next frame, or None when nothing may be sent now."""
@@ -207,7 +210,7 @@ class Stream:
         return b"".join((self._packer.pack_array_header(len(parts)), *parts))
 
     def _receive(self, data: bytes) -> None:
-        """Resolve the calls that an answer frame answers."""
+        """Resolve the future of each call that has a response in this frame."""
         for seq, status, body in _decode(data):
             call = self._calls.get(seq)
             if call is None:

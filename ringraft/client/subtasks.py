@@ -17,11 +17,11 @@ from typing import Any, Final
 
 @dataclass(slots=True)
 class _Scope:
-    """One call of ``run_contained``."""
+    """The state that the tasks of one ``run_contained`` call share."""
 
     task: asyncio.Task[Any] | None = None
     exit: BaseException | None = None
-    """The first SystemExit or KeyboardInterrupt of its tasks."""
+    """The first SystemExit or KeyboardInterrupt that one of these tasks raised."""
 
 
 _scope: Final[contextvars.ContextVar[_Scope | None]] = contextvars.ContextVar("ringraft_scope", default=None)
@@ -59,7 +59,10 @@ def is_ctrl_c(error: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Factory:
-    """Wraps the coroutines of a scope, and lets the loop's earlier factory make the task."""
+    """A task factory that catches SystemExit in the tasks started under ``run_contained``.
+
+    It delegates creating the task to the loop's previous factory, if there was one.
+    """
 
     earlier: Callable[..., asyncio.Future[Any]] | None
 

@@ -27,23 +27,32 @@ SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 PIECE_BYTES_MIN: Final = 64 << 10
 PIECE_BYTES_MAX: Final = 4 << 20
 PIECE_S: Final = 1.0
-"""Chunks grow while they take less than this. A node allows 10 s for a body, so a slow link needs small chunks."""
+"""The target duration of one chunk: the size doubles below it and halves above it.
+
+A node allows 10 s for a request body, so a slow link needs small chunks.
+"""
 PIECE_TIMEOUT_S: Final = 12.0
 VERIFIED_BYTES_PER_S: Final = 20 << 20
-"""The read speed of a slow disk. A node hashes the whole file before it answers the last chunk."""
+"""The read speed of a slow disk, used to extend the timeout of the last chunk.
+
+A node hashes the whole file before it answers that chunk.
+"""
 REPLICATE_TIMEOUT_S: Final = 60.0
 LOCK_RETRY_S: Final = 0.2
 DOWNLOADS_MAX: Final = 4
-"""Attempts at a file that fails verification. The first may resume a damaged part; later ones skip damaged copies."""
+"""The most downloads of a file whose hash does not match.
+
+The first may have resumed a damaged partial file. Later ones skip the nodes that served a damaged copy.
+"""
 
 
-class _Session:
+class _Transfer:
     """The state of one transfer: its current address, its chunk size and its failures."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._addresses = list(client.addresses)
-        """The address in use comes first."""
+        """The addresses still to try. The first one is in use."""
         self._failures = 0
         self._progress_s = time.monotonic()
         self._took_s = 0.0
@@ -57,27 +66,27 @@ class _Session:
         self._took_s = time.monotonic() - begun_s
         return answer
 
-    def advanced(self) -> None:
+    def record_progress(self) -> None:
         """Record that the last request made progress, and adapt the chunk size."""
         self._failures, self._progress_s = 0, time.monotonic()
         wanted = self.piece_bytes * 2 if self._took_s < PIECE_S else self.piece_bytes // 2
         self.piece_bytes = max(PIECE_BYTES_MIN, min(PIECE_BYTES_MAX, wanted))
 
-    async def failed(self, error: ClientError, *, stays: bool = False) -> None:
+    async def failed(self, error: ClientError, *, same_address: bool = False) -> None:
         """Back off and switch to the next address. Raises ``error`` once all were tried and the timeout has passed."""
         if isinstance(error, ApiError) and error.status in (401, 403):
             raise error
         self._failures += 1
-        rounds = self._failures if stays else self._failures // len(self._addresses)
+        rounds = self._failures if same_address else self._failures // len(self._addresses)
         if rounds and self._failures > 1 and time.monotonic() - self._progress_s > self._client.timeout_s:
             raise error
         self.piece_bytes = max(PIECE_BYTES_MIN, self.piece_bytes // 4)
-        if not stays and not (isinstance(error, ApiError) and error.status == 429):
+        if not same_address and not (isinstance(error, ApiError) and error.status == 429):
             self._addresses.append(self._addresses.pop(0))
         if rounds:
             await asyncio.sleep(self._client.backoff_s(rounds))
 
-    def refused(self, error: ClientError) -> None:
+    def drop_address(self, error: ClientError) -> None:
         """Drop the current address, which cannot serve this transfer. Raises ``error`` when it was the last one."""
         del self._addresses[0]
         if not self._addresses:
@@ -85,7 +94,7 @@ class _Session:
 
 
 def hash_file(file: BinaryIO) -> str:
-    """The SHA-256 of an open file. Blocks on the disk."""
+    """Return the SHA-256 of an open file. Does blocking file I/O."""
     file.seek(0)
     digest = hashlib.sha256()
     while chunk := file.read(1 << 20):
@@ -98,21 +107,21 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
     with await asyncio.to_thread(_open_regular, path) as file:
         before = os.fstat(file.fileno())
         sha256 = await asyncio.to_thread(hash_file, file)
-        session, name = _Session(client), FileName.of(path.name)
+        transfer, name = _Transfer(client), FileName.of(path.name)
         furthest = -1
 
         def moved(offset: int) -> None:
             nonlocal furthest
             if offset > furthest:
                 furthest = offset
-                session.advanced()
+                transfer.record_progress()
             if progress is not None:
                 progress(offset, before.st_size)
 
         while True:
             try:
-                await _upload(session, file, sha256, before.st_size, name, moved)
-                if await _replicate(session, sha256, name):
+                await _upload(transfer, file, sha256, before.st_size, name, moved)
+                if await _replicate(transfer, sha256, name):
                     return sha256
             except ClientError as error:
                 now = os.fstat(file.fileno())
@@ -120,9 +129,9 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
                     raise TransferError(f"{path} changed during the upload; upload it when it is complete") from None
                 code = error.code if isinstance(error, ApiError) else None
                 if isinstance(error, TransferError) or code in ("disk_full", "too_large"):
-                    session.refused(error)
+                    transfer.drop_address(error)
                 else:
-                    await session.failed(error, stays=code == "conflict")
+                    await transfer.failed(error, same_address=code == "conflict")
 
 
 def _open_regular(path: Path) -> BinaryIO:
@@ -132,18 +141,18 @@ def _open_regular(path: Path) -> BinaryIO:
 
 
 async def _upload(
-    session: _Session, file: BinaryIO, sha256: str, size: int, name: FileName | None, moved: Callable[[int], None]
+    transfer: _Transfer, file: BinaryIO, sha256: str, size: int, name: FileName | None, moved: Callable[[int], None]
 ) -> None:
     """Send the part that the node lacks. The node answers the first chunk with the offset to resume from."""
     offset = 0
     while True:
-        piece = await asyncio.to_thread(os.pread, file.fileno(), min(session.piece_bytes, size - offset), offset)
+        piece = await asyncio.to_thread(os.pread, file.fileno(), min(transfer.piece_bytes, size - offset), offset)
         headers = {"Content-Type": "application/octet-stream", **name_header(name)}
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
         timeout_s = PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)
         try:
-            taken = (await session.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
+            taken = (await transfer.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
         except ApiError as error:
             taken = error.problem
             if not isinstance(taken.get("offset"), int):
@@ -155,14 +164,14 @@ async def _upload(
         moved(offset)
 
 
-async def _replicate(session: _Session, sha256: str, name: FileName | None) -> bool:
+async def _replicate(transfer: _Transfer, sha256: str, name: FileName | None) -> bool:
     body = json.dumps({"sha256": sha256, "name": "" if name is None else name.text}).encode()
     try:
         headers = {"Content-Type": "application/json"}
-        answer = await session.send("POST", "/data/replicate", body, headers, REPLICATE_TIMEOUT_S)
+        answer = await transfer.send("POST", "/data/replicate", body, headers, REPLICATE_TIMEOUT_S)
     except ApiError as error:
         if error.status == 404 and sha256 not in error.detail:
-            old = "its version cannot replicate an upload; upgrade it, or ask a node that is upgraded"
+            old = "its version cannot replicate an upload; upgrade the node, or upload to an upgraded one"
             raise TransferError(f"the node has stored file {sha256}, but {old}") from None
         raise
     return bool(answer.body["is_replicated"])
@@ -174,7 +183,7 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
     The data goes into a hidden file in the same directory, which is renamed once it matches the hash.
     """
     if not SHA256.match(sha256 := sha256.lower()):
-        raise ValueError(f"{sha256[:80]!r} is not a SHA-256: that has 64 hexadecimal digits")
+        raise ValueError(f"{sha256[:80]!r} is not a SHA-256; expected 64 hexadecimal digits")
     is_directory = await asyncio.to_thread(_is_directory, to)
     partial = (to if is_directory else to.parent) / f".ringraft-{sha256}.part"
     with await _lock_partial(partial) as file:
@@ -220,7 +229,7 @@ async def _download_verified(client: Client, sha256: str, file: BinaryIO, progre
     for _ in range(DOWNLOADS_MAX):
         is_resumed, sources = file.seek(0, os.SEEK_END) > 0, set[str]()
         try:
-            name = await _download(_Session(client), sha256, file, damaged, sources, progress)
+            name = await _download(_Transfer(client), sha256, file, damaged, sources, progress)
         except ApiError as error:
             if error.status != 404 or not damaged:
                 raise
@@ -234,44 +243,46 @@ async def _download_verified(client: Client, sha256: str, file: BinaryIO, progre
 
 
 async def _download(
-    session: _Session, sha256: str, file: BinaryIO, skip: set[str], sources: set[str], progress: Progress
+    transfer: _Transfer, sha256: str, file: BinaryIO, skip: set[str], sources: set[str], progress: Progress
 ) -> FileName | None:
     """Append the bytes that ``file`` lacks and return the original name. Adds the serving nodes to ``sources``."""
     query = "?" + urlencode({"anywhere": "true"} | ({"skip": ",".join(sorted(skip))} if skip else {}))
     offset, name = max(0, file.tell() - 1), None
-    file.truncate(offset)  # A whole file would leave no range to ask for, and so no answer with its name.
+    # Fetch the last byte again. Otherwise a complete partial file would leave no range to request, and the file's name
+    # arrives only in a response.
+    file.truncate(offset)
     while True:
         try:
-            answer = await _get_piece(session, f"/data/file/{sha256}", query, offset)
+            answer = await _get_piece(transfer, f"/data/file/{sha256}", query, offset)
         except ClientError as error:
             if isinstance(error, ApiError) and error.status == 416:
                 return name or FileName.parse(error.headers.get(HEADER))
             if isinstance(error, ApiError) and error.status == 404:
-                session.refused(error)
+                transfer.drop_address(error)
             else:
-                await session.failed(error)
+                await transfer.failed(error)
             continue
         size = answer.headers.get("Content-Range", "").rpartition("/")[2]
         if answer.status != 206 or not size.isdecimal() or not answer.content:
-            raise TransferError(f"the answer for file {sha256} is not the range asked for; is a proxy in between?")
+            raise TransferError(f"the response for file {sha256} is not the requested range; check for a proxy")
         await asyncio.to_thread(_append, file, answer.content)
         offset += len(answer.content)
         name = FileName.parse(answer.headers.get(HEADER)) or name
         sources.add(answer.headers.get("X-Ringraft-Served-By") or answer.headers.get("X-Ringraft-Node", "?"))
-        session.advanced()
+        transfer.record_progress()
         progress(offset, int(size))
         if offset >= int(size):
             return name
 
 
-async def _get_piece(session: _Session, path: str, query: str, offset: int) -> Answer:
-    headers = {"Range": f"bytes={offset}-{offset + session.piece_bytes - 1}"}
+async def _get_piece(transfer: _Transfer, path: str, query: str, offset: int) -> Answer:
+    headers = {"Range": f"bytes={offset}-{offset + transfer.piece_bytes - 1}"}
     try:
-        return await session.send("GET", path + query, None, headers)
+        return await transfer.send("GET", path + query, None, headers)
     except ApiError as error:
         if error.status != 422:
             raise
-    return await session.send("GET", path, None, headers)  # A node of the previous release serves only its own files.
+    return await transfer.send("GET", path, None, headers)  # A node of the previous release serves only its own files.
 
 
 def _append(file: BinaryIO, data: bytes) -> None:

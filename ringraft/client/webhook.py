@@ -70,11 +70,11 @@ class Webhook:
             if 200 <= status < 300:
                 return True
             if status == GONE:
-                raise NotWanted(f"{self._url} wants no more events (410)")
+                raise NotWanted(f"{self._url} answered 410 Gone, so no more events are posted")
             refusals += 300 <= status < 500 and status not in BUSY
             response = f"answered {status}" if status else "did not answer"
             if refusals >= REFUSALS_MAX:
-                self._report(f"{self._url} {response}; event {event['seq']} ({event['type']}) is left out")
+                self._report(f"{self._url} {response}; event {event['seq']} ({event['type']}) is skipped")
                 return False
             pause_s = wait_s + min(PAUSE_MAX_S, 2.0 ** min(rounds, 16)) * random.uniform(0.5, 1.0)
             rounds += 1
@@ -117,5 +117,5 @@ def _key(text: str) -> bytes:
     except binascii.Error:
         key = b""
     if not text.startswith(PREFIX) or len(key) < SECRET_BYTES_MIN:
-        raise ValueError(f"a secret is {PREFIX} and at least {SECRET_BYTES_MIN} bytes in base64")
+        raise ValueError(f"a webhook secret must be {PREFIX} followed by at least {SECRET_BYTES_MIN} bytes in base64")
     return key

@@ -1,4 +1,4 @@
-"""The lease on one item in this process: starts the item, renews the lease and reports the result."""
+"""Holds the lease on one claimed item: starts the item, renews the lease and reports the result."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ RENEW_SHARE: Final = 3
 """The lease is renewed this many times per duration, so two renewals may fail."""
 GONE: Final = frozenset({"stale_token", "already_final", "not_found"})
 UNFIT: Final = frozenset({400, 413, 422})
-"""Statuses for a result that the cluster cannot accept. Resending it or running the item again would not help."""
+"""The HTTP statuses that mean that a result is invalid or too large.
+
+Resending it or rerunning the item would not help.
+"""
 ERROR_CHARS_SURE: Final = 64
 """The lowest allowed ``queue.error_chars_max``, so every cluster accepts an error of this length."""
 COMPLETE_S: Final = 600.0
@@ -33,7 +36,7 @@ class LeaseGone(Exception):
 
 
 class TaskFailed(Exception):
-    """Wraps a task's exception, even one that asyncio must not see: SystemExit, StopIteration, CancelledError."""
+    """Wraps a task's exception, even one that must not reach asyncio: SystemExit, StopIteration, CancelledError."""
 
     def __init__(self, broken: AttemptFailure) -> None:
         super().__init__(broken.error)
@@ -100,7 +103,10 @@ class Work:
             await self._fail_or_release(None)
 
     async def _complete(self) -> None:
-        """A result that cannot be stored fails the item without retries. Raises NotStorable, LeaseGone, ClientError."""
+        """Report the result. If it cannot be stored, fail the item without retries.
+
+        Raises NotStorable, LeaseGone, ClientError.
+        """
         try:
             fields = completion(self.result)
         except NotStorable as error:
@@ -116,7 +122,10 @@ class Work:
             raise
 
     async def _fail_or_release(self, broken: AttemptFailure | None) -> None:
-        """Fail the attempt. With None, release the item without spending an attempt."""
+        """Report the attempt as failed.
+
+        If ``broken`` is None, release the item instead, which does not count as an attempt.
+        """
         try:
             if broken is None:
                 await self._post("/work/release", {})
@@ -125,7 +134,7 @@ class Work:
         except (LeaseGone, ClientError) as failure:
             # The block's own exception matters more, and the lease expires by itself.
             logger.warning(
-                "%s could not be failed or released action=not_reported error=%s", self.item.work_id, failure
+                "could not report the failure or release of %s action=not_reported error=%s", self.item.work_id, failure
             )
 
     async def _fail(self, broken: AttemptFailure) -> None:
@@ -139,14 +148,14 @@ class Work:
     async def _post(self, path: str, more: Mapping[str, Any], *, deadline_s: float | None = None) -> None:
         """Post a request with the lease's token. Raises LeaseGone, ClientError."""
         if self.is_gone:
-            raise LeaseGone(f"{self.item.work_id} is not held here any more")
+            raise LeaseGone(f"the lease on {self.item.work_id} was lost")
         try:
             await self._client.post(path, {**self._lease_ref, **more}, deadline_s=deadline_s)
         except ApiError as error:
             if error.code not in GONE:
                 raise
             self.gone.set()
-            raise LeaseGone(f"{self.item.work_id} is not held here any more: {error.detail}") from error
+            raise LeaseGone(f"the lease on {self.item.work_id} was lost: {error.detail}") from error
 
     async def _renew_loop(self) -> None:
         interval_s = pause_s = self._lease_s / RENEW_SHARE
@@ -156,7 +165,7 @@ class Work:
                 answer = await self._renew(interval_s)
             except ClientError as error:
                 # Keep going: only a newer token ends the lease, so a late result may still be accepted.
-                logger.warning("%s was not renewed action=renew_failed error=%s", self.item.work_id, error)
+                logger.warning("could not renew the lease on %s action=renew_failed error=%s", self.item.work_id, error)
                 pause_s = interval_s / 10  # Retry often during the rest of the lease.
                 continue
             pause_s = interval_s
@@ -164,7 +173,7 @@ class Work:
                 self.gone.set()
 
     async def _renew(self, deadline_s: float) -> Mapping[str, Any]:
-        """Renew the lease. Progress that the cluster refuses is dropped, so that it cannot cost the lease.
+        """Renew the lease and send the progress. If the cluster refuses the progress, renew without it.
 
         Raises ClientError.
         """
@@ -174,13 +183,15 @@ class Work:
             try:
                 answer = await self._send_renewal({**self._lease_ref, "progress": progress}, deadline_s)
             except ClientError as error:
-                errors.append(str(error))  # A node closes the connection on a far too large body.
+                errors.append(str(error))  # A node closes the connection if the body is far too large.
         if answer is not None and answer.get("code") == "too_large":
             answer = None
             errors.append("it is too large")
         if errors:
             why = "; ".join(errors)
-            logger.warning("%s: progress is left out action=progress_refused error=%s", self.item.work_id, why)
+            logger.warning(
+                "renewing the lease on %s without its progress action=progress_refused error=%s", self.item.work_id, why
+            )
         return answer or await self._send_renewal(self._lease_ref, deadline_s)
 
     async def _send_renewal(self, lease: Mapping[str, Any], deadline_s: float) -> Mapping[str, Any]:

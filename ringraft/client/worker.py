@@ -53,7 +53,7 @@ class Worker:
 
         def take(function: F) -> F:
             if work_type in self._tasks:
-                raise ValueError(f"{work_type} has a task already")
+                raise ValueError(f"a task is already registered for the work type {work_type}")
             self._tasks[work_type] = function
             return function
 
@@ -82,7 +82,7 @@ class Worker:
             except ClientError as error:
                 if isinstance(error, ApiError) and not error.retryable:
                     raise
-                logger.warning("cannot claim yet action=claim_failed error=%s", error)
+                logger.warning("could not claim an item; retrying action=claim_failed error=%s", error)
                 await asyncio.sleep(REST_S)
                 continue
             if work is not None:
@@ -101,7 +101,7 @@ class Worker:
         except LeaseGone as error:
             logger.warning("%s action=lease_gone", error)
         except Exception:
-            logger.exception("%s failed action=task_failed", work.item.work_id)
+            logger.exception("the task for item %s failed action=task_failed", work.item.work_id)
 
 
 def _call(function: Callable[[Work], Any], work: Work) -> Any:

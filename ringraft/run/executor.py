@@ -1,4 +1,4 @@
-"""The executor of ``ringraft run`` items, which a node hands to its worker."""
+"""The executor of ``ringraft run`` items. The node passes it to its worker at start-up."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from ringraft.worker.executors import Executor, Executors, SecretMissing, Setup
 
 
 def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir: Path | None) -> Executors:
-    """``executors`` and the one for commands. With ``approved_dir``, it runs only the items approved there."""
+    """Return ``executors`` with the executor of ``ringraft run`` items added.
+
+    With ``approved_dir``, that executor runs only the items that have an approval file there.
+    """
     files = secrets.usable({name: Path(file).expanduser() for name, file in secret_files.items()})
     executor = Executor(
         RUN_TYPE,
@@ -34,7 +37,10 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
 
 
 def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
-    """The executor for one item. The same bundle with another setup is another entry in the worker's cache."""
+    """Return the executor for one item, with the item's bundle (its uploaded working directory) and setup command.
+
+    The worker caches a bundle after its setup, so each combination of bundle and setup gets its own cache key.
+    """
     if "bundle" not in config:
         return executor
     if not config.get("setup"):
@@ -46,12 +52,12 @@ def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
     }
     setup = Setup(("sh", "-c", config["setup"]), shared)
     variant = hashlib.sha256(json.dumps([config["setup"], shared], sort_keys=True).encode()).hexdigest()
-    # Short, because the #! lines of a virtual environment contain this name, and their length is limited.
+    # Keep the key short. It is part of the paths in a virtual environment's #! lines, whose length is limited.
     return replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
 
 
 def _read_secrets(files: Mapping[str, Path], config: Mapping[str, Any]) -> dict[str, str]:
-    """Read for each attempt, so that a changed file needs no restart."""
+    """Read the secrets that the item asks for. They are read for each attempt, so a changed file needs no restart."""
     names = config.get("secrets", ())
     if missing := [name for name in names if name not in files]:
         raise SecretMissing(f"this worker has no {', '.join(missing)} in worker.secrets")
@@ -59,6 +65,7 @@ def _read_secrets(files: Mapping[str, Path], config: Mapping[str, Any]) -> dict[
 
 
 def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:
+    """Return why the item may not run, or None if it or the schedule or campaign that created it is approved."""
     why = approval.refusal(directory, run_config.digest(item["config"], item["work_id"]))
-    is_standing_order = approval.refusal(directory, run_config.digest(item["config"], None)) is None
-    return None if is_standing_order else why
+    is_approved_for_any_id = approval.refusal(directory, run_config.digest(item["config"], None)) is None
+    return None if is_approved_for_any_id else why

@@ -15,11 +15,11 @@ RESULT_FILE = "command-result.json"
 
 
 def run(task: Task) -> Outcome:
-    """Raises ProgramFailed, FileMissing or WrongResult."""
+    """Run the item's command and return its result. Raises ProgramFailed, FileMissing or WrongResult."""
     config, out, host = task.config, task.output_dir.absolute(), child.Host()
     for name, sha256 in config.get("inputs", {}).items():
         if name in config.get("executable", ()):
-            task.file(sha256).chmod(0o555)  # The attempt's own copy.
+            task.file(sha256).chmod(0o555)  # This changes only the attempt's own copy.
         _place(task.file(sha256), task.directory / name)
     values = run_config.values_of(config, str(out))
     result_file = (task.run_dir or task.directory) / RESULT_FILE

@@ -16,9 +16,9 @@ BYTES_MAX: Final = 64 << 10
 
 
 def read(name: str, path: Path) -> str:
-    """The file's text without a byte order mark and surrounding white space. Raises SecretMissing.
+    """Return the text of a secret's file, without a byte order mark and surrounding whitespace. Raises SecretMissing.
 
-    Unlike a token file it has no comments and may have several lines, as a PEM key or a JSON credential does.
+    Unlike a token file, this file has no comments and may have several lines, as a PEM key or a JSON credential does.
     """
     where = f"worker.secrets.{name}: {path}"
     try:
@@ -41,13 +41,20 @@ def read(name: str, path: Path) -> str:
 
 
 def usable(files: Mapping[str, Path]) -> dict[str, Path]:
-    """The secrets that can be read now. The worker offers only these, and logs a warning for each of the others."""
+    """Return the secrets whose files can be read now, and log a warning for each of the others.
+
+    The worker advertises only the readable ones, so it gets no item that needs another.
+    """
     found = {}
     for name, path in files.items():
         try:
             read(name, path)
         except SecretMissing as error:
-            logger.warning("a secret is not offered: %s action=secret_not_offered name=%s", error, name)
+            logger.warning(
+                "items that need this secret will not run on this worker: %s action=secret_not_offered name=%s",
+                error,
+                name,
+            )
         else:
             found[name] = path
     return found

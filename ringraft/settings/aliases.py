@@ -29,19 +29,22 @@ ALIASES: tuple[tuple[str, str], ...] = (
     ("P2P_DATA_DIR", "node.data_dir"),
     ("P2P_LOG_LEVEL", "node.log_level"),
 )
-"""(variable, setting). If two variables set one setting, the later entry wins."""
+"""Pairs of a legacy variable and its setting. If two variables set the same setting, the later entry wins."""
 
 SWITCHES: tuple[tuple[str, str, str], ...] = (
     ("RINGRIFT_RAFT_ENABLED", "consensus.mode", "raft"),
     ("RINGRIFT_SWIM_ENABLED", "membership.mode", "swim"),
 )
-"""(variable, setting, the value that "true" stands for). The mode's own variable overrides it."""
+"""Legacy on/off variables: the variable, its setting, and the value that "true" selects.
+
+A variable that names the mode directly overrides these.
+"""
 
 NEEDED_BY: dict[str, tuple[str, ...]] = {
     "RINGRIFT_RAFT_ENABLED": ("raft", "hybrid"),
     "RINGRIFT_SWIM_ENABLED": ("swim", "hybrid"),
 }
-"""For each switch, the values of its setting that conflict with turning it off."""
+"""For each variable of ``SWITCHES``, the modes that conflict with turning it off."""
 
 WITHOUT_EFFECT: tuple[str, ...] = ()
 """Legacy variables that are accepted with a warning and ignored."""

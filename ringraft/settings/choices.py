@@ -13,7 +13,11 @@ class NodeRole(StrEnum):
 
 
 class ConsensusMode(StrEnum):
-    """The leadership policy: Raft's election, the highest priority by leases, or Raft followed by a transfer."""
+    """How the leader is chosen.
+
+    ``raft``: by Raft's election. ``bully``: the voter with the highest priority acquires a leader lease. ``hybrid``: by
+    Raft's election, followed by a leadership transfer to the voter with the highest priority.
+    """
 
     RAFT = "raft"
     BULLY = "bully"
@@ -37,7 +41,7 @@ class RelayMode(StrEnum):
 
 
 class GroupUse(StrEnum):
-    """Whether each item gets its own cgroup. ``auto``: if available. ``required``: else refuse to start."""
+    """Whether each item gets its own cgroup. ``auto``: if cgroups are available. ``required``: do not start without."""
 
     AUTO = "auto"
     REQUIRED = "required"

@@ -32,7 +32,7 @@ ID_CHARS_MAX = 64
 NODE_ID_CHARS_MAX = 48
 RATE_MAX = 1e12
 TYPO_SIMILARITY = 0.75
-"""Two swapped letters in a name of four, as in ``prot``."""
+"""The similarity from which an unknown field counts as a typo. It catches two swapped letters of four: ``prot``."""
 NOTE_NAMES = frozenset({"note", "notes", "comment", "comments", "description"})
 TRUE_TEXTS = frozenset({"true", "yes", "on", "1"})
 FALSE_TEXTS = frozenset({"false", "no", "off", "0"})
@@ -40,7 +40,7 @@ NONE_TEXTS = frozenset({"", "null", "none", "~"})
 
 
 class Fault(ValueError):
-    """One invalid value. The message follows the setting's name."""
+    """A setting's value is invalid. The message is meant to follow the setting's name: "must be a number"."""
 
 
 @cache
@@ -113,7 +113,7 @@ def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return _choice(hint, raw)
     if origin is Mapping or origin is dict:
-        return {_spelled(k): _text(v) for k, v in _mapping(raw).items()}
+        return {_as_typed(k): _text(v) for k, v in _mapping(raw).items()}
     value = _text(raw)
     if hint is Path:
         return Path(value).expanduser()
@@ -127,13 +127,13 @@ def _secret(value: str) -> Secret:
         raise Fault(str(error)) from None
 
 
-def _spelled(raw: Any) -> Any:
+def _as_typed(raw: Any) -> Any:
     """Return a number or boolean as it was typed, for a string field. Other values are unchanged."""
     return str(raw).lower() if isinstance(raw, int | float) else raw
 
 
 def _text(raw: Any) -> str:
-    raw = _spelled(raw)
+    raw = _as_typed(raw)
     if not isinstance(raw, str):
         raise Fault(f"must be a string, not {_kind(raw)} {raw!r}; put it in quotes")
     if not raw.strip():
@@ -149,7 +149,7 @@ def _bool(raw: Any) -> bool:
 
 
 def _parse_number(text: str) -> int | float:
-    """Decimal whatever zeros lead, unless it starts with 0x, 0o or 0b. Raises ValueError."""
+    """Parse a number. It is decimal, even with leading zeros, unless it starts with 0x, 0o or 0b. Raises ValueError."""
     digits = text.strip().replace("_", "")
     if digits.lstrip("+-")[:2] in ("0x", "0o", "0b"):
         return int(digits, 0)
@@ -176,19 +176,19 @@ def _number_if_any(raw: Any) -> Any:
     return raw if isinstance(number, float) and not math.isfinite(number) else number
 
 
-def _with(given: Any, **converters: Callable[[Any], Any]) -> Any:
-    """A map with some of its fields converted; anything else unchanged."""
+def _convert_fields(given: Any, **converters: Callable[[Any], Any]) -> Any:
+    """Apply ``converters`` to the fields of the same names in a map. Return any other value unchanged."""
     if not isinstance(given, Mapping):
         return given
     return {name: converters[name](value) if name in converters else value for name, value in given.items()}
 
 
-def _each(converter: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """A converter for each element of a list or value of a map."""
+def _converter_of_each(converter: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a converter that applies ``converter`` to each element of a list or each value of a map."""
 
     def convert_each(given: Any) -> Any:
         if isinstance(given, Mapping):
-            return {_spelled(name): converter(value) for name, value in given.items()}
+            return {_as_typed(name): converter(value) for name, value in given.items()}
         return [converter(value) for value in given] if isinstance(given, list) else given
 
     return convert_each
@@ -281,7 +281,7 @@ def _yaml(raw: str) -> Any:
 
 
 def _pairs(raw: str, form: str = "id=host:port") -> Mapping[str, Any]:
-    """``n1=host:port,n2=host:port``, as ``--peers`` takes it; ``{n1: "host:port"}`` works too."""
+    """Parse ``n1=host:port,n2=host:port`` as ``--peers`` takes it, or the YAML form ``{n1: "host:port"}``."""
     if raw.lstrip().startswith("{"):
         return _mapping(_yaml(raw))
     pairs: dict[str, str] = {}
@@ -318,9 +318,9 @@ def is_note(name: Any) -> bool:
 
 
 def node_entry(name: str, raw: Any) -> NodeEntry:
-    """One machine of the ``nodes`` map. Fault names the node and the field.
+    """Convert one machine of the ``nodes`` map. Raises Fault, which names the node and the field.
 
-    An unknown field is the user's own and ignored, unless it looks like a typo for a field that the entry lacks.
+    An unknown field is ignored as the user's own note, unless it looks like a typo for a field that the entry lacks.
     """
     hints = {
         name: hint for name, hint in get_type_hints(NodeEntry, include_extras=True).items() if name != "is_port_given"
@@ -332,7 +332,7 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
         raise Fault(f"entry {name} {fault}") from None
     for field, value in given.items():
         if field not in hints:
-            # Users keep notes such as cost_per_day, which are no typos.
+            # Users write notes such as cost_per_day, which must not count as typos of cost_per_hour.
             absent = [one for one in hints if one not in given and one != "cost_per_hour"]
             if meant := get_close_matches(str(field).lower(), absent, n=1, cutoff=TYPO_SIMILARITY):
                 advice = f"(did you mean {meant[0]}?); start the name with x- if it is a note of your own"
@@ -354,9 +354,9 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
 
 def _capabilities(raw: Any) -> dict[str, Any]:
     known = ["gpus", "cpus", "memory_gb", "labels"]
-    found: dict[str, Any] = _with(
+    found: dict[str, Any] = _convert_fields(
         _mapping(raw),
-        gpus=_each(lambda gpu: _with(gpu, name=_spelled, vram_gb=_number_if_any)),
+        gpus=_converter_of_each(lambda gpu: _convert_fields(gpu, name=_as_typed, vram_gb=_number_if_any)),
         cpus=_number_if_any,
         memory_gb=_number_if_any,
     )
@@ -376,8 +376,10 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
     executors: dict[str, dict[str, Any]] = {}
     for work_type, given in _mapping(raw).items():
         name = _id(_text(work_type), ID_CHARS_MAX)
-        words = _each(_spelled)
-        executor = _with(_mapping(given), command=words, environment=words, games=words, arguments=_each(_argument))
+        words = _converter_of_each(_as_typed)
+        executor = _convert_fields(
+            _mapping(given), command=words, environment=words, games=words, arguments=_converter_of_each(_argument)
+        )
         if len({"command", "entry_point"} & set(executor)) != 1:
             raise Fault(f"entry {name} must have either command or entry_point")
         command = executor.get("command")
@@ -390,9 +392,9 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
 
 
 def _argument(given: Any) -> Any:
-    """One of an executor's ``arguments``."""
+    """Convert the declaration of one argument under an executor's ``arguments``."""
     numbers = dict.fromkeys(("minimum", "maximum", "max_chars", "max_items"), _number_if_any)
-    return _with(given, required=_bool, choices=_each(_spelled), **numbers)
+    return _convert_fields(given, required=_bool, choices=_converter_of_each(_as_typed), **numbers)
 
 
 def _rates(raw: Any) -> dict[str, float]:

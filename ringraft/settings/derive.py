@@ -18,21 +18,21 @@ DEFAULT_RANK, PROFILE_RANK, FILE_RANK, ALIAS_RANK, ENV_RANK, FLAG_RANK = range(6
 """The precedence of a value's source. The higher rank wins."""
 
 SWIM_PORT_OFFSET = 1000
-BEATS = {
+HEARTBEAT_MULTIPLES = {
     "raft.heartbeat_ms": {"raft.election_min_ms": 4.0, "raft.election_max_ms": 20 / 3},
     "membership.heartbeat_s": {"membership.peer_timeout_s": 5.0, "membership.startup_grace_s": 10.0},
 }
-"""Timeouts that scale with a heartbeat interval unless they are set, in heartbeats."""
+"""For each heartbeat interval, the timeouts that default to a multiple of it, with their factors."""
 SECRET_CHARS_ADVISED = 16
 
 
-WHERE = ("node.bind", "node.advertise", "cluster.", "membership.swim_")
-FOLLOWING = {
+ADDRESS_SETTINGS = ("node.bind", "node.advertise", "cluster.", "membership.swim_")
+DERIVED_SETTINGS = {
     "membership.profile": ("raft.", "membership.", "consensus.election_timeout_s"),
     "raft.heartbeat_ms": ("raft.election_", "consensus.election_timeout_s"),
     "raft.election_max_ms": ("consensus.election_timeout_s",),
-    **dict.fromkeys(("node.node_id", "node.roles", "node.port", "node.bind"), WHERE),
-    **dict.fromkeys(("cluster.voters", "cluster.join"), WHERE),
+    **dict.fromkeys(("node.node_id", "node.roles", "node.port", "node.bind"), ADDRESS_SETTINGS),
+    **dict.fromkeys(("cluster.voters", "cluster.join"), ADDRESS_SETTINGS),
 }
 """For each setting, the name prefixes of the settings that are derived from it."""
 
@@ -49,7 +49,7 @@ class Values:
         self.ranks: dict[str, int] = {}
         self.warnings: list[str] = []
         self.faults: list[str] = []
-        self._unread: set[str] = set()
+        self._uncertain: set[str] = set()
 
     def put(self, key: str, value: Any, origin: str, rank: int) -> None:
         """Set one value. The caller sets values in order of rising rank."""
@@ -60,12 +60,18 @@ class Values:
         self.by_key[key], self.origins[key] = value, origin
 
     def mark_uncertain(self, name: str) -> None:
-        """Mark the settings whose names start with ``name`` as uncertain, because their input was invalid."""
-        self._unread |= {name, *(one for key, found in FOLLOWING.items() if key.startswith(name) for one in found)}
+        """Mark the settings whose names start with ``name``, and those derived from them, as having had invalid input.
+
+        Errors about these settings are suppressed, because they may only be a consequence of that input.
+        """
+        self._uncertain |= {
+            name,
+            *(one for key, found in DERIVED_SETTINGS.items() if key.startswith(name) for one in found),
+        }
 
     def is_certain(self, fault: str) -> bool:
-        """Return True if an error message mentions no uncertain setting."""
-        return not any(name in fault for name in self._unread)
+        """Return True if an error message mentions no setting that had invalid input (see ``mark_uncertain``)."""
+        return not any(name in fault for name in self._uncertain)
 
     def is_default(self, key: str) -> bool:
         """Return True if no source has set ``key``."""
@@ -83,7 +89,7 @@ def derive(values: Values) -> None:
     _derive_times(values)
     _derive_swim(values)
     _derive_tracing(values)
-    _advise(values)
+    _warn_of_risks(values)
 
 
 def _derive_node_id(values: Values) -> None:
@@ -128,14 +134,18 @@ def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
     if any(len(key) < SECRET_CHARS_ADVISED for key in keys):
         found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; use a longer one")
     if any(re.search(r"\s#", key) for key in keys):
-        found.append("the cluster secret includes the # and what follows it; a comment needs a line of its own")
+        found.append("a # and the text after it are part of the cluster secret; put a comment on its own line")
     if len(keys) > 1 and any(" " in key for key in keys):
         found.append("both lines of the cluster secret are admin credentials; if one is a note, start it with #")
     return found
 
 
 def _derive_bind(values: Values) -> None:
-    """Apply ``node.port`` unless ``node.bind`` has higher precedence. A default bind takes its voter entry's port."""
+    """Set the port of ``node.bind``.
+
+    ``node.port`` applies unless ``node.bind`` has higher precedence. A voter without either setting uses the port of
+    its entry in ``cluster.voters``.
+    """
     node_id, port = values.by_key["node.node_id"], values.by_key["node.port"]
     host, _ = split_address(values.by_key["node.bind"])
     if port is not None and values.ranks["node.port"] >= values.ranks["node.bind"]:
@@ -177,8 +187,8 @@ def _derive_addresses(values: Values) -> None:
         voters = {node_id: values.by_key["node.advertise"] or bind}
         values.derive("cluster.voters", voters, "alone")
     own = voters.get(node_id)
-    is_place = own is not None and split_address(own)[1] != 0 and split_address(own)[0] not in ANY_HOSTS
-    if values.by_key["node.advertise"] is None and is_place:
+    is_connectable = own is not None and split_address(own)[1] != 0 and split_address(own)[0] not in ANY_HOSTS
+    if values.by_key["node.advertise"] is None and is_connectable:
         values.derive("node.advertise", own, "its entry in cluster.voters")
     if NodeRole.WORKER in values.by_key["node.roles"] and not values.by_key["cluster.join"] and voters:
         values.derive("cluster.join", tuple(voters.values()), "cluster.voters")
@@ -196,7 +206,7 @@ def _derive_from_entry(values: Values) -> None:
         values.derive("node.priority", entry.priority, "its entry in cluster.nodes")
     if values.is_default("node.cost_per_hour") and entry.cost_per_hour is not None:
         values.derive("node.cost_per_hour", entry.cost_per_hour, "its entry in cluster.nodes")
-    # The provider's mapping leads to api_port, so it says nothing about a node that listens elsewhere.
+    # The provider forwards public_port to api_port, so it does not reach a node that listens on another port.
     if split_address(values.by_key["node.bind"])[1] != entry.api_port:
         return
     if values.by_key["node.advertise"] is None and entry.public_port is not None:
@@ -207,7 +217,7 @@ def _derive_from_entry(values: Values) -> None:
 
 def _derive_times(values: Values) -> None:
     """Scale the timeouts with their heartbeat interval, unless the user has set them."""
-    for base, following in BEATS.items():
+    for base, following in HEARTBEAT_MULTIPLES.items():
         heartbeat = values.by_key[base]
         for key, beats in following.items():
             if values.ranks[key] < min(values.ranks[base], FILE_RANK):
@@ -227,11 +237,11 @@ def _derive_tracing(values: Values) -> None:
         values.derive("tracing.export", values.by_key["tracing.endpoint"] is not None, "tracing.endpoint")
 
 
-def _advise(values: Values) -> None:
+def _warn_of_risks(values: Values) -> None:
     voters, node_id, bind = (values.by_key[key] for key in ("cluster.voters", "node.node_id", "node.bind"))
     if len(voters) > 1 and len(voters) % 2 == 0:
         values.warnings.append(
-            f"{len(voters)} voters survive the loss of {(len(voters) - 1) // 2}, the same as {len(voters) - 1} voters"
+            f"{len(voters)} voters tolerate no more failures than {len(voters) - 1} voters do; use an odd number"
         )
     elsewhere = [name for name, address in voters.items() if name != node_id and not is_loopback(address)]
     if node_id in voters and elsewhere and is_loopback(bind):

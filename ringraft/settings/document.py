@@ -42,7 +42,7 @@ def read_document(path: Path) -> Document:
     try:
         raw = path.read_bytes()
         if len(raw) > FILE_BYTES_MAX:
-            return _unreadable(path, f"{len(raw)} bytes, at most {FILE_BYTES_MAX}")
+            return _unreadable(path, f"the file has {len(raw)} bytes; the limit is {FILE_BYTES_MAX}")
         content = parse_yaml(raw)
     except FileNotFoundError:
         return Document(faults=[f"{path} is missing: no such file"], unread={""})
@@ -146,7 +146,5 @@ def _voter_addresses(voters: list[Any], nodes: Mapping[str, NodeEntry], document
             addresses[voter] = nodes[voter].public_address
         else:
             addresses[voter] = f"{voter}:{API_PORT}"
-            document.warnings.append(
-                f"voter {voter} has no entry under nodes; it is expected to answer as {addresses[voter]}"
-            )
+            document.warnings.append(f"voter {voter} has no entry under nodes; assuming the address {addresses[voter]}")
     return addresses

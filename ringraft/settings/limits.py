@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ringraft.state.model import Limits
 
-_OTHERWISE: Final = {
+_RENAMED: Final = {
     "queue.retention_s": "retention_ms",
     "queue.key_grace_s": "key_grace_ms",
     "queue.backoff_base_s": "backoff_base_ms",
@@ -35,8 +35,8 @@ _OTHERWISE: Final = {
 }
 
 LIMIT_OF: Final[Mapping[str, str]] = {
-    **{f"queue.{one.name}": one.name for one in fields(Limits) if one.name not in _OTHERWISE.values()},
-    **_OTHERWISE,
+    **{f"queue.{one.name}": one.name for one in fields(Limits) if one.name not in _RENAMED.values()},
+    **_RENAMED,
 }
 """The field of ``Limits`` for each setting. Fields not listed above have the same name in ``queue``."""
 

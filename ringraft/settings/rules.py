@@ -20,7 +20,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if raft.election_min_ms <= 3 * raft.heartbeat_ms:
         yield (
             f"raft.election_min_ms ({raft.election_min_ms}) must exceed 3 × raft.heartbeat_ms ({raft.heartbeat_ms}), "
-            f"so that two lost heartbeats start no election: at least {3 * raft.heartbeat_ms + 1}"
+            f"so that two lost heartbeats do not start an election; set it to at least {3 * raft.heartbeat_ms + 1}"
         )
     if raft.election_max_ms <= raft.election_min_ms:
         yield (
@@ -56,7 +56,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if member.peer_timeout_s <= 2 * member.heartbeat_s:
         yield (
             f"membership.peer_timeout_s ({member.peer_timeout_s:g}) must exceed 2 × membership.heartbeat_s "
-            f"({member.heartbeat_s:g}), so that one lost heartbeat marks no node dead"
+            f"({member.heartbeat_s:g}), so that one lost heartbeat does not mark a node as dead"
         )
     if http.request_timeout_s > http.request_timeout_max_s:
         yield (
@@ -94,8 +94,8 @@ def _broken_swim(settings: Settings) -> Iterator[str]:
     member, auth = settings.membership, settings.auth
     if member.swim_bind is None:
         yield (
-            f"membership.mode {member.mode} needs a second port, and node.bind {settings.node.bind} leaves no room for "
-            "its own + 1000; set membership.swim_bind"
+            f"membership.mode {member.mode} needs a second port, and the default (the port of node.bind "
+            f"{settings.node.bind} + 1000) is above 65535; set membership.swim_bind"
         )
         return
     if auth.secret is None and not is_loopback(member.swim_bind):
@@ -105,11 +105,11 @@ def _broken_swim(settings: Settings) -> Iterator[str]:
         )
     if auth.secret is None and auth.token is not None and member.mode is MembershipMode.SWIM:
         yield (
-            "membership.mode swim needs the cluster secret, and this node has a token only; set auth.secret_file, "
+            "membership.mode swim needs the cluster secret, and this node has only a token; set auth.secret_file, "
             "or use hybrid, which falls back to heartbeats"
         )
     if member.swim_advertise is not None and split_address(member.swim_advertise)[1] == 0:
-        yield f"membership.swim_advertise {member.swim_advertise}: port 0 cannot be reached; name the port"
+        yield f"membership.swim_advertise {member.swim_advertise}: port 0 cannot be reached; give the actual port"
 
 
 def _broken_leases(settings: Settings) -> Iterator[str]:
@@ -141,7 +141,7 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
         if split_address(address)[1] == 0 and len(cluster.voters) > 1:
             yield f"cluster.voters: {voter} has port 0; others must know the port of a voter"
     if node.advertise is not None and split_address(node.advertise)[1] == 0:
-        yield f"node.advertise {node.advertise}: port 0 cannot be reached; name the port"
+        yield f"node.advertise {node.advertise}: port 0 cannot be reached; give the actual port"
     yield from _broken_advertising(settings)
     if not is_loopback(node.bind) and not settings.knows_callers:
         yield (
@@ -166,21 +166,24 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
 
 
 def _broken_transport(settings: Settings) -> Iterator[str]:
-    """Require all three TLS files or none. None is allowed only on loopback, or with ``insecure_transport``."""
+    """Require all three TLS files or none.
+
+    Running without TLS is allowed only on loopback, or with ``insecure_transport``.
+    """
     node, tls = settings.node, settings.tls
     files = {"tls.cert_file": tls.cert_file, "tls.key_file": tls.key_file, "tls.ca_file": tls.ca_file}
     missing = [name for name, path in files.items() if path is None]
     if 0 < len(missing) < len(files):
-        yield f"{' and '.join(missing)} must be set too: TLS needs the certificate, its key and the authority"
+        yield f"{' and '.join(missing)} must be set too: TLS needs the certificate, its key and the CA certificate"
     if not missing or settings.auth.insecure_transport or settings.auth.credential() is None:
         return
     others = [address for voter, address in settings.cluster.voters.items() if voter != node.node_id]
-    met = [("node.bind", node.bind), *(("cluster.join", address) for address in settings.cluster.join)]
-    met += [("cluster.voters", address) for address in others]
-    far = next(((name, address) for name, address in met if not is_loopback(address)), None)
-    if far is not None:
+    endpoints = [("node.bind", node.bind), *(("cluster.join", address) for address in settings.cluster.join)]
+    endpoints += [("cluster.voters", address) for address in others]
+    remote = next(((name, address) for name, address in endpoints if not is_loopback(address)), None)
+    if remote is not None:
         yield (
-            f"{far[0]} {far[1]} is not on this machine, and without TLS the credential would cross the network in "
+            f"{remote[0]} {remote[1]} is not on this machine, and without TLS the credential would be sent in "
             f"clear text; make certificates (ringraft tls ca, ringraft tls cert {node.node_id} --host …) and set "
             "tls.cert_file, tls.key_file and tls.ca_file, or accept it with --insecure-transport"
         )

@@ -13,14 +13,15 @@ log = logging.getLogger(__name__)
 SECRETS_MAX = 2
 """Maximum lines in ``auth.secret_file``: the current secret, and a second one during a rotation."""
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """A token file is checked for changes at most this often, when the token is used."""
 
 
 class Secret:
     """A string that is hidden in logs, tracebacks and ``/admin/config``.
 
-    ``others`` are also accepted from peers but never sent. They allow a rotation one node at a time.
+    ``others`` are further secrets that are accepted from peers but never sent. They allow rotating the secret one node
+    at a time.
     """
 
     __slots__ = ("_others", "_text")
@@ -52,33 +53,33 @@ class Secret:
 class FileSecret(Secret):
     """A token from a file. Replacing the file changes the token without a restart."""
 
-    __slots__ = ("_looked_s", "_path", "_refused", "_seen")
+    __slots__ = ("_checked_s", "_path", "_refused", "_seen")
 
     def __init__(self, text: str, path: Path) -> None:
         super().__init__(text)
         self._path = path
-        self._seen = self._mark()
+        self._seen = self._stat_signature()
         self._refused: tuple[int, int, int] | None = None
-        self._looked_s = time.monotonic()
+        self._checked_s = time.monotonic()
 
     def reveal(self) -> str:
         """Return the token. A changed file is ignored unless it holds exactly one credential."""
         now_s = time.monotonic()
-        if now_s - self._looked_s >= LOOK_S:
-            self._looked_s = now_s
-            seen = self._mark()
+        if now_s - self._checked_s >= CHECK_INTERVAL_S:
+            self._checked_s = now_s
+            seen = self._stat_signature()
             if seen is not None and seen != self._seen:
-                self._take(seen)
+                self._reload(seen)
         return self._text
 
-    def _mark(self) -> tuple[int, int, int] | None:
+    def _stat_signature(self) -> tuple[int, int, int] | None:
         try:
             found = self._path.stat()
         except OSError:
             return None
         return found.st_mtime_ns, found.st_ino, found.st_size
 
-    def _take(self, seen: tuple[int, int, int]) -> None:
+    def _reload(self, seen: tuple[int, int, int]) -> None:
         try:
             text = one_token(read_credentials(self._path))
         except CredentialError as error:
@@ -94,7 +95,7 @@ def cluster_secret(lines: list[str]) -> Secret:
     """Build the cluster secret from a file's credentials. Raises CredentialError."""
     if len(lines) > SECRETS_MAX:
         raise CredentialError(
-            f"must hold one line, or {SECRETS_MAX} while it is changed, not {len(lines)}; start comments with #"
+            f"must hold one line, or {SECRETS_MAX} during a rotation, not {len(lines)}; start comments with #"
         )
     return Secret(*lines)
 

@@ -22,7 +22,7 @@ class _AsTyped(yaml.SafeLoader):
         self._checked: set[yaml.Node] = set()
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
-        """Refuse a repeated key. A key may override one that ``<<`` merges in, so each map is checked before that."""
+        """Refuse a repeated key. The check runs before ``<<`` is merged, because a key may override a merged one."""
         if node not in self._checked:
             self._checked.add(node)
             seen: dict[str, int] = {}
@@ -52,7 +52,7 @@ for _kind in ("int", "float", "bool", "timestamp", "value"):
 
 
 def parse_yaml(text: str | bytes) -> Any:
-    """The value of one YAML document; bytes are UTF-8 or UTF-16. ValueError says what is wrong and where."""
+    """Parse one YAML document. Bytes are read as UTF-8 or UTF-16. Raises ValueError with the problem and its line."""
     try:
         loader = _AsTyped(text)
         try:

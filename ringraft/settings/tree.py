@@ -102,11 +102,11 @@ class NodeEntry:
     public_swim_port: int | None = None
     cost_per_hour: Cost | None = None
     is_port_given: bool = field(default=False, compare=False, repr=False)
-    """True if the file sets ``port``. This is not a field of the file."""
+    """True if the host list sets ``port`` explicitly. Users cannot set this field."""
 
     @property
     def ssh_port(self) -> int | None:
-        """``port``, or None where the file leaves the port to the SSH configuration."""
+        """The SSH port, or None if the host list leaves it to the user's SSH configuration."""
         return self.port if self.is_port_given or self.port != SSH_PORT else None
 
     @property
@@ -138,7 +138,7 @@ class NodeEntry:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """The voters, the bootstrap addresses and the host list."""
+    """The cluster's id, its voters, the addresses to join and the host list."""
 
     cluster_id: Annotated[str, Shape.ID] | None
     voters: Mapping[str, str]
@@ -169,7 +169,7 @@ class AuthSettings:
 
 @dataclass(frozen=True, slots=True)
 class TlsSettings:
-    """This node's certificate; all three files or none."""
+    """The paths of this node's certificate, its key and the CA certificate. Either all three are set or none is."""
 
     cert_file: Path | None
     key_file: Path | None
@@ -204,7 +204,7 @@ class ConsensusSettings:
 
 @dataclass(frozen=True, slots=True)
 class MembershipSettings:
-    """Failure detection. Its verdicts are advisory and end no lease."""
+    """Failure detection. A node's status is advisory: declaring it dead does not end its leases."""
 
     mode: MembershipMode
     profile: Profile
@@ -218,7 +218,7 @@ class MembershipSettings:
 
 @dataclass(frozen=True, slots=True)
 class GossipSettings:
-    """Gossip of soft state, on which no decision depends."""
+    """Gossip of informational state, on which no decision depends."""
 
     interval_s: Annotated[float, Range(0.1, 3600)]
     fanout: Annotated[int, Range(1, 64)]
@@ -258,7 +258,7 @@ class QueueSettings:
 
 @dataclass(frozen=True, slots=True)
 class CampaignSettings:
-    """Campaigns and schedules. The settings up to ``schedules_max`` are stored in the log."""
+    """Campaigns and schedules. The settings from ``campaigns_max`` to ``schedules_max`` are stored in the Raft log."""
 
     campaigns_max: Annotated[int, Range(1, 100_000)]
     item_s: Annotated[float, Range(1, DAY_S)]
@@ -296,7 +296,7 @@ class ScalingSettings:
 
 @dataclass(frozen=True, slots=True)
 class LeaseSettings:
-    """Durations of leases and locks, in log time."""
+    """Durations of leases and locks. They are measured by the timestamps of Raft log entries."""
 
     default_s: Annotated[float, Range(0.05, DAY_S)]
     min_s: Annotated[float, Range(0.05, DAY_S)]
@@ -308,7 +308,7 @@ class LeaseSettings:
 
 @dataclass(frozen=True, slots=True)
 class StreamSettings:
-    """``/work/stream``."""
+    """Limits of the WebSocket API at ``/work/stream``."""
 
     window: Annotated[int, Range(1, 65_536)]
 
@@ -394,14 +394,14 @@ class WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class EventSettings:
-    """``/events``."""
+    """The size of the event buffer that ``/events`` serves."""
 
     ring_size: Annotated[int, Range(16, 10_000_000)]
 
 
 @dataclass(frozen=True, slots=True)
 class TracingSettings:
-    """Spans for an OpenTelemetry collector."""
+    """Export of trace spans to an OpenTelemetry collector."""
 
     export: bool | None
     endpoint: Annotated[str, Shape.URL] | None
@@ -431,7 +431,7 @@ class Settings:
     relay: RelaySettings
     tracing: TracingSettings
     origins: Mapping[str, str]
-    """Where each value came from, by ``section.key``."""
+    """The source of each value, by ``section.key``."""
     warnings: tuple[str, ...]
 
     @property
@@ -441,14 +441,14 @@ class Settings:
 
     @property
     def election_timeout_ms(self) -> int:
-        """The timeout of a lease-based election."""
+        """The timeout of a leader-lease election, in the modes bully and hybrid."""
         given_s = self.consensus.election_timeout_s
         return 2 * self.raft.election_max_ms if given_s is None else round(given_s * 1000)
 
     def origin(self, key: str) -> str:
-        """Where the value of ``section.key`` came from: ``default``, a file, a variable, the command line.
+        """Return the source of the value of ``section.key``: ``default``, a file, a variable or the command line.
 
-        KeyError for a name that is no setting.
+        Raises KeyError for an unknown setting.
         """
         return self.origins[key]
 
@@ -459,10 +459,10 @@ class Settings:
         return Limits(**{LIMIT_OF[key]: to_limit(key, value) for key, value in values.items()})
 
     def to_public(self) -> dict[str, dict[str, Any]]:
-        """All values as plain JSON, secrets hidden (``***`` where one is set)."""
+        """Return all values as plain JSON. A secret that is set appears as ``***``."""
         public = {name: _plain(getattr(self, name)) for name in section_names()}
         for executor in public["worker"]["executors"].values():
-            if "environment" in executor:  # where API keys go
+            if "environment" in executor:  # Users put API keys here.
                 given = executor["environment"]
                 executor["environment"] = dict.fromkeys(given, "***") if isinstance(given, dict) else "***"
         return public

@@ -17,7 +17,7 @@ export function toast(text, { isError = false } = {}) {
   if (!isError) toastTimer = setTimeout(dismiss, TOAST_MS);
 }
 
-/** Resolves to true when the user agrees. */
+/** Shows a confirmation dialog. Resolves to true if the user agrees. */
 export function confirm(title, text, verb) {
   const dialog = document.getElementById("dialog");
   return new Promise((resolve) => {
@@ -40,7 +40,7 @@ export function confirm(title, text, verb) {
   });
 }
 
-/** A write. When its outcome is unknown, the user may repeat it with the same idempotency key. Throws ApiError. */
+/** Posts a write. If its outcome is unknown, offers to repeat it with the same idempotency key. Throws ApiError. */
 export async function write(path, body) {
   const key = newKey();
   for (;;) {
@@ -53,7 +53,7 @@ export async function write(path, body) {
   }
 }
 
-/** A button for users with `role`. For others it says which token it needs. */
+/** A button for users with `role`. Other users get a message that names the required role. */
 export function roleButton(role, text, onclick, props = {}) {
   if (hasRole(role)) return h("button", { ...props, onclick }, text);
   const why = `This needs a token with the role ${role}; yours has the role ${session.user.role}.`;
@@ -61,7 +61,7 @@ export function roleButton(role, text, onclick, props = {}) {
   return h("button", { ...props, "aria-disabled": "true", title: why, onclick: explain }, text);
 }
 
-/** A button for one write, which asks first. `done` is the message for success. */
+/** A button that asks for confirmation and then posts one write. `done` is the success message. */
 export function actionButton({ role, verb, title, text, path, body = null, done }) {
   const run = async () => {
     if (!(await confirm(`${title}?`, text, verb))) return;

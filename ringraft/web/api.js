@@ -28,13 +28,13 @@ export function setToken(value, remember = false) {
   if (value) (remember ? localStorage : sessionStorage).setItem(TOKEN_KEY, value);
 }
 
-/** "?a=1&b=2", without the parameters that are empty. */
+/** Builds a query string such as "?a=1&b=2", without the empty parameters. */
 export function queryString(params) {
   const given = Object.entries(params).filter(([, value]) => ![null, undefined, "", false].includes(value));
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-/** The response, once its headers have arrived. Throws ApiError. */
+/** Sends a request, and resolves to the response once its headers have arrived. Throws ApiError. */
 export async function request(path, options = {}) {
   const headers = { ...options.headers, ...(token() ? { Authorization: `Bearer ${token()}` } : {}) };
   const response = await fetch(path, { ...options, headers, cache: "no-store" }).catch(noAnswer);
@@ -55,7 +55,7 @@ async function requestJson(path, options) {
 
 export const get = (path, params = {}) => requestJson(path + queryString(params));
 
-/** A write. Repeating it with the same `key` has no second effect. */
+/** Posts a write. Repeating it with the same idempotency `key` has no second effect. */
 export function post(path, body, key) {
   const headers = { "Content-Type": "application/json", "Idempotency-Key": key };
   return requestJson(path, { method: "POST", headers, body: JSON.stringify(body) });
@@ -66,7 +66,7 @@ export function newKey() {
   return `web-${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
 }
 
-/** For a part that a page can do without: null when the node refuses the request or has no such thing. */
+/** Wraps a request for optional data. Resolves to null if the node refuses it or does not have the resource. */
 export function optional(answer) {
   return answer.catch((error) => {
     if (!(error instanceof ApiError) || [0, 401].includes(error.status)) throw error;

@@ -25,7 +25,7 @@ const REFRESH_MAX_MS = 30_000;
 /** The pause after a load is at least this many times as long as the load, so a busy node is asked less often. */
 const PAUSE_FACTOR = 8;
 
-/** By the first part of the path: the page, its section, and the number of further parts that it needs. */
+/** Maps a path's first segment to the page module, its section, and the number of further segments required. */
 const PAGES = new Map(
   Object.entries({
     overview: [overview, "overview"],
@@ -89,7 +89,7 @@ async function refresh() {
   if (needsToken()) document.getElementById("token").focus();
 }
 
-/** Remembers where else the dashboard is served, for when this node stops answering. */
+/** Stores the other voters' URLs, to offer as links if this node stops answering. */
 async function findOtherVoters() {
   otherVoters = [];
   try {

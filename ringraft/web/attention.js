@@ -1,4 +1,4 @@
-// Problems that need a person, each as { color, text, href }. The worst come first.
+// Lists the problems that need an operator's attention, each as { color, text, href }. The worst come first.
 
 import { href } from "./address.js";
 import { count, plural, someOf } from "./format.js";

@@ -46,7 +46,7 @@ export function affected(verb, rows) {
   return sum(counts.filter(([state]) => VERBS[verb].appliesTo(state)).map(([, items]) => items));
 }
 
-/** Asks, then applies `verb` to each row. Resolves to whether the user agreed. */
+/** Asks for confirmation, then applies `verb` to each row. Resolves to whether the user agreed. */
 export async function applyToRows(verb, selected) {
   const { name, past, effect, inGroups } = VERBS[verb];
   const rows = selected.filter((row) => affected(verb, [row]) > 0);
@@ -87,7 +87,7 @@ async function applyToRow(verb, row) {
   }
 }
 
-/** A retired item is only in the archive, so it cannot be retried. Its copy has a fixed id, and is added only once. */
+/** Adds a copy of an archived item, which cannot be retried. The copy has a fixed id, so it is added only once. */
 async function addAgain(workId) {
   const item = await get(`work/item/${encodeURIComponent(workId)}`);
   const [, stem, copies] = workId.match(/^(.*?)(?:\.again(\d{1,6}))?$/);

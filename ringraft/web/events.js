@@ -1,4 +1,4 @@
-// Each type of event as a sentence. A test checks that every type that the cluster emits is here.
+// Turns events into sentences. A test checks that every event type that the cluster emits has one.
 
 import { href } from "./address.js";
 import { h } from "./dom.js";
@@ -133,7 +133,7 @@ const SENTENCES = {
   LOCK_EXPIRED: ["amber", (d) => `The lock ${d.name} of ${d.holder} expired`],
 };
 
-/** { color, sentence }. A type from a newer version is shown with its fields. */
+/** Returns { color, sentence } for an event. A type from a newer version is shown with its fields. */
 export function describeEvent({ type, data }) {
   const [color, sentence] = SENTENCES[type] ?? ["gray", (fields) => `${words(type)}${why(assignments(fields))}`];
   return { color, sentence: [sentence(data), "."] };

@@ -19,7 +19,7 @@ export const thousandths = formatter({ minimumFractionDigits: 3, maximumFraction
 export const money = formatter({ style: "currency", currency: "USD" });
 const significant = formatter({ maximumSignificantDigits: 4 });
 
-/** Any measured value, such as a loss. */
+/** Formats a measured value of any magnitude, such as a loss. */
 export function number(value) {
   if (!Number.isFinite(value) || Math.abs(value) >= 1000) return count(value);
   return value !== 0 && Math.abs(value) < 0.001 ? value.toExponential(1) : significant(value);
@@ -33,11 +33,11 @@ export const words = (name) => capitalize(String(name).toLowerCase().replaceAll(
 export const record = ({ wins, draws, losses }) => `${count(wins)} / ${count(draws)} / ${count(losses)}`;
 /** Shortens each SHA-256 to its first digits. */
 export const shortHash = (text) => String(text ?? NONE).replace(/\b([0-9a-f]{8})[0-9a-f]{56}\b/g, "$1");
-/** An error without the words that say only that a program exited, so that a narrow column shows the cause. */
+/** Strips the "exit code N: " prefix from an error, so that a narrow column shows the cause. */
 export const cause = (error) => (error ?? "").replace(/^(?:.{0,60} failed with )?exit code \d+: /, "");
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 
-/** "a, b, c and 4 more" */
+/** Joins the first `max` names and counts the rest: "a, b, c and 4 more". */
 export function someOf(names, max = 3) {
   return names.slice(0, max).join(", ") + (names.length > max ? ` and ${count(names.length - max)} more` : "");
 }
@@ -72,7 +72,7 @@ export function ago(time) {
   return seconds < 0 ? `in ${duration(-seconds)}` : `${duration(seconds)} ago`;
 }
 
-/** In the browser's time zone. Today's times have no date. */
+/** Formats a time in the browser's time zone. Today's times have no date. */
 export function dateTime(time) {
   const date = new Date(time);
   const day = date.toDateString() === new Date(now()).toDateString() ? {} : { month: "short", day: "numeric" };

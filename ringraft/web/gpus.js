@@ -1,4 +1,4 @@
-// Are the GPUs busy? The answer and the chart, from /machines.
+// Summarises and charts GPU utilisation, from /machines.
 
 import { chart } from "./chart.js";
 import { count, duration, number, percent, plural, sum } from "./format.js";
@@ -13,7 +13,7 @@ export const busyPercent = (upSeconds, idleSeconds) => (upSeconds > 0 ? 100 * (1
 export const runningGpus = ({ items }) =>
   items.filter(isUp).flatMap((machine) => machine.gpus.map((gpu) => ({ machine, gpu })));
 
-/** { color, answer, headline, detail } */
+/** Summarises whether the GPUs are busy, as { color, answer, headline, detail }. */
 export function gpuVerdict(machines) {
   const { gpus, busy_gpus: busy } = machines.totals;
   if (gpus === 0) return workerVerdict(machines.items.filter((one) => isUp(one) && one.roles.includes("worker")));

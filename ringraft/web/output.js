@@ -18,10 +18,10 @@ class ItemOutput extends HTMLElement {
   #spec = {};
   #controller = null;
   #timer = null;
-  /** Browsers allow six connections to a node, so a hidden tab gives up its stream. */
+  /** Browsers allow six connections per host, so a hidden tab closes its stream. */
   #onVisibilityChange = () => this.#spec.isLive && this.#restart();
 
-  /** { path, isLive }. The output is read again when either changes. */
+  /** Sets the source as { path, isLive }. The output is loaded again when either changes. */
   set spec(spec) {
     const isSame = spec.path === this.#spec.path && spec.isLive === this.#spec.isLive;
     this.#spec = spec;

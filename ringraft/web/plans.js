@@ -21,7 +21,7 @@ let listed = { plans: [], atMs: -Infinity };
 export const isRunning = (plan) => !["done", "failed", "cancelled"].includes(plan.state);
 export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);
 
-/** The state, or for a gauntlet that is done its decision. */
+/** A badge with the plan's state, or with the decision of a finished gauntlet. */
 export function planBadge({ state, decision, passed }) {
   if (state === "done" && decision) return passed ? badge("Passed", "green") : decisionBadge(decision);
   return badge(words(state), STATE_COLORS[state] ?? "amber");
@@ -59,7 +59,7 @@ export async function loadGauntlet(id) {
   return gauntlet;
 }
 
-/** The log-likelihood ratio between the bounds at which the test stops. */
+/** A gauge of the log-likelihood ratio, between the two bounds at which the sequential test stops. */
 export function testGauge(llr, [low, high]) {
   const position = (value) => 100 * Math.max(0, Math.min(1, (value - low) / (high - low)));
   const [left, right] = [position(0), position(llr)].sort((a, b) => a - b);
@@ -77,7 +77,7 @@ export function testGauge(llr, [low, high]) {
   );
 }
 
-/** `nameOf` gives an agent's name for display. */
+/** A table of a gauntlet's results by opponent. `nameOf` gives an agent's display name. */
 export function opponentsTable(gauntlet, nameOf = shortHash) {
   const elo = ({ games, elo: { value, low, high } }) =>
     games ? [h("b", signed(value)), h("span.muted.wide", ` (${signed(low)} to ${signed(high)})`)] : NONE;
@@ -95,7 +95,7 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
   );
 }
 
-/** The log-likelihood ratio against each opponent after each round. null before the first game. */
+/** A chart of the log-likelihood ratio against each opponent after each round. null before the first game. */
 export function testChart(gauntlet, nameOf = shortHash) {
   const opponents = gauntlet.opponents ?? [];
   if (!opponents.some((one) => one.games > 0)) return null;

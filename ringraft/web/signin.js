@@ -18,7 +18,7 @@ function submit(event) {
   field.value = "";
 }
 
-/** `error` is the node's refusal: 401, or 403 for a token that may not read. */
+/** The sign-in form. `error` is the node's response: 401, or 403 for a token without read access. */
 export function signInForm(error) {
   const refusal =
     error.status === 403

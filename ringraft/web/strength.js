@@ -1,9 +1,9 @@
-// Is the model getting stronger? The answer and the charts for one config, from /training/progress.
+// Summarises and charts the strength of one game config's models, from /training/progress.
 
 import { chart, SERIES_COLORS } from "./chart.js";
 import { ago, count, plural, signed, words } from "./format.js";
 
-/** After this many models that did not become the best, training is said to have stalled. */
+/** Training counts as stalled after this many models in a row did not become the best. */
 const STALL_GENERATIONS = 3;
 
 const isRated = (model) => model.elo !== null;
@@ -21,7 +21,7 @@ export function ancestry(model, models) {
   return [...line];
 }
 
-/** { color, answer, headline, detail }, and `margin` when the headline is a gain in Elo. */
+/** Summarises whether the model is improving, as { color, answer, headline, detail }. An Elo gain adds `margin`. */
 export function strengthVerdict(progress) {
   const { models, games } = progress;
   const best = bestModel(progress);
@@ -55,7 +55,7 @@ export function strengthVerdict(progress) {
     : { ...verdict, color: "amber", answer: "Not clear" };
 }
 
-/** null until a model is rated. `withBaselines` adds the named opponents as horizontal lines. */
+/** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */
 export function eloChart(progress, { size, withBaselines = false } = {}) {
   const models = progress.models.filter(isRated);
   if (models.length === 0) return null;

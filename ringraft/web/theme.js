@@ -1,4 +1,4 @@
-// Light and dark. The page follows the system until the user chooses the other theme.
+// The light and dark themes. The page follows the system until the user chooses the other theme.
 
 const KEY = "ringraft.theme";
 const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
@@ -16,7 +16,7 @@ export function toggleTheme() {
   apply();
 }
 
-/** Applies the theme now and whenever the system's changes. */
+/** Applies the theme now and whenever the system's theme changes. */
 export function followTheme(onChange) {
   apply();
   systemIsDark.addEventListener("change", () => {

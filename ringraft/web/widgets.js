@@ -116,7 +116,7 @@ export function pager(params, size, total) {
 
 export const pageOf = (rows, params, size) => rows.slice((pageNumber(params) - 1) * size, pageNumber(params) * size);
 
-/** Links of which one is current. Each is [content, href, isCurrent]. `style` is "tabs", "segments" or "chips". */
+/** A row of links, one of which is current. Each is [content, href, isCurrent]. `style` is "tabs", "segments" or "chips". */
 export function choices(style, label, links) {
   return h(
     `nav.${style}`,
@@ -178,7 +178,7 @@ export function describeStates(counts) {
     .join(", ");
 }
 
-/** Finished work fills the bar from the left. */
+/** A bar of item counts by state. Finished items fill it from the left. */
 export function stateBar(counts) {
   const order = ["COMPLETED", "FAILED", "CANCELLED", "RUNNING", "ASSIGNED", "PENDING", "BLOCKED"];
   return bar(

@@ -99,7 +99,7 @@ def test_a_node_accepts_the_secret_and_no_comment(saved):
 
 
 def test_a_running_worker_reloads_its_token_and_keeps_it_when_the_file_has_none(saved, monkeypatch, caplog):
-    monkeypatch.setattr(secret_module, "LOOK_S", 0.0)
+    monkeypatch.setattr(secret_module, "CHECK_INTERVAL_S", 0.0)
     path = written(saved.with_name("token"), b"rrt_old_token")
     token = settings_with("auth.token_file", path).auth.token
     written(path, b"# the new token goes here\n")
@@ -197,4 +197,4 @@ def test_a_note_that_is_not_marked_as_a_comment_is_warned_of(tmp_path):
     assert "both lines of the cluster secret are admin credentials" in titled.warnings[0]
     assert "two cluster secrets are accepted as admin" in [finding.observed for finding in _secrets(titled)]
     inline = settings_with("auth.secret_file", written(tmp_path / "b", b"0123456789abcdef # night"))
-    assert "a comment needs a line of its own" in inline.warnings[0]
+    assert "put a comment on its own line" in inline.warnings[0]

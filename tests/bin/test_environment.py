@@ -28,8 +28,8 @@ def environment() -> ModuleType:
 def finished(environment: ModuleType, directory: Path, *locks: str) -> None:
     (directory / "bin").mkdir(parents=True)
     (directory / "bin" / "python").touch()
-    note = {"python": environment.version(), **{lock: environment.lock_hash(lock) for lock in locks}}
-    (directory / environment.NOTE).write_text(json.dumps(note))
+    marker = {"python": environment.version(), **{lock: environment.lock_hash(lock) for lock in locks}}
+    (directory / environment.MARKER).write_text(json.dumps(marker))
 
 
 def test_finished_environment_is_used_again(environment: ModuleType, tmp_path: Path) -> None:
@@ -43,10 +43,10 @@ def test_test_environment_serves_running_too(environment: ModuleType, tmp_path: 
     assert environment.is_ready(tmp_path / "venv", "run")
 
 
-@pytest.mark.parametrize("note", ["{}", "", '{"python": "2.7 vax", "run": "0"}'])
-def test_unfinished_or_other_environment_is_not_used(environment: ModuleType, tmp_path: Path, note: str) -> None:
+@pytest.mark.parametrize("marker", ["{}", "", '{"python": "2.7 vax", "run": "0"}'])
+def test_unfinished_or_other_environment_is_not_used(environment: ModuleType, tmp_path: Path, marker: str) -> None:
     finished(environment, tmp_path / "venv", "run")
-    (tmp_path / "venv" / environment.NOTE).write_text(note)
+    (tmp_path / "venv" / environment.MARKER).write_text(marker)
     assert not environment.is_ready(tmp_path / "venv", "run")
 
 

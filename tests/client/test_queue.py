@@ -134,7 +134,7 @@ async def test_tasks_are_run_and_one_that_fails_harms_no_other(queue: Queue) -> 
     assert "ringraft-task_" in error, "off the loop"
     running.cancel()
     await asyncio.wait({running})
-    with pytest.raises(ValueError, match="a task already"):
+    with pytest.raises(ValueError, match="a task is already registered"):
         worker.task(doubles)(double)
 
 

@@ -151,4 +151,4 @@ def test_earlier_options_are_taken_or_refused_with_a_reason(tmp_path: Path) -> N
     assert (looked.returncode, "ssh-keyscan -p 1 127.0.0.1" in looked.stdout) == (1, True), looked
     refused = said("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
     assert (refused.returncode, "key_file in the hosts file" in refused.stderr) == (2, True), refused
-    assert "every update is safe" in refused.stderr
+    assert "every update keeps the quorum" in refused.stderr

@@ -401,7 +401,7 @@ def test_a_secret_file_has_a_second_line_while_it_is_changed(tmp_path: Path) -> 
     assert settings.auth.keys() == ("the-new-secret-1", "the-old-secret-2")
     assert settings.auth.credential() == Secret("the-new-secret-1", "the-old-secret-2")
     assert "secret-" not in f"{settings}{settings.to_public()}"
-    assert "must hold one line, or 2 while it is changed" in faults(
+    assert "must hold one line, or 2 during a rotation" in faults(
         {"auth.secret_file": str(written(tmp_path / "bad", "a\nb\nc\n"))}
     )
     assert "must hold one line with a token" in faults({"auth.token_file": str(written(tmp_path / "bad", "a\nb"))})

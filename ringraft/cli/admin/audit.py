@@ -46,7 +46,7 @@ async def list_audit(target: Target, limit: int) -> int:
 
 @audit.command()
 @click.argument("action")
-@click.option("--detail", default="", help="Further text for the entry.")
+@click.option("--detail", default="", help="A description to store with the entry.")
 @cluster_command
 async def note(target: Target, action: str, detail: str) -> int:
     """Add your own entry to the audit log.

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from ringraft.rescue.backup import VerifiedBackup
 
 STALL_S = 60.0
-"""A download that receives nothing for this long is abandoned."""
+"""Timeout of a backup download that receives no data."""
 
 INDEX_GAP = 10_000_000
-"""Repeats the constant of ``ringraft.rescue``, which is too slow to import for ``--help``."""
+"""The default of ``--index-gap``. It is copied from ``ringraft.rescue``, which is too slow to import for ``--help``."""
 FILE = click.argument("file", type=click.Path(path_type=Path))
 GAP = click.option(
     "--index-gap",
@@ -43,7 +43,7 @@ GAP = click.option(
     default=INDEX_GAP,
     show_default=True,
     metavar="N",
-    help="How far to advance the log index. Must exceed the number of entries that were lost.",
+    help="Log indexes to skip, so that no fencing token is reused. Must exceed the number of lost entries.",
 )
 
 
@@ -63,7 +63,7 @@ def reported_errors() -> Iterator[None]:
 
 
 def voters_of(option: str, text: str) -> dict[str, str]:
-    """Parse ``n1=host:port,…``. Raises UsageError."""
+    """Parse a voter list of the form ``n1=host:port,…``. Raises UsageError that names ``option``."""
     from ringraft.settings.convert import Fault, convert
 
     try:
@@ -104,11 +104,11 @@ async def create(target: Target, file: Path, force: bool, stale: bool, no_archiv
     params |= {"archive": "0"} if no_archive else {}
     require_path(file.parent, kind="directory", code=ExitCode.ERROR)
     with reported_errors():
-        whole = await _fetch(target, file, params)
+        verified = await _fetch(target, file, params)
     if target.as_json:
-        print_json(_view(file, whole))
+        print_json(_view(file, verified))
     else:
-        echo_err(f"{file}: {plural(whole.head.items, 'item')} at index {whole.head.index}, verified")
+        echo_err(f"{file}: {plural(verified.head.items, 'item')} at index {verified.head.index}, verified")
 
 
 async def _fetch(target: Target, file: Path, params: dict[str, str]) -> VerifiedBackup:
@@ -129,14 +129,14 @@ async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Verified
                 await _download(client, take, params)
             out.flush()
             await asyncio.to_thread(os.fsync, out.fileno())
-        whole = await asyncio.to_thread(check, unfinished)
+        verified = await asyncio.to_thread(check, unfinished)
         unfinished.replace(file)
         _sync_directory(file.parent)
     except BackupDamaged as damage:
-        raise RescueRefused(f"the backup arrived damaged ({damage}); nothing was saved") from damage
+        raise RescueRefused(f"the downloaded backup is damaged ({damage}); nothing was saved, try again") from damage
     finally:
         unfinished.unlink(missing_ok=True)
-    return whole
+    return verified
 
 
 async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
@@ -146,7 +146,7 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
         if error.status != 307:
             raise
         voter = error.headers.get("Location", "").partition("/admin")[0]
-        raise CommandFailed(ExitCode.USAGE, f"that node is not a voter; use one: --addr {voter}") from None
+        raise CommandFailed(ExitCode.USAGE, f"only a voter can make a backup; pass --addr {voter}") from None
 
 
 @backup.command()
@@ -166,13 +166,13 @@ def inspect(file: Path, as_json: bool) -> None:
 
     require_path(file, code=ExitCode.ERROR)
     with reported_errors():
-        whole = check(file)
+        verified = check(file)
         work = machine_of(file).work_status()
-    view = _view(file, whole) | {"by_state": work["by_status"], "by_type": work["by_type"]}
+    view = _view(file, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
     if as_json:
         print_json(view)
         return
-    print_fields([("checksums", "all correct"), *((name, view[name]) for name in _view(file, whole))])
+    print_fields([("checksums", "all correct"), *((name, view[name]) for name in _view(file, verified))])
     for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
         if counts:
             echo()
@@ -191,7 +191,7 @@ def inspect(file: Path, as_json: bool) -> None:
 @click.option("--node-id", required=True, metavar="ID", help="The node that will use the directory.")
 @click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster. Default: only this node.")
 @click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
-@click.option("--cluster-id", metavar="ID", help="A new cluster id, for a copy beside the running original.")
+@click.option("--cluster-id", metavar="ID", help="A new cluster id, to run a copy while the original runs.")
 @GAP
 @with_output_options
 def restore(
@@ -207,7 +207,7 @@ def restore(
     """Create a data directory from a backup.
 
     With --peers, run this on every voter before starting any, changing only --node-id and --data-dir. The restored
-    cluster is a new generation, and ignores nodes of the old one.
+    cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup.
 
     \b
     Examples:
@@ -228,19 +228,19 @@ def restore(
     echo_err("  writes made after the backup are lost")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
-        echo_err(f"  restore {others} from the same file before any of them is started")
+        echo_err(f"  restore the same backup on {others} before you start any voter")
     arguments = f"--node-id {done.node_id} --data-dir {done.data_dir}" + (
         f" --peers {peers}" if peers else f" --bind {bind}"
     )
     echo_err(f"next: ringraft-voter {arguments}")
 
 
-def _view(file: Path, whole: VerifiedBackup) -> dict[str, Any]:
-    head = whole.head
+def _view(file: Path, verified: VerifiedBackup) -> dict[str, Any]:
+    head = verified.head
     return {
         "file": str(file),
-        "bytes": whole.file_bytes,
-        "sha256": whole.sha256,
+        "bytes": verified.file_bytes,
+        "sha256": verified.sha256,
         "cluster_id": head.cluster_id,
         "made_by": head.node_id,
         "made_at": _at(head.made_wall_ms),
@@ -251,7 +251,7 @@ def _view(file: Path, whole: VerifiedBackup) -> dict[str, Any]:
         "log_ms": head.log_ms,
         "state_digest": head.digest,
         "items": head.items,
-        "archived": whole.archived,
+        "archived": verified.archived,
         "has_archive": head.has_archive,
         "format_version": head.format_version,
         "program_version": head.program_version,

@@ -15,7 +15,10 @@ from ringraft.cli.support.settings import overrides
 from ringraft.cli.support.tables import print_table
 
 VALUE_CHARS_MAX = 60
-"""Applies to files and pipes too, where one long list would pad every row."""
+"""The longest value that ``config show`` prints.
+
+Unlike other tables, this one is also shortened in files and pipes, where one long list would pad every row.
+"""
 
 
 @click.group()

@@ -16,7 +16,7 @@ from ringraft.cli.support.tables import print_table
 
 
 def known_contexts(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """Complete the name of a context."""
+    """Return the saved context names that start with ``incomplete``, for shell completion."""
     return [name for name in contexts.read().clusters if name.startswith(incomplete)]
 
 
@@ -51,7 +51,7 @@ def add(name: str, addr: str, token_file: Path | None, ca_file: Path | None) -> 
     from ringraft.client import base_url
 
     if not NAME.fullmatch(name):
-        raise click.UsageError(f"{name!r}: a name has up to 64 letters, digits, dots, _ and -")
+        raise click.UsageError(f"invalid context name {name!r}; use up to 64 letters, digits, dots, _ and -")
     try:
         for address in addr.split(","):
             base_url(address.strip())

@@ -88,7 +88,7 @@ def _show(found: DirectoryContent, as_json: bool) -> None:
     if beyond:
         kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(found.uncertain.items()))
         echo_err(f"The last {beyond} entries may not have been acknowledged ({kinds or 'no command'}).")
-        echo_err("All of them are kept and applied.")
+        echo_err("Recovery keeps and applies all of these entries.")
     echo_err("Acknowledged writes that only the lost nodes had are gone permanently.")
     echo_err("If a majority of the voters can still be started, start them instead.")
     echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}")
@@ -150,7 +150,7 @@ def empty_log_command(data_dir: Path, confirm: str | None, as_json: bool) -> int
         print_json(view | {"damage": found.told, "kept": None if kept is None else str(kept)})
     elif kept is None:
         echo_err(f"{found.node_id} cannot start: {found.told}")
-        echo_err("The log and snapshots would be moved aside. The other voters must form a majority without it.")
+        echo_err("The log and snapshots would be moved aside. The other voters must form a majority on their own.")
         echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}")
     else:
         echo_err(f"{data_dir}: the log of {found.node_id} is now empty; its other files are unchanged")

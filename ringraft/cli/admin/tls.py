@@ -20,13 +20,13 @@ DIRECTORY = Path("tls")
 CA_FILE = "ca.pem"
 CA_KEY_FILE = "ca.key"
 AUTHORITY_DAYS, NODE_DAYS = 3650, 365
-"""Repeat the constants of ``ringraft.tls``, which is too slow to import for ``--help``."""
+"""The defaults of ``--days``. They are copied from ``ringraft.tls``, which is too slow to import for ``--help``."""
 
 Command = Callable[..., Any]
 
 
 def _options(lasts_days: int) -> Callable[[Command], Command]:
-    """Add ``--dir`` and ``--days``."""
+    """Return a decorator that adds the options ``--dir`` and ``--days``."""
     where = click.option("--dir", "directory", type=click.Path(path_type=Path), default=DIRECTORY, show_default=True,
                          metavar="DIR", help="Directory of the CA and the certificates.")  # fmt: skip
     how_long = click.option(
@@ -77,7 +77,7 @@ def ca(directory: Path, days: float) -> int:
 @click.argument("node_id")
 @click.option("--host", "hosts", multiple=True, metavar="HOST",
               help="A name or address of the node. Repeatable.")  # fmt: skip
-@click.option("--worker", "is_worker", is_flag=True, help="Issue it for a node that may not vote.")
+@click.option("--worker", "is_worker", is_flag=True, help="Issue a worker certificate, which a voter cannot use.")
 @click.option("--replace", is_flag=True, help="Overwrite an existing certificate. The node reloads it.")
 @_options(NODE_DAYS)
 def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, directory: Path, days: float) -> int:
@@ -162,7 +162,7 @@ def _write_file(path: Path, content: bytes, *, is_secret: bool, replaces: bool =
     from ringraft.tls.authority import write
 
     if path.exists() and not replaces:
-        again = "a cluster keeps its CA" if path.name == CA_KEY_FILE else "pass --replace to overwrite it"
+        again = "use another --dir for a new CA" if path.name == CA_KEY_FILE else "pass --replace to overwrite it"
         raise CommandFailed(ExitCode.USAGE, f"{path} already exists and was not changed; {again}")
     try:
         write(path, content, is_secret=is_secret)

@@ -57,19 +57,19 @@ async def create(
         raise click.UsageError("--node-id is required for role worker, and allowed only for it")
     if out is not None:
         require_path(out.parent, option="--out", kind="directory", code=ExitCode.ERROR)
-    made = make_token(secrets.token_hex(TOKEN_ID_BYTES))
-    body: dict[str, Any] = {"role": role, "token_id": made.split("_", 2)[1], "sha256": digest_of(made).hex()}
+    new_token = make_token(secrets.token_hex(TOKEN_ID_BYTES))
+    body: dict[str, Any] = {"role": role, "token_id": new_token.split("_", 2)[1], "sha256": digest_of(new_token).hex()}
     body |= {"node_id": node_id} if node_id is not None else {}
     body |= {"name": name} if name is not None else {}
     body |= {"expires_in_s": expires_days * DAY_S} if expires_days is not None else {}
     async with target.client() as client:
         answer = await client.post("/admin/tokens", body, key=client.new_key())
     if out is not None:
-        _write_token(out, made)
+        _write_token(out, new_token)
     if target.as_json:
-        print_json({**answer, "token": None if out is not None else made})
+        print_json({**answer, "token": None if out is not None else new_token})
     elif out is None:
-        print(made)
+        print(new_token)
     until = f" until {answer['expires_at']}" if answer["expires_at"] else ""
     echo_err(
         f"token {answer['token_id']} is valid{until}"
@@ -78,16 +78,18 @@ async def create(
     return ExitCode.OK
 
 
-def _write_token(path: Path, made: str) -> None:
+def _write_token(path: Path, new_token: str) -> None:
     """Write the token atomically, because a node may be reading the file."""
-    beside = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
-        with os.fdopen(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
-            file.write(made + "\n")
-        beside.replace(path)
+        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+            file.write(new_token + "\n")
+        temporary.replace(path)
     except OSError as error:
         raise CommandFailed(
-            ExitCode.ERROR, f"--out {path} cannot be written ({error.strerror}); revoke {made.split('_')[1]}"
+            ExitCode.ERROR,
+            f"--out {path} cannot be written ({error.strerror}); "
+            f"revoke the token with: ringraft token revoke {new_token.split('_')[1]}",
         ) from None
 
 

@@ -27,7 +27,7 @@ LONG_POLL_S = 20.0
 RETRY_S = 5.0
 """The pause between retries while the cluster does not answer."""
 LOST = "lost"
-"""The type of the placeholder for events that no node retains any longer."""
+"""The type of the placeholder event that marks a gap: events that the node has already discarded."""
 
 
 @click.group()
@@ -47,7 +47,7 @@ def events() -> None:
 @click.option(
     "--since", type=click.IntRange(0), metavar="SEQ", help="Print all events after this sequence number instead."
 )
-@click.option("--without", metavar="WORD,…", help="Omit types that start with these words, such as WORK,LOCK.")
+@click.option("--without", metavar="WORD,…", help="Omit event types with these prefixes, such as WORK,LOCK.")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events until Ctrl-C.")
 @cluster_command
 async def tail(target: Target, count: int, since: int | None, without: str | None, follow: bool) -> int:
@@ -205,7 +205,7 @@ async def _page(
 ) -> tuple[int, list[dict[str, Any]]]:
     page = await client.get("/events", params=query | {"since": str(seq), "wait_s": f"{wait_s:g}"}, wait_s=wait_s)
     if page.get("lost") and not is_first:
-        echo_err("some events are missing here: the node no longer retains them")
+        echo_err("some events are skipped here, because the node has already discarded them")
     return page["next"], page["items"]
 
 

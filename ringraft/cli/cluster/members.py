@@ -15,7 +15,10 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
 POLL_WAIT_S = 10.0
-"""How long one request waits for the promotion. The command repeats the request until ``--wait`` is over."""
+"""The long-poll duration of one request that waits for a learner to become a voter.
+
+The command repeats the request until ``--wait`` has elapsed.
+"""
 
 Answer = dict[str, Any]
 
@@ -72,7 +75,7 @@ async def list_members(target: Target) -> int:
     default=60.0,
     show_default=True,
     metavar="S",
-    help="Seconds to wait until it is a voter; 0 returns at once.",
+    help="Seconds to wait until the node is a voter; 0 returns at once.",
 )
 @cluster_command
 async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:

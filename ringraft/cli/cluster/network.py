@@ -1,4 +1,4 @@
-"""``ringraft gossip | swim | relay``: one node's view of the other nodes and of the paths to them."""
+"""``ringraft gossip | swim | relay``: shows which peers one node knows, and how that node is reached."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def relay() -> None:
 @cluster_command
 @watchable
 async def status(target: Target) -> int:
-    """Show how a node is reached, and whom it relays for.
+    """Show how a node is reached, and the nodes it relays for.
 
     \b
     Examples:

@@ -26,8 +26,10 @@ NODE_ID = click.option("--node-id", help="Unique name of this node. Default: the
 BIND = click.option("--bind", metavar="HOST:PORT", help="Address to listen on. Default: 127.0.0.1:8770.")
 ADVERTISE = click.option("--advertise", metavar="HOST:PORT", help="Address that others use, if it differs from --bind.")
 DATA_DIR = click.option("--data-dir", metavar="DIR", help="Directory for durable state. Default: data/p2p.")
-PEERS = click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters, including this one. The same on each.")
-PRIORITY = click.option("--priority", help="0 to 1000. The modes bully and hybrid prefer the highest as leader.")
+PEERS = click.option(
+    "--peers", metavar="N1=HOST:PORT,…", help="All voters, including this one. The same list on every voter."
+)
+PRIORITY = click.option("--priority", help="0 to 1000. In bully and hybrid mode, the highest priority leads.")
 JOIN = click.option("--join", metavar="HOST:PORT,…", help="Nodes of an existing cluster to join.")
 TOKEN_FILE = click.option("--token-file", metavar="FILE", help="File with this worker's API token.")
 COMMON = (
@@ -52,15 +54,15 @@ COMMON = (
 @click.option("--port", help="Change only the port of --bind.")
 @click.option("--voter", is_flag=True, help="Store a copy of the log and vote.")
 @click.option("--worker", "works", is_flag=True, help="Run work items.")
-@click.option("--work-when-alone", is_flag=True, hidden=True, help="Also run work in a cluster of one.")
+@click.option("--work-when-alone", is_flag=True, hidden=True, help="In a single-node cluster, also run work items.")
 @options(COMMON)
 @click.pass_context
 def node(context: click.Context, /, voter: bool, works: bool, **given: Any) -> int:
     """Start a node, or manage the cluster's nodes.
 
-    Without a subcommand this starts a node, by default as a cluster of one. With --peers or a configured voter list,
-    the node votes if it is listed. With --join it is a worker of that cluster. With --join and --voter it becomes a
-    voter after "node members add".
+    Without a subcommand this starts a node, by default as a single-node cluster. With --peers or a configured voter
+    list, the node votes if it is listed. With --join it is a worker of that cluster. With --join and --voter it becomes
+    a voter after "node members add".
 
     \b
     Examples:
@@ -118,7 +120,7 @@ def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = Fals
     from ringraft.config import default_files, load_settings
 
     if not __debug__:
-        raise CommandFailed(ExitCode.USAGE, "a node cannot run under python -O, because failed assertions must stop it")
+        raise CommandFailed(ExitCode.USAGE, "a node relies on assertions; run it without python -O or PYTHONOPTIMIZE")
     files, assignments, parent = (given.pop(name) for name in ("config_files", "assignments", "end_with_parent"))
     given |= _certificate(given.pop("tls_directory"), given.get("node_id"))
     if given.pop("insecure_transport"):

@@ -86,8 +86,9 @@ MODES = ("raft", "bully", "hybrid")
 async def mode(target: Target, mode: str | None) -> int:
     """Show or change how the leader is chosen.
 
-    In raft mode, Raft's election decides. In bully mode, the voter with the highest priority leads by lease. In hybrid
-    mode, Raft's leadership is transferred to that voter.
+    In raft mode, Raft's election decides. In bully mode, the voter with the highest priority becomes leader by
+    acquiring a leader lease. In hybrid mode, Raft elects a leader, which then transfers leadership to the voter with
+    the highest priority.
 
     A mode set here is stored in the log, and overrides the nodes' settings.
 
@@ -149,7 +150,7 @@ async def _reset(target: Target, scope: str, confirm: str) -> int:
     elif scope == "queue":
         echo_err(f"cancelled {plural(answer['count'], 'item')}")
     else:
-        echo_err("the node is stopping; start it again")
+        echo_err("the node is stopping; start it again to erase its data and rejoin the cluster")
     return ExitCode.OK
 
 

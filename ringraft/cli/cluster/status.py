@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 LEADER_S = 2.0
 """How long to wait for the leader before showing the view of the node that answered."""
 VOTER_S = 1.0
-"""How long to wait for each voter's own status. A voter that does not answer is shown as the others see it."""
+"""The timeout of the status request to each voter.
+
+For a voter that does not answer, the cluster's ``/status`` is shown.
+"""
 
 Answer = dict[str, Any]
 

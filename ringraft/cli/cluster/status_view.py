@@ -19,23 +19,23 @@ EVENTS_SHOWN = 5
 QUEUES_SHOWN = 8
 DEMANDS_SHOWN = 3
 NAMES_SHOWN = 3
-"""How many nodes or GPUs one cell names. The rest are counted."""
+"""The most node or GPU names in one table cell. The rest appear as "and N more"."""
 
 WORKER_STATES = ("alive", "suspect", "dead", "left")
 STYLES = {"ok": "bold green", "degraded": "bold yellow"}
-"""The colour of each health word. Any other word is red."""
+"""The colour of each health state. Any other state is red."""
 
 Answer = Mapping[str, Any]
 
 
 def exit_code_of(seen: Answer) -> ExitCode:
-    """0 if the cluster has a leader and a quorum, else 5."""
+    """Return exit code 0 if the cluster has a leader and a quorum, else 5."""
     cluster = seen["status"]
     return ExitCode.OK if cluster["leader_id"] and cluster["has_quorum"] else ExitCode.UNHEALTHY
 
 
 def health(seen: Answer) -> tuple[str, str]:
-    """The cluster's health in a word or two, and the reason."""
+    """Return the cluster's health state, such as ``ok`` or ``no quorum``, and the reason for it."""
     cluster, work = seen["status"], seen["work"]
     votes, needed = len(cluster["voters"]), cluster["quorum_size"]
     if not cluster["has_quorum"]:
@@ -51,12 +51,12 @@ def health(seen: Answer) -> tuple[str, str]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
     if failing:
-        return "degraded", f"{names(failing)} is failing on {cluster['node_id']}; see its log"
+        return "degraded", f"background loop {names(failing)} is failing on {cluster['node_id']}; see its log"
     return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
 
 
 def view(seen: Answer) -> RenderableType:
-    """The screen. Its height is bounded, however many workers and work types there are."""
+    """Build the status screen. Its height is bounded, however many workers and work types there are."""
     cluster, work = seen["status"], seen["work"]
     word, why = health(seen)
     head = Text(word, STYLES.get(word, "bold red"))
@@ -80,7 +80,10 @@ def view(seen: Answer) -> RenderableType:
 
 
 def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:
-    """A row for each voter, from its own status if it answered, and else as the others see it."""
+    """Yield a table row for each voter.
+
+    Term, fsync time and version are shown only for a voter that answered directly.
+    """
     cluster = seen["status"]
     for row in cluster["voters"]:
         own = seen["voters"].get(row["node_id"], {})
@@ -176,7 +179,7 @@ def _requirement_words(requirements: Answer) -> Iterator[str]:
 
 
 def names(found: Sequence[str], shown: int = NAMES_SHOWN) -> str:
-    """``a, b, c and 4 more``."""
+    """Join the first ``shown`` names and count the rest: ``a, b, c and 4 more``."""
     text = ", ".join(found[:shown])
     return f"{text} and {len(found) - shown} more" if len(found) > shown else text
 

@@ -34,7 +34,7 @@ RESTART_AFTER_S = 5.0
 POLL_S = 0.2
 STOP_S = 60.0
 START_TIME_SLACK_S = 2.0
-"""A process with the recorded pid whose start time differs by more than this is a different process."""
+"""The tolerance when comparing process start times. A larger difference means that the pid has been reused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Running:
 
 
 def state_path() -> Path:
-    """The state file of this user's dev cluster. A user has at most one."""
+    """Return the path of the dev cluster's state file. Each user has at most one dev cluster."""
     from ringraft.client.dev_cluster import DIRECTORY_NAME, STATE_FILE
 
     return private_directory(DIRECTORY_NAME) / STATE_FILE

@@ -17,20 +17,21 @@ from typing import Any
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 
 READY_S = 30.0
-"""How long a node may take to print its ready line."""
+"""How long a node may take to print its ready line, the JSON line that says that it is listening."""
 STOP_S = 15.0
 """How long a node may take after SIGTERM to drain, transfer leadership and sync."""
 START_TRIES = 3
-"""Another process may take a free port between our check and the node's bind."""
+"""Attempts to start the cluster. Another process may take a free port between the check and the node's bind."""
 READY_LINE_BYTES_MAX = 65_536
 LOG_TAIL_LINES = 2
 LOCALHOST = "127.0.0.1"
 
 
 def _interpreter() -> tuple[str, ...]:
-    """Run Python without the current directory on its path, where a game's ``queue.py`` could shadow a module.
+    """Return the command that starts Python for a node.
 
-    The exception is the directory that ringraft itself is in.
+    ``-P`` keeps the current directory off ``sys.path``, where a user's ``queue.py`` could shadow a module. The flag is
+    left out when ringraft itself is in the current directory.
     """
     return (sys.executable,) if Path(__file__).resolve().parents[3] == Path.cwd() else (sys.executable, "-P")
 
@@ -41,7 +42,7 @@ class PortTaken(Exception):
 
 @dataclass(slots=True)
 class LocalNode:
-    """One node's process. ``url`` and ``pid`` come from its ready line."""
+    """The process of one node. ``url`` and ``pid`` come from the JSON line that the node prints when it is ready."""
 
     node_id: str
     arguments: tuple[str, ...]
@@ -157,7 +158,10 @@ class LocalCluster:
     nodes: dict[str, LocalNode] = field(default_factory=dict)
 
     async def start(self, planned: Callable[[], None] | None = None) -> None:
-        """Start all nodes, or stop them again if one fails. ``planned`` is called before any voter listens."""
+        """Start all nodes. If one fails to start, stop the others and raise.
+
+        ``planned`` is called once the addresses are chosen, before any voter listens.
+        """
         self.directory.mkdir(parents=True, exist_ok=True)
         for attempt in range(1, START_TRIES + 1):
             addresses = self._addresses(attempt)

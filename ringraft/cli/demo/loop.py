@@ -45,7 +45,7 @@ class LoopPlan:
     """Self-play games per generation."""
     kill: bool
     more: Mapping[str, Any] = field(default_factory=dict)
-    """Further fields for ``/loop/start``."""
+    """Additional fields for the body of ``POST /loop/start``."""
 
     def body(self) -> dict[str, Any]:
         """The body of ``/loop/start``."""
@@ -59,7 +59,7 @@ class LoopReport:
     status: Mapping[str, Any]
     games: Audit
     files: FileAudit
-    """The files of self-play games."""
+    """The result of verifying the self-play files."""
     models: FileAudit
     judged: int
     """The number of evaluation games between models."""
@@ -159,7 +159,7 @@ class LoopRun:
         return status, found
 
     async def ratings(self, judged: int) -> list[dict[str, Any]]:
-        """Wait until the ratings include ``judged`` games and return them. On a timeout, return them as they are."""
+        """Poll the leaderboard until it includes ``judged`` games or ``RATED_S`` has passed. Return its rows."""
         rows: list[dict[str, Any]] = []
         end_s = time.monotonic() + RATED_S
         while sum(row["games"] for row in rows) != 2 * judged and time.monotonic() < end_s:
@@ -195,10 +195,12 @@ class LoopRun:
     def _line(self, status: Mapping[str, Any]) -> str:
         counts = ", ".join(f"{count} {state.lower()}" for state, count in sorted(status.get("items", {}).items()))
         history = status.get("history") or []
-        beaten = f"; the last candidate scored {history[-1]['score']:.0%}" if history and history[-1]["score"] else ""
+        last_score = (
+            f"; the last candidate scored {history[-1]['score']:.0%}" if history and history[-1]["score"] else ""
+        )
         generation = min(status.get("generation", 0) + 1, self.plan.generations)
-        at = f"generation {generation}: {WAITS_FOR.get(status.get('step', ''), 'starting')}"
-        return f"{at}{beaten}; items: {counts or '-'}"
+        at = f"generation {generation}: {ACTIVITY_BEFORE_STEP.get(status.get('step', ''), 'starting')}"
+        return f"{at}{last_score}; items: {counts or '-'}"
 
     async def _inject_failures(self, status: Mapping[str, Any]) -> None:
         """Kill the leader in the second generation, a worker in the third."""
@@ -226,8 +228,13 @@ class LoopRun:
 
 
 KINDS = ("selfplay", "training", "evaluation")
-WAITS_FOR = {"train": "playing", "judge": "training and self-play", "promote": "evaluating", "end": "the final match"}
-"""A loop's report names its next step. This maps that step to the activity that precedes it."""
+ACTIVITY_BEFORE_STEP = {
+    "train": "playing",
+    "judge": "training and self-play",
+    "promote": "evaluating",
+    "end": "the final match",
+}
+"""The activity to display for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 
 
 async def play_loop(

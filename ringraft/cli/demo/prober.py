@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 PROBES_PER_S = 50
 PROBE_TIMEOUT_S = 10.0
 IN_FLIGHT_MAX = 500
-"""Ten seconds of probes. A longer outage is measured without sending more."""
+"""The most unanswered probe writes: ten seconds' worth. A longer outage is measured without sending more."""
 PROBE_TYPE = "probe"
-"""No worker runs this type, so probes do not compete with the games."""
+"""The work type of the probe items. No worker runs it, so probes do not compete with the games."""
 SETTLE_S = 1.0
 
 
@@ -70,5 +70,5 @@ class Prober:
 
 
 def longest_gap_s(times_s: Sequence[float], from_s: float, to_s: float) -> float | None:
-    """The longest distance between neighbours in ``times_s`` that overlaps ``from_s`` to ``to_s``."""
+    """Return the longest gap between consecutive ``times_s`` that overlaps the interval ``from_s`` to ``to_s``."""
     return max((b - a for a, b in pairwise(times_s) if b >= from_s and a <= to_s), default=None)

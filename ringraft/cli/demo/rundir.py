@@ -28,24 +28,27 @@ def private_directory(name: str) -> Path:
 
 
 class RunDirectory:
-    """A new directory that is locked during the run. Earlier ones that are neither locked nor kept are deleted."""
+    """A new data directory, locked for the duration of the run.
+
+    Creating one deletes the directories of earlier runs, unless they are still locked or were made with ``keep``.
+    """
 
     def __init__(self, base: Path, *, keep: bool) -> None:
         _remove_abandoned(base)
         self.path = base / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
         self.path.mkdir()
-        held = _hold(self.path)
-        assert held is not None, "a new directory cannot be locked yet"
-        self._held = held
+        lock_file = _try_lock(self.path)
+        assert lock_file is not None, "no other process can hold the lock of a new directory"
+        self._lock_file = lock_file
         if keep:
             (self.path / KEEP).touch()
 
     def close(self) -> None:
         """Release the lock. The data remains until the next run."""
-        self._held.close()
+        self._lock_file.close()
 
 
-def _hold(path: Path) -> TextIO | None:
+def _try_lock(path: Path) -> TextIO | None:
     file = (path / LOCK).open("w")
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -60,7 +63,7 @@ def _remove_abandoned(base: Path) -> None:
         if (path / KEEP).exists() or not (path / LOCK).is_file():
             continue
         with suppress(FileNotFoundError):
-            held = _hold(path)
-            if held is not None:
+            lock_file = _try_lock(path)
+            if lock_file is not None:
                 shutil.rmtree(path, ignore_errors=True)
-                held.close()
+                lock_file.close()

@@ -48,7 +48,7 @@ LEADER_S = 20.0
 FINISH_BASE_S, FINISH_PER_GAME_S = 120.0, 3.0
 """The time limit for the games. It is far above what two slow cores need."""
 AFTER_KILL_S = 5.0
-"""The period after the kill in which the write gap is measured."""
+"""The period after the leader is killed in which the longest time without an acknowledged write is measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class Report:
     kill_wanted: bool
     gap_s: float | None
     quiet_gap_s: float | None
-    """The longest write gap before the kill, as a baseline."""
+    """The longest time without an acknowledged write before the kill, as a baseline."""
     probes: int
     took_s: float
     directory: str
@@ -116,7 +116,7 @@ class Report:
             before = "" if self.quiet_gap_s is None else f" (before the kill {format_duration(self.quiet_gap_s)})"
             rows.append(("longest time without a write", f"{format_duration(self.gap_s) or 'not measured'}{before}"))
         elif self.kill_wanted:
-            rows.append(("leader killed with -9", "no: that takes at least 2 games"))
+            rows.append(("leader killed with -9", "no; a kill needs at least 2 games"))
         rows.append(("took", format_duration(self.took_s) or "-"))
         rows.append(("data", self.directory))
         return rows
@@ -137,11 +137,14 @@ class Plan:
 
     @property
     def slots(self) -> int:
-        """Items that each worker runs at once."""
+        """The number of items that each worker runs at once."""
         return max(1, (usable_cpus() - 1) // self.workers)
 
     def work(self) -> list[dict[str, Any]]:
-        """The items to add, each with its own seed. An item has ten games, or fewer so that every slot runs two."""
+        """Return the self-play items to add, each with its own random seed.
+
+        An item has ten games, or fewer if that is needed to give every worker slot two items.
+        """
         each = min(GAMES_PER_ITEM, max(1, self.games // (2 * self.workers * self.slots)))
         sizes = [min(each, self.games - first) for first in range(0, self.games, each)]
         first_seed = secrets.randbits(32)
@@ -271,7 +274,7 @@ class _Run:
         self.kill: Kill | None = None
         self.start_s = time.monotonic()
         self._after_kill: list[dict[str, Any]] = []
-        """The last item. It is added after the kill, so even a short run has games on both sides of it."""
+        """The last item. It is added after the leader is killed, so even a short run plays games after the failover."""
 
     async def play(self) -> list[items.Item]:
         """Add the work and follow it. Return the final items."""
@@ -299,7 +302,7 @@ class _Run:
                 status = await cluster_status(self.client)
                 found = [item async for item in items.paginate(self.client, self._all("stale"), None)]
             except ClientError:
-                fail_if_ended(self.cluster, self.kill.node_id if self.kill else None)
+                fail_if_exited(self.cluster, self.kill.node_id if self.kill else None)
                 await asyncio.sleep(POLL_S)
                 continue
             done = games_done(found)
@@ -345,7 +348,7 @@ async def first_leader(cluster: LocalCluster, client: Client) -> str:
     try:
         return await leader(client)
     except (ClientError, CommandFailed):
-        fail_if_ended(cluster)
+        fail_if_exited(cluster)
         raise
 
 
@@ -360,7 +363,7 @@ async def leader(client: Client) -> str:
     raise CommandFailed(ExitCode.UNHEALTHY, f"no leader within {LEADER_S:g} s")
 
 
-def fail_if_ended(cluster: LocalCluster, but: str | None = None) -> None:
+def fail_if_exited(cluster: LocalCluster, but: str | None = None) -> None:
     """Raise CommandFailed with the end of its log if a node other than ``but`` has exited."""
     message = cluster.ended(but)
     if message is not None:

@@ -23,7 +23,7 @@ class FileKind(Enum):
     """How a file on disk relates to the item whose games it contains."""
 
     COUNTED = "the file of the accepted result"
-    CHANGED = "that file, with different content"
+    CHANGED = "the path of the accepted result, with different content"
     EXPLAINED = "the file of an attempt whose result was not accepted"
     EXTRA = "an unexplained duplicate"
     UNOWNED = "a file that belongs to no item"
@@ -35,15 +35,15 @@ class Audit:
 
     asked: int
     played: int
-    """Distinct games on disk that belong to an accepted result."""
+    """The number of distinct games on disk that belong to an accepted result."""
     lost: int
-    """Requested games that are not among those played."""
+    """The number of requested games that are not counted in ``played``."""
     twice: int
-    """Games that are on disk twice without an explanation, or in more than one accepted result."""
+    """The number of games that are in several accepted results, or on disk twice without a lost lease to explain it."""
     strangers: int
-    """Games on disk that are in no item's result."""
+    """The number of games on disk that are in no item's result."""
     repeated: int
-    """Games that were replayed after a lost lease. Their files remain on disk but do not count."""
+    """The number of games that were replayed after a lost lease. Their files remain on disk but do not count."""
     files: int
 
     @property
@@ -89,13 +89,13 @@ def audit(directory: Path, items: Iterable[Item]) -> Audit:
 
 @dataclass(frozen=True, slots=True)
 class FileAudit:
-    """Counts of the files that accepted results name."""
+    """The result of verifying the files that accepted results refer to. ``made`` is the number of those files."""
 
     made: int
     lost: int
-    """Files that no node has intact."""
+    """The number of files of which no node has an intact copy."""
     twice: int
-    """Files that more than one accepted result names."""
+    """The number of files that more than one accepted result refers to."""
 
     @property
     def is_correct(self) -> bool:
@@ -104,7 +104,10 @@ class FileAudit:
 
 
 def audit_files(directory: Path, items: Iterable[Item], member: str) -> FileAudit:
-    """Check the file stores under ``directory`` for the files that the results name in the field ``member``."""
+    """Verify that the files of completed items exist in the nodes' file stores under ``directory``.
+
+    ``member`` is the field of each item's result that holds the file's SHA-256.
+    """
     named: Counter[str] = Counter()
     for item in items:
         if item["state"] == "COMPLETED" and item["result"]:
@@ -122,7 +125,7 @@ def is_stored(directory: Path, sha256: str) -> bool:
 
 
 def completions(item: Item) -> int:
-    """How many attempts of the item were accepted as its completion."""
+    """Count the item's attempts that were accepted as completed. More than one is a bug."""
     return sum(1 for entry in item["history"] if entry["outcome"] == "completed")
 
 

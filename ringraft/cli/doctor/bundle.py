@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from ringraft.client import Client
     from ringraft.config import Settings
 
-ASK_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 LOG_BYTES_MAX = 4 * 1024 * 1024
-"""How much of the end of each log file is included."""
+"""The bundle includes at most this many bytes from the end of each log file."""
 LOGS_MAX = 10
 PATHS = (
     "/health", "/status", "/peers", "/raft/status", "/election/status", "/work/status", "/metrics",
@@ -40,7 +40,7 @@ PATHS = (
 
 HIDDEN = "***"
 SECRET_NAMES = re.compile(r"(secret|password|passwd|credential|authorization|private_key|api_key|(^|_)token$)", re.I)
-"""Fields whose text values are redacted. A numeric ``token`` is a fencing token, and is kept."""
+"""Matches the names of fields whose string values are redacted. A numeric ``token`` is a fencing token, and is kept."""
 SECRET_TEXTS = (
     re.compile(r"(?i)\b(bearer|basic)\s+[^\s\"',;]+"),
     re.compile(r"(?i)\b(\w*(?:secret|password|passwd|api_key|auth_token))(\"?\s*[=:]\s*\"?)[^\s\"',;&]+"),
@@ -113,11 +113,11 @@ def redact(text: str, known: Iterable[str | None]) -> str:
     for secret in sorted({one for one in known if one}, key=len, reverse=True):
         text = text.replace(secret, HIDDEN).replace(json.dumps(secret)[1:-1], HIDDEN)
     for pattern in SECRET_TEXTS:
-        text = pattern.sub(lambda found: _named(found), text)
+        text = pattern.sub(lambda found: _redact_match(found), text)
     return text
 
 
-def _named(found: re.Match[str]) -> str:
+def _redact_match(found: re.Match[str]) -> str:
     if found.re.groups == 2:
         return f"{found[1]}{found[2]}{HIDDEN}"
     return f"{found[1]} {HIDDEN}" if found.re.groups == 1 else HIDDEN
@@ -166,18 +166,18 @@ def _logs(settings: Settings) -> dict[str, str]:
 
 
 async def nodes(client: Client) -> dict[str, str]:
-    """Request each of ``PATHS`` from every known node. Errors are recorded in place of the answer.
+    """Request each of ``PATHS`` from every known node. Errors are recorded in place of the response.
 
-    Voters are contacted at their addresses in the log, and other nodes through a voter. A worker reports its own
-    address, so no credential may be sent there.
+    Voters are contacted at their addresses in the Raft log, and other nodes through a voter's relay. A worker's address
+    is self-reported, so the credential must not be sent to it.
     """
-    asked = {_named_as(url): (url, "") for url in client.addresses}
+    asked = {_directory_name(url): (url, "") for url in client.addresses}
     try:
-        cluster = await client.get("/status", deadline_s=ASK_S)
+        cluster = await client.get("/status", deadline_s=REQUEST_TIMEOUT_S)
         voters = {row["node_id"]: row["url"] for row in cluster["voters"] if row["url"]}
         client.trust(voters.values())
-        asked |= {_named_as(url): (url, "") for url in voters.values()}
-        peers = await client.get("/peers", deadline_s=ASK_S)
+        asked |= {_directory_name(url): (url, "") for url in voters.values()}
+        peers = await client.get("/peers", deadline_s=REQUEST_TIMEOUT_S)
         listed = peers["items"] if isinstance(peers, dict) else peers
         holder = voters.get(cluster["leader_id"]) or next(iter(voters.values()), client.addresses[0])
         others = [peer["node_id"] for peer in listed if peer["node_id"] not in voters and peer["state"] != "left"]
@@ -192,13 +192,13 @@ async def nodes(client: Client) -> dict[str, str]:
     return found
 
 
-def _named_as(url: str) -> str:
+def _directory_name(url: str) -> str:
     return re.sub(r"[^\w.-]+", "_", url.partition("://")[2])
 
 
 async def _fetch(client: Client, url: str, path: str) -> str:
     try:
-        body = (await client.request("GET", path, address=url, deadline_s=ASK_S)).body
+        body = (await client.request("GET", path, address=url, deadline_s=REQUEST_TIMEOUT_S)).body
     except ClientError as error:
         return f"{type(error).__name__}: {error}\n"
     return body if isinstance(body, str) else _json(body)

@@ -17,20 +17,21 @@ from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS
 from ringraft.cli.support.output import plural
 from ringraft.client import ApiError, Client, ClientError
 
-ASK_S = 3.0
+REQUEST_TIMEOUT_S = 3.0
 SKEW_MAX_S = 1.0
-"""Timestamps, schedules and ``not_before`` follow the leader's clock.
+"""The largest tolerated clock difference between nodes.
 
-Users notice a larger jump when the leader changes.
+Timestamps, schedules and ``not_before`` follow the leader's clock, so users notice a larger difference when the leader
+changes.
 """
 DIGEST_TRIES = 5
-"""Under load, the voters are rarely at the same index when they are asked."""
+"""Attempts to compare the voters' state digests. Under load, the voters are rarely at the same log index."""
 HEALTH_FIXES = {
-    "disk": "free some space in its data directory",
-    "loops": "read its log, then restart it",
-    "voter": "wait until it has caught up, or add it: ringraft node members add",
-    "leader": "see quorum", "quorum": "see quorum", "log": "read its log",
-    "cluster": "check --join and the network path to the voters", "process": "wait, or start it",
+    "disk": "free some space in the node's data directory",
+    "loops": "read the node's log, then restart the node",
+    "voter": "wait until the node has caught up, or add it with: ringraft node members add",
+    "leader": "see the quorum check", "quorum": "see the quorum check", "log": "read the node's log",
+    "cluster": "check --join and the network path to the voters", "process": "wait for the node, or start it",
     "machine": "fix the cause; the node then takes work again by itself",
 }  # fmt: skip
 """The suggested fix for each check of ``/health``."""
@@ -54,7 +55,7 @@ class Health:
 
     @classmethod
     def read(cls, url: str, body: Any, started_s: float) -> Health | None:
-        """Parse an answer that any server may have sent. Return None if it is not a node's."""
+        """Parse the body of a ``/health`` response. Return None if it did not come from a ringraft node."""
         if not isinstance(body, dict) or not isinstance(body.get("node_id"), str):
             return None
         checks = body.get("checks")
@@ -69,14 +70,14 @@ async def cluster_findings(client: Client) -> list[Finding]:
     asked = await asyncio.gather(*(_health(client, url) for url in client.addresses))
     found: list[Finding] = []
     try:
-        cluster = await client.get("/status", deadline_s=ASK_S)
-        peers = await client.get("/peers", deadline_s=ASK_S)
-        work = await client.get("/work/status", params={"consistency": "stale"}, deadline_s=ASK_S)
+        cluster = await client.get("/status", deadline_s=REQUEST_TIMEOUT_S)
+        peers = await client.get("/peers", deadline_s=REQUEST_TIMEOUT_S)
+        work = await client.get("/work/status", params={"consistency": "stale"}, deadline_s=REQUEST_TIMEOUT_S)
     except ClientError as error:
         found += _ports(asked)
         fix = "start a node, or pass --addr HOST:PORT of a running one"
         if isinstance(error, ApiError) and error.status in (401, 403):
-            fix = "pass a token that may read with --token-file FILE"
+            fix = "pass a token with read access: --token-file FILE"
             return [*found, fail("secrets", "cluster", str(error), fix)]
         return [*found, fail("quorum", "cluster", str(error), fix)]
     voters = [row["url"] for row in cluster["voters"] if row["url"] and row.get("alive", True)]
@@ -95,18 +96,18 @@ async def cluster_findings(client: Client) -> list[Finding]:
     found += _versions(answers)
     found += _clocks(answers)
     found += _health_checks(answers)
-    found += await _syncs(client, voters)
+    found += await _fsync_times(client, voters)
     found += [await _digests(client, voters)]
     found += [await _secrets(client)]
     found += _workers(listed, work)
-    found += _groups(cluster)
+    found += _cgroups(cluster)
     return found
 
 
 async def _health(client: Client, url: str) -> Health | tuple[str, str]:
     started_s = time.time()
     try:
-        answer = (await client.request("GET", "/health", address=url, deadline_s=ASK_S)).body
+        answer = (await client.request("GET", "/health", address=url, deadline_s=REQUEST_TIMEOUT_S)).body
     except ApiError as error:
         answer = error.body
     except (ClientError, ValueError) as error:
@@ -169,7 +170,7 @@ def _clocks(answers: Sequence[Health]) -> Iterator[Finding]:
             is_ok = False
             observed = f"its clock is {abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} the others"
             yield fail(
-                "clock", node_id, observed, "run NTP on it: systemctl enable --now chrony, then chronyc makestep"
+                "clock", node_id, observed, "run NTP on that node: systemctl enable --now chrony, then chronyc makestep"
             )
     if is_ok:
         yield ok("clock", "cluster", f"{len(offsets)} clocks agree within {SKEW_MAX_S:g} s")
@@ -183,21 +184,21 @@ def _offset_s(one: Health, at_s: float) -> tuple[float, float]:
 def _health_checks(answers: Sequence[Health]) -> Iterator[Finding]:
     for one in answers:
         for name, detail in one.failed:
-            yield fail(name, one.node_id, detail, HEALTH_FIXES.get(name, "read its log"))
+            yield fail(name, one.node_id, detail, HEALTH_FIXES.get(name, "read the node's log"))
 
 
-async def _syncs(client: Client, voters: Sequence[str]) -> list[Finding]:
+async def _fsync_times(client: Client, voters: Sequence[str]) -> list[Finding]:
     found = []
     for url in voters:
         try:
-            status = (await client.request("GET", "/raft/status", address=url, deadline_s=ASK_S)).body
+            status = (await client.request("GET", "/raft/status", address=url, deadline_s=REQUEST_TIMEOUT_S)).body
         except ClientError:
             continue  # The port check has already reported this node.
         p99_ms = status.get("sync_p99_ms")
         if p99_ms is None:
             continue
         observed = f"the 99th percentile of fsync is {p99_ms:.1f} ms"
-        fix = "run ringraft doctor on it to measure the disk; put node.data_dir on a local SSD without training data"
+        fix = "run ringraft doctor on that node; put node.data_dir on a local SSD, away from training data"
         make = fail if p99_ms > SYNC_FAIL_MS else warn
         found.append(
             make("disk speed", status["node_id"], observed, fix)
@@ -212,7 +213,7 @@ async def _digests(client: Client, voters: Sequence[str]) -> Finding:
     for _ in range(DIGEST_TRIES):
         try:
             answers = await asyncio.gather(
-                *(client.request("GET", "/raft/digest", address=url, deadline_s=ASK_S) for url in voters)
+                *(client.request("GET", "/raft/digest", address=url, deadline_s=REQUEST_TIMEOUT_S) for url in voters)
             )
         except ClientError as error:
             return warn("digest", "cluster", f"not compared: {error}", "fix the problems above and run this again")
@@ -220,26 +221,32 @@ async def _digests(client: Client, voters: Sequence[str]) -> Finding:
         for answer in answers:
             by_index.setdefault(answer.body["index"], set()).add(answer.body["sha256"])
         if any(len(digests) > 1 for digests in by_index.values()):
-            fix = "stop the voter that differs from the majority, save its directory for a bug report, start it empty"
-            return fail("digest", "cluster", f"voters differ at the same index: {by_index}", fix)
+            fix = (
+                "stop the voter that differs from the majority, save its data directory for a bug report, "
+                "and restart it with an empty one"
+            )
+            return fail("digest", "cluster", f"the voters' states differ at the same log index: {by_index}", fix)
         if len(by_index) == 1:
             return ok("digest", "cluster", f"the state is the same on {plural(len(voters), 'voter')}")
     return warn("digest", "cluster", "too many writes to compare the voters", "run this again under less load")
 
 
 async def _secrets(client: Client) -> Finding:
-    """Check whether the cluster answers without a credential. A client that can read that way can also write."""
+    """Check whether the cluster answers requests without a credential.
+
+    If it allows such reads, it also allows writes.
+    """
     refusal: str | None = None
     async with Client(client.addresses, tls=client.tls) as anonymous:
         try:
-            await anonymous.get("/status", deadline_s=ASK_S)
+            await anonymous.get("/status", deadline_s=REQUEST_TIMEOUT_S)
         except ClientError as error:
             refusal = str(error)
     return secrets_finding(refusal, client.addresses)
 
 
 def secrets_finding(refusal: str | None, urls: Sequence[str]) -> Finding:
-    """Judge the answer to an unauthenticated request. ``refusal`` is None if the request succeeded."""
+    """Return the finding for an unauthenticated request. ``refusal`` is its error, or None if the request succeeded."""
     beyond = [url for url in urls if not _is_loopback(url)]
     if refusal is not None:
         return ok("secrets", "cluster", f"a request without a credential is refused ({refusal})")
@@ -257,7 +264,7 @@ def _is_loopback(url: str) -> bool:
         return False
 
 
-def _groups(asked: Answer) -> Iterator[Finding]:
+def _cgroups(asked: Answer) -> Iterator[Finding]:
     """Check that items run in their own cgroups, if the node that answered is a worker."""
     if not asked.get("worker"):
         return

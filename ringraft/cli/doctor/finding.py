@@ -25,7 +25,7 @@ class Finding:
     fix: str = ""
 
     def view(self) -> dict[str, str]:
-        """The JSON form. Its keys ``saw`` and ``mend`` are public names."""
+        """Return the finding as JSON. ``observed`` and ``fix`` keep their released key names, ``saw`` and ``mend``."""
         return {
             "check": self.check,
             "subject": self.subject,
@@ -40,10 +40,10 @@ def ok(check: str, subject: str, observed: str) -> Finding:
 
 
 def warn(check: str, subject: str, observed: str, fix: str) -> Finding:
-    """Something that works now but needs attention."""
+    """Return a finding about something that works now but needs attention."""
     return Finding(check, subject, Level.WARN, observed, fix)
 
 
 def fail(check: str, subject: str, observed: str, fix: str) -> Finding:
-    """Something that is broken, or about to break."""
+    """Return a finding about something that is broken, or about to break."""
     return Finding(check, subject, Level.FAIL, observed, fix)

@@ -25,12 +25,15 @@ from ringraft.tls.contexts import WARN_DAYS, Contexts, Files, TlsFault
 SYNCS = 50
 SYNC_BYTES = 4096
 SYNC_WARN_MS, SYNC_FAIL_MS = 25.0, 100.0
-"""An fsync longer than a third of the shortest heartbeat delays writes. Above 100 ms it causes needless elections."""
+"""Thresholds for the fsync time.
+
+Above a third of the Raft heartbeat interval, fsync delays writes. Above 100 ms it causes needless elections.
+"""
 FREE_BYTES_MIN = 1 << 30
 FREE_PERCENT_MIN = 5.0
 FILES_SPARE = 1024
 """File descriptors needed besides connections: the log, the archive and the pipes of running items."""
-ASK_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
 
 
 def node_findings(settings: Settings, *, checks_port: bool) -> Iterator[Finding]:
@@ -137,7 +140,7 @@ def port_finding(settings: Settings) -> Finding:
                 return fail("ports", subject, f"cannot be bound: {fault.strerror}", "correct node.bind and node.port")
         else:
             if not settings.node.data_dir.exists():
-                return ok("ports", subject, "free; no node was started here")
+                return ok("ports", subject, "the port is free; no node was ever started here")
             return warn(
                 "ports",
                 subject,
@@ -161,7 +164,7 @@ def _listening_node(host: str, port: str, ca_file: Path | None) -> str | None:
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
         try:
-            answer = direct.open(url, timeout=ASK_S)
+            answer = direct.open(url, timeout=REQUEST_TIMEOUT_S)
         except urllib.error.HTTPError as refusal:
             answer = refusal  # An unhealthy node answers 503, but the body still has its id.
         with answer:

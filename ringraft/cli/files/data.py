@@ -137,10 +137,10 @@ async def pins(target: Target) -> int:
 
 
 @data.command()
-@click.option("--now", "is_now", is_flag=True, help="Carry out the plan now.")
+@click.option("--now", "is_now", is_flag=True, help="Start these copies and removals now.")
 @cluster_command
 async def plan(target: Target, is_now: bool) -> int:
-    """Show which files would be copied or removed, and why.
+    """Show which files replication would copy or remove.
 
     \b
     Examples:
@@ -156,7 +156,8 @@ async def plan(target: Target, is_now: bool) -> int:
     print_table(("ACTION", "!SHA-256", "SIZE#", "NODES"), rows, empty="nothing to copy or remove")
     echo_err(
         f"{found['copies_count']} copies ({size(found['copies_bytes'])}), {found['removals_count']} removals "
-        f"({size(found['removals_bytes'])}); {found['lacking']} files have too few copies, {found['waiting']} must wait"
+        f"({size(found['removals_bytes'])}); {found['lacking']} files have too few copies, "
+        f"{found['waiting']} of them cannot be copied now"
     )
     return ExitCode.OK
 

@@ -1,4 +1,4 @@
-"""``ringraft data put``, ``data get`` and ``work download``: files between this machine and the cluster."""
+"""``ringraft data put``, ``data get`` and ``work download``: transfers files to and from the cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringraft.cli.support.output import echo, echo_err, plural, print_json, tran
 
 @contextmanager
 def _local_files() -> Iterator[None]:
-    """Report an error of this machine's disk as one line."""
+    """Turn an OSError from a local file into a one-line error message."""
     try:
         yield
     except OSError as error:

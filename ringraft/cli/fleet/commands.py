@@ -38,7 +38,7 @@ HEALTH_S = 60.0
 CONNECT_TIMEOUT_S = 10.0
 CONCURRENCY = 10
 ROUNDS = 3
-"""How many rounds ``repair`` tries without ``--daemon``."""
+"""The most deployment rounds that ``fleet repair`` runs without ``--daemon``."""
 
 REMOTE_OPTIONS = frozenset({"--nodes", "--node", "--max-concurrent", "--concurrency", "--hosts"})
 """Options that select machines from the hosts file."""
@@ -129,7 +129,7 @@ SECURITY_AND_HEALTH = (
 
 
 def _ignored(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
-    """The callback of a legacy option that has no effect. It prints the reason."""
+    """Return the click callback of a legacy option that has no effect. The callback prints ``sentence``."""
 
     def explain(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
         if is_given:
@@ -148,7 +148,7 @@ def _refused(_context: click.Context, parameter: click.Parameter, is_given: Any)
 LEGACY = tuple(
     click.option(name, is_flag=True, hidden=True, expose_value=False, callback=callback)
     for name, callback in {
-        "--safe-mode": _ignored("--safe-mode has no effect: every update is safe"),
+        "--safe-mode": _ignored("--safe-mode has no effect: every update keeps the quorum"),
         "--no-safe-mode": _ignored("--no-safe-mode has no effect: voters are still restarted one at a time"),
         "--include-coordinators": _ignored("--include-coordinators has no effect: every node is included"),
         "--sync-config-atomic": _ignored("--sync-config-atomic has no effect: settings are always replaced atomically"),
@@ -156,14 +156,14 @@ LEGACY = tuple(
         "--distribute-ssh-key": _refused,
     }.items()
 )
-"""Options of the legacy ``update_all_nodes.py``."""
+"""Hidden options that are accepted for compatibility with the earlier orchestrator's ``update_all_nodes.py``."""
 
 
 class _Fleet(click.Group):
     def resolve_command(
         self, context: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Run ``status`` for ``local`` with an option that selects other machines, as the legacy script did."""
+        """Treat ``fleet local`` as ``fleet status`` when an option selects other machines, as the legacy script did."""
         if args[0] == "local" and any(word.partition("=")[0] in REMOTE_OPTIONS for word in args):
             args = ["status", *args[1:]]
         return super().resolve_command(context, args)
@@ -281,7 +281,7 @@ async def deploy_command(
                 if await running_scheme(pool, shared.cluster.voters) is not None:
                     raise CommandFailed(
                         ExitCode.ERROR,
-                        "voters are running, and --restore is only for when all are lost; nothing was done",
+                        "voters are running, and --restore applies only when all voters are lost; nothing was done",
                     )
                 restored = await restore_cluster(pool, plan, backup)
                 if not all(result.is_ok for result in restored):
@@ -480,8 +480,8 @@ async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, healt
 @fleet.command()
 @click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR", help="Install directory.")
 @click.option("--worker", "is_worker", is_flag=True, help="Print the unit of a worker instead of a voter.")
-@click.option("--no-secret", is_flag=True, help="Omit the credential.")
-@click.option("--insecure-transport", is_flag=True, help="Omit the certificate.")
+@click.option("--no-secret", is_flag=True, help="Leave the credential out of the unit.")
+@click.option("--insecure-transport", is_flag=True, help="Leave the TLS certificate out of the unit.")
 def unit(prefix: str, is_worker: bool, no_secret: bool, insecure_transport: bool) -> int:
     """Print the systemd unit that deploy installs.
 
@@ -520,14 +520,17 @@ def read_pace(given: dict[str, Any]) -> UpdateOptions:
 
 
 def certificates(directory: Path, insecure_transport: bool) -> Certificates | None:
-    """The source of the machines' certificates, or None without TLS."""
+    """Return the issuer of the machines' TLS certificates, or None with ``--insecure-transport``."""
     from ringraft.fleet.certificates import Certificates
 
     return None if insecure_transport else Certificates(directory)
 
 
 def read_secret(path: Path | None) -> str | None:
-    """Read the cluster secret for the hosts. Comments are dropped, because an older release reads them as secrets."""
+    """Read the cluster secret that is sent to the machines.
+
+    Comment lines are dropped, because an older release would read them as secrets.
+    """
     from ringraft.settings.secret import cluster_secret
 
     if path is None:

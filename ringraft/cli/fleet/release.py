@@ -36,7 +36,7 @@ RELEASE = (
     click.option("--release", type=click.Path(path_type=Path), metavar="FILE",
                  help="A release from ringraft fleet build, with its signature beside it."),
     click.option("--release-key", type=click.Path(path_type=Path), metavar="FILE",
-                 help="The release's public key. Machines store it and then accept only its releases."),
+                 help="The signer's public key. Machines store it, and then accept only releases that it verifies."),
 )  # fmt: skip
 
 
@@ -57,10 +57,10 @@ def key(path: Path) -> int:
     public = path.with_name(path.name + ".pub")
     if path.exists() or public.exists():
         raise CommandFailed(ExitCode.USAGE, f"{path} or {public} already exists and was not changed")
-    made, shown = make_key()
+    made, public_key = make_key()
     try:
         write(path, made, is_secret=True)
-        write(public, shown, is_secret=False)
+        write(public, public_key, is_secret=False)
     except OSError as fault:
         raise CommandFailed(ExitCode.ERROR, f"{fault.filename} cannot be written: {fault.strerror}") from None
     echo_err(f"wrote {path} (keep it private) and {public} (give it to those who deploy)")

@@ -66,7 +66,10 @@ def survey_row(result: Result) -> tuple[str, ...]:
 
 
 def nat(facts: Mapping[str, Any]) -> str:
-    """Whether the machine's own address differs from the one it was reached at; ``-`` if that is unknown."""
+    """Return the NAT column: ``yes`` if the machine's own address differs from the one that SSH connected to.
+
+    The result is ``-`` if either address is unknown.
+    """
     if facts.get("address") is None or facts.get("reached_at") is None:
         return "-"
     return "no" if facts["address"] == facts["reached_at"] else "yes"

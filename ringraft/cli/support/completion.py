@@ -14,14 +14,14 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client import ClientError
 
 DEADLINE_S = 1.0
-"""The user is waiting at the prompt, so a slow cluster gives no completions."""
+"""The timeout of a completion request. The user is waiting at the prompt, so a slow cluster gives no completions."""
 SHELLS = ("bash", "zsh", "fish")
 
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 
 
 def from_cluster(path: str, names: Callable[[Any], Iterable[str]]) -> Complete:
-    """Complete from ``names(answer)`` of ``GET path``. Any failure gives no completions."""
+    """Return a shell completion callback that offers ``names(response)`` of ``GET path``, or nothing on any error."""
 
     async def ask(command: click.Context) -> Any:
         async with target_of(command, timeout_s=DEADLINE_S).client() as client:

@@ -126,7 +126,7 @@ def _is_on_command_line(command: click.Context, name: str) -> bool:
 
 def _credential(token_file: Path | None, token: str | None) -> str | None:
     if token_file is not None:
-        # During a rotation the file has two secrets, and the first is sent.
+        # During a secret rotation the file has two secrets. The first one is sent.
         return credentials_in("--token-file", token_file)[0]
     try:
         return parse_value(token)[0] if token else None

@@ -18,7 +18,7 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 @dataclass(frozen=True, slots=True)
 class NamedCluster:
-    """The saved values of ``--addr``, ``--token-file`` and ``--ca-file``."""
+    """One saved context: the values of ``--addr``, ``--token-file`` and ``--ca-file``."""
 
     addr: str
     token_file: str | None = None
@@ -33,7 +33,7 @@ class Contexts:
     current: str | None = None
 
     def named(self, name: str) -> NamedCluster:
-        """Raises CommandFailed for an unknown name."""
+        """Return the context with this name. Raises CommandFailed if there is none."""
         if name not in self.clusters:
             known = ", ".join(self.clusters) or "none yet"
             raise CommandFailed(ExitCode.USAGE, f"no context named {name} (known: {known}); see ringraft context add")
@@ -41,12 +41,12 @@ class Contexts:
 
 
 def path() -> Path:
-    """``~/.config/ringraft/contexts.yaml``."""
+    """Return the path of the contexts file, usually ``~/.config/ringraft/contexts.yaml``."""
     return Path(click.get_app_dir("ringraft")) / "contexts.yaml"
 
 
 def read() -> Contexts:
-    """Read the file; a missing file has no contexts. Raises CommandFailed if it is invalid."""
+    """Read the contexts file. A missing file means no contexts. Raises CommandFailed if the file is invalid."""
     from ringraft.settings.strict_yaml import parse_yaml
 
     try:
@@ -67,7 +67,7 @@ def _unreadable(why: str) -> CommandFailed:
 
 
 def write(contexts: Contexts) -> None:
-    """Replace the file atomically, with mode 0600."""
+    """Replace the contexts file atomically, with mode 0600."""
     import yaml
 
     given: dict[str, Any] = {
@@ -79,7 +79,7 @@ def write(contexts: Contexts) -> None:
     }
     file = path()
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    following = file.with_suffix(f".{os.getpid()}")
-    with os.fdopen(os.open(following, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as text:
+    temporary = file.with_suffix(f".{os.getpid()}")
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as text:
         yaml.safe_dump(given, text, sort_keys=False)
-    following.replace(file)
+    temporary.replace(file)

@@ -9,12 +9,12 @@ from ringraft.client import ApiError, ClientError, TransferError
 
 
 class ExitCode(IntEnum):
-    """Scripts rely on these values."""
+    """The exit codes of all commands. Users' scripts rely on these values."""
 
     OK = 0
     ERROR = 1
     USAGE = 2
-    """Also used for an invalid setting, and for a port or data directory that is in use."""
+    """Wrong usage, an invalid setting, or a port or data directory that is in use."""
     WORK_FAILED = 3
     """An awaited work item failed or was cancelled."""
     NOT_FOUND = 4

@@ -10,7 +10,7 @@ import click
 
 
 class SectionedGroup(click.Group):
-    """Lists its commands under headings. A command that no section names goes at the end of the first section."""
+    """A command group whose help lists the commands under headings. Unlisted commands go into the first section."""
 
     def __init__(self, *args: Any, sections: Mapping[str, Sequence[str]], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -35,11 +35,11 @@ RESULT_CHARS_MAX = 200
 PAGE_MAX = 1000
 """The largest page that the API returns."""
 MATCHES_SHOWN = 5
-"""How many matches of an ambiguous id prefix the error lists."""
+"""The most ids that the error for an ambiguous id prefix lists."""
 LONG_POLL_S = 20.0
 """How long a node may hold a request that waits for an item to finish."""
 POLL_S = 0.5
-"""The polling interval for changes other than finishing."""
+"""The polling interval of ``work watch``. A long poll returns only when an item finishes."""
 EXPLAIN_AFTER_S = 10.0
 """How long a command waits for an item before it says why the item has not started."""
 
@@ -132,7 +132,10 @@ async def within(seconds: float | None) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def explaining_delay(client: Reader, work_ids: Sequence[str]) -> AsyncIterator[None]:
-    """If the block lasts and the first item is still queued, say why, once. A wait would otherwise look like a hang."""
+    """Print why the first item has not started, if the block takes longer than ``EXPLAIN_AFTER_S``.
+
+    Without this message, a long wait would look like a hang.
+    """
     import asyncio
 
     async def explain() -> None:
@@ -165,7 +168,10 @@ def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> Non
 
 
 def print_outcomes(found: list[Item], *, as_json: bool, quiet: bool = False) -> None:
-    """Print final items with their results. One item gets its result or whole error, several get a column."""
+    """Print finished items with their results.
+
+    A single item is followed by its result or its full error. Several items get a RESULT column.
+    """
     if as_json or quiet or not output_options().has_headings:
         print_items(found, as_json=as_json, quiet=quiet)
     elif len(found) == 1:
@@ -193,9 +199,10 @@ def _row(item: Item) -> tuple[Any, ...]:
 
 
 def attempts(item: Item) -> str:
-    """The attempts made so far, the running one included, and their maximum: ``1/3``.
+    """Format the item's attempts as started/maximum, such as ``1/3``.
 
-    The API's ``attempt`` counts only those that failed or expired.
+    The count includes a running or completed attempt. The API's ``attempt`` field counts only those that failed or
+    expired.
     """
     made = item["attempt"] + bool(item.get("lease"))
     if item["state"] in FINAL and item.get("history") and item["history"][-1]["outcome"] in ("completed", "cancelled"):
@@ -219,7 +226,7 @@ def artifact_names(item: Item) -> str:
 
 
 def exit_code_of(found: Iterable[Item]) -> ExitCode:
-    """0 if all items are COMPLETED, else 3."""
+    """Return exit code 0 if all items are COMPLETED, else 3."""
     return ExitCode.OK if all(item["state"] == "COMPLETED" for item in found) else ExitCode.WORK_FAILED
 
 

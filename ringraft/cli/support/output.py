@@ -171,7 +171,7 @@ def print_fields(fields: Iterable[tuple[str, Any]], *, whole: bool = False) -> N
 
 
 def as_text(value: Any) -> str:
-    """A string as it is, and any other value as JSON."""
+    """Return a string unchanged, and any other value as JSON."""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
@@ -199,7 +199,7 @@ def format_duration(seconds: float | None) -> str | None:
 
 
 def plural(number: int, noun: str) -> str:
-    """``1 voter``, ``3 voters``."""
+    """Format a count with its noun: ``1 voter``, ``3 voters``."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
@@ -226,7 +226,7 @@ def transfer_bar(description: str) -> Iterator[Callable[[int, int], None]]:
 
 @contextmanager
 def count_bar(description: str) -> Iterator[Callable[[int, int], None]]:
-    """Like ``transfer_bar``, for a number of items."""
+    """Show one progress bar that counts items, and yield its ``progress(done, total)`` callback."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())

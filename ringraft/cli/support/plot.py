@@ -12,7 +12,7 @@ WIDTH: Final = 720
 HEIGHT: Final = 260
 LEFT, RIGHT, TOP, BOTTOM = 64, 16, 34, 40
 TICKS: Final = 6
-"""The maximum number of steps on an axis. An axis has at least a third as many."""
+"""The maximum number of intervals between the ticks of an axis. An axis has at least a third as many."""
 
 Range = tuple[float, float]
 """The lowest and the highest value of an axis."""
@@ -68,7 +68,7 @@ class Axes:
 
 
 def chart(title: str, x_name: str, y_name: str, points: Sequence[Point]) -> str:
-    """One line through ``points``, with their error bars."""
+    """Render an SVG line chart of ``points``, with their error bars."""
     if not points:
         return f"<figure><figcaption>{escape(title)}: nothing to show</figcaption></figure>"
     bounds = [bound for point in points for bound in (point.low, point.high)]
@@ -90,7 +90,10 @@ def chart(title: str, x_name: str, y_name: str, points: Sequence[Point]) -> str:
 
 
 def page(title: str, facts: Sequence[tuple[str, str]], charts: Sequence[str], style: str = "") -> str:
-    """A whole HTML page; titles and facts are escaped, ``charts`` are HTML and ``style`` is further CSS."""
+    """Render a complete HTML page.
+
+    ``title`` and ``facts`` are escaped, ``charts`` are HTML, and ``style`` is extra CSS.
+    """
     rows = "".join(f"<tr><th>{escape(name)}</th><td>{escape(value)}</td></tr>" for name, value in facts)
     return (
         f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(title)}</title>'
@@ -127,7 +130,7 @@ def _range(values: Sequence[float]) -> Range:
 
 
 def _ticks(low: float, high: float, step_min: float = 0.0) -> list[float]:
-    """Round values between ``low`` and ``high``: multiples of 1, 2 or 5 and a power of ten."""
+    """Return the tick values between ``low`` and ``high``. The step is 1, 2 or 5 times a power of ten."""
     power = 10.0 ** math.floor(math.log10((high - low) / TICKS))
     step = next(power * size for size in (1, 2, 5, 10) if power * size * TICKS >= (high - low) * (1 - 1e-9))
     step = max(step, step_min)

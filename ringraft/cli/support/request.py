@@ -36,14 +36,15 @@ COMPLETERS = {"node_id": completion.node_ids, "work_id": completion.work_ids}
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Describes the table of the objects in ``member`` of an answer, or of the answer itself if ``member`` is empty.
+    """Describes how to print a list in a JSON response as a table.
 
-    If the objects are the values of a mapping, each gets its name as the field ``key``.
+    ``member`` is the response's field that holds the list, or empty if the response itself is the list. If the field
+    holds a mapping, each value becomes a row and its name becomes the field ``key``.
     """
 
     member: str
     columns: Mapping[str, Cell]
-    """Maps a column, written as in ``tables``, to a field name or a function of the row."""
+    """Maps each column heading, with the markers of ``tables.py``, to a field name or a function of the row."""
 
     def of(self, answer: Answer) -> Table:
         found = answer.get(self.member, ()) if self.member else answer
@@ -116,7 +117,7 @@ def _command(name: str, path: str, doc: str, run: Callable[..., Any], options: t
 
 
 def show(answer: Answer, *rows: Rows, as_json: bool) -> None:
-    """Print an answer as a document, or as fields followed by tables."""
+    """Print a response as JSON or YAML, or else as name-value lines followed by tables."""
     if as_json:
         print_json(answer)
         return

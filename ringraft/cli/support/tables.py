@@ -45,7 +45,7 @@ EMPTY = "-"
 TEXT_WIDTH_MIN = 20
 """Free text is shortened to this width before a column is hidden."""
 EXIT_PREFIX = re.compile(r"^(?:.{0,60}? failed with )?exit code \d+: ")
-"""The start of a failed program's error. A shortened cell drops it, to leave room for the cause."""
+"""Matches the "exit code N: " prefix of a failed program's error. A shortened cell drops it to show the cause."""
 STATE_COLOURS = {
     **dict.fromkeys(("COMPLETED", "alive", "ok", "leader"), "green"),
     **dict.fromkeys(("RUNNING", "ASSIGNED", "ACTIVE"), "cyan"),
@@ -75,7 +75,7 @@ class _Column:
 
 
 class Table:
-    """A rich renderable. ``None`` is shown as ``-``, and a boolean as ``yes`` or ``no``."""
+    """A table that the rich library can print. ``None`` is shown as ``-``, and a boolean as ``yes`` or ``no``."""
 
     def __init__(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
         options = output_options()
@@ -171,7 +171,7 @@ def _pad(text: str, column: _Column, width: int) -> str:
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, empty: str | None = None) -> None:
-    """Print a table on stdout. On a terminal, the sentence ``empty`` replaces a table without rows."""
+    """Print a table on stdout. If there are no rows, a terminal gets the message ``empty`` instead."""
     table = Table(columns, rows)
     if not table and empty is not None and is_terminal():
         echo_err(empty)

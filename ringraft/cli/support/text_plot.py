@@ -40,6 +40,9 @@ def text_plot(points: Sequence[tuple[float, float]], x_name: str, columns: int) 
 
 
 def _scaled(values: Sequence[float], count: int) -> list[int]:
-    """Each value's place among ``count`` dots. The values are halved so that their range cannot overflow."""
+    """Scale the values to dot positions from 0 to ``count - 1``.
+
+    They are halved first, so their range cannot overflow.
+    """
     low, high = min(values) / 2, max(values) / 2
     return [round((value / 2 - low) / (high - low) * (count - 1)) if high > low else count // 2 for value in values]

@@ -57,7 +57,7 @@ async def _refresh(refresh: Callable[[], Awaitable[int | None]]) -> None:
 
 
 class _Frame(io.StringIO):
-    """Collects the output of one refresh. It claims to be a terminal, because that is where the output goes."""
+    """Buffers the output of one refresh. ``isatty`` is true, because the buffer is then written to a terminal."""
 
     def isatty(self) -> bool:
         return True

@@ -1,4 +1,4 @@
-"""``ringraft elo``: ratings, the results behind them, and results of games played elsewhere."""
+"""``ringraft elo``: shows ratings and game results, and records games that were played outside the cluster."""
 
 from __future__ import annotations
 
@@ -111,11 +111,11 @@ def _score(row: dict[str, Any]) -> str:
 @click.option("--wins", type=click.IntRange(0), default=None, help="Wins of the first of two agents.")
 @click.option("--draws", type=click.IntRange(0), default=None, help="Draws between two agents.")
 @click.option("--losses", type=click.IntRange(0), default=None, help="Losses of the first of two agents.")
-@click.option("--points", default=None, metavar="P,P,…", help="Record one game instead, with the points of each seat.")
+@click.option("--points", default=None, metavar="P,P,…", help="Record one game instead, with each player's points.")
 @click.option(
-    "--simulations", type=click.IntRange(1), default=None, help="Search simulations of models given without @."
+    "--simulations", type=click.IntRange(1), default=None, help="Simulations per move of models that have no @N."
 )
-@click.option("--id", "result_id", default=None, help="An id that makes repeating the command harmless.")
+@click.option("--id", "result_id", default=None, help="Idempotency key: a result with this id is recorded only once.")
 @cluster_command
 async def result(
     target: Target,
@@ -142,7 +142,9 @@ async def result(
     elif len(agents) == 2:
         body |= {"candidate": agents[0], "opponent": agents[1]}
     else:
-        raise CommandFailed(ExitCode.USAGE, f"{len(agents)} agents need --points, one number for each")
+        raise CommandFailed(
+            ExitCode.USAGE, f"a result of {len(agents)} agents needs --points, with a number for each agent"
+        )
     optional = {"simulations": simulations, "result_id": result_id}
     body |= given | {name: value for name, value in optional.items() if value is not None}
     async with target.client() as client:

@@ -1,4 +1,4 @@
-"""``ringraft game init | check``, which need no cluster. ``game_registry`` has the group's other commands."""
+"""``ringraft game init | check``, which need no cluster. The other ``game`` commands are in ``game_registry.py``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ringraft.cli.training import game_registry
 TEMPLATE_FILES = ("game.yaml", "nim.py")
 CHECK_GAMES = 4
 CHECK_GAMES_MAX = 1_000_000_000
-"""These repeat constants of ``ringraft.games``, which is too slow to import for ``--help``."""
+"""The default and maximum of ``--games``. They are copied from ``ringraft.games``, which is too slow for ``--help``."""
 
 
 @click.group(commands=game_registry.COMMANDS)
@@ -50,7 +50,7 @@ def game() -> None:
 def init(directory: Path, name: str, as_json: bool) -> int:
     """Create a small working game to start from.
 
-    The game is Nim, in plain Python, with every stage.
+    The game is Nim, in plain Python, with programs for self-play, training, matches and tuning.
 
     \b
     Examples:
@@ -84,7 +84,7 @@ def init(directory: Path, name: str, as_json: bool) -> int:
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
 @click.option("--games", "num_games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES,
-              show_default=True, help="The {num_games} of each stage.")  # fmt: skip
+              show_default=True, help="Games to play in each stage; fills {num_games}.")  # fmt: skip
 @click.option(
     "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
 )
@@ -133,7 +133,7 @@ def _params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
     try:
         known = manifest.load(directory).params
     except manifest.ManifestError:
-        return {}  # The check reports it.
+        return {}  # The check itself reports the invalid game.yaml.
     params = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")

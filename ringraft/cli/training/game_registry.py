@@ -20,7 +20,10 @@ if TYPE_CHECKING:
     from ringraft.games import manifest
 
 REGISTER_S: Final = 120.0
-"""How long the leader may take to fetch and copy a large bundle."""
+"""The timeout of registering a game.
+
+The leader must first fetch and replicate the game's archive, which may be large.
+"""
 PAGE: Final = 1000
 GAMES: Final = Rows(
     "items",
@@ -52,14 +55,14 @@ async def add(target: Target, directory: Path) -> int:
     from ringraft.base import approval
     from ringraft.client import Queue
     from ringraft.client.dev_cluster import approval_directory
-    from ringraft.client.runs import check_may_ship_code
+    from ringraft.client.runs import check_may_upload_code
 
     require_path(directory, kind="directory")
     with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
         archive = Path(scratch) / "bundle.tar"
         game, bundle = await asyncio.to_thread(_pack, directory, archive)
         async with target.client() as client:
-            await check_may_ship_code(client, "adding a game")
+            await check_may_upload_code(client, "adding a game")
             approved = await asyncio.to_thread(approval_directory, target.addresses)
             if approved is not None:
                 approval.approve(approved, bundle.sha256)

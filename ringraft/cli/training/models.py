@@ -77,8 +77,9 @@ async def promote(target: Target, config: str, sha256: str) -> int:
 async def priorities(target: Target, values: tuple[str, ...]) -> int:
     """Show how self-play is divided between game configs.
 
-    Each config's weight is the result of the points of several factors. Arguments first set a config's curriculum
-    value, from 0 to 1.
+    A config's weight is computed from four factors: its curriculum value, how fast its rating rises, the age of its
+    newest games, and the available GPUs. An argument first sets a config's curriculum value: your own priority for that
+    config, from 0 to 1.
 
     \b
     Examples:

@@ -27,31 +27,34 @@ if TYPE_CHECKING:
 
 POLL_S = 1.0
 OUTAGE_S = 120.0
-"""How long ``--wait`` continues while no node answers. The plan itself survives elections and restarts."""
+"""How long ``--wait`` keeps retrying while no node answers. The plan itself survives elections and restarts."""
 CANCEL_ROUNDS_MAX = 5
-"""A step may complete while it is being cancelled. The next round then cancels its successor."""
+"""Attempts to cancel a plan.
+
+A step may complete while it is being cancelled, and the next attempt cancels its successor.
+"""
 ENDED = ("done", "failed", "cancelled")
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
-"""Maps a report to the progress made, the total, and the current activity."""
+"""Maps a plan's status to the values of its progress bar: the amount done, the total, and the current activity."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of plan, and how its commands present it."""
+    """Describes one kind of plan (gauntlet, tournament, CMA-ES run or training loop) for its generated commands."""
 
     name: str
     noun: str
     summary: str
     options: str
-    """Describes the main KEY=VALUE arguments of ``start``."""
+    """The help text for the main KEY=VALUE arguments of the ``start`` command."""
     example: str
     advance: Advance
     columns: Mapping[str, Cell]
-    """The columns that ``list`` has for this kind only."""
+    """The extra columns of the ``list`` command for this kind of plan."""
     rows: tuple[Rows, ...] = ()
-    """The tables of ``status``."""
+    """The tables that the ``status`` command prints."""
 
 
 def _group(kind: Kind) -> click.Group:
@@ -136,7 +139,8 @@ async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
         for _ in range(CANCEL_ROUNDS_MAX):
             if report["state"] in ENDED:
                 break
-            # The items of a step are in the step's group. The first step may be in the group of what started the plan.
+            # A step's items share the step's group. The first step is cancelled by id instead, because its group may be
+            # that of the item that started the plan.
             if "next" in report:
                 step = await client.get(f"/work/item/{report['next']}", params={"consistency": "linearizable"})
                 count += await _cancel_items(client, {"group": step["group"]})
@@ -205,7 +209,7 @@ async def _status(client: Client, name: str, plan_id: str) -> Report:
 
 
 LOOP_STEPS = {"train": "self-play", "judge": "training", "promote": "evaluation"}
-"""A loop's report names its next step. This maps that step to the activity that precedes it."""
+"""The activity to display for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 
 
 def _loop_advance(report: Report) -> tuple[int, int | None, str]:

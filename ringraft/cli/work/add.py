@@ -1,4 +1,4 @@
-"""``ringraft work add``."""
+"""``ringraft work add``: adds one item, several identical items, or one item per row of a file."""
 
 from __future__ import annotations
 
@@ -90,17 +90,17 @@ async def _add(client: Client, item: dict[str, Any], count: int) -> list[dict[st
 
 async def _add_locally(target: Target, client: Client, item: dict[str, Any]) -> int:
     answer = await client.request("POST", "/work/add", json=item, params={"local": "1"}, key=client.new_key())
-    kept = answer.body
+    body = answer.body
     if answer.status != BUFFERED_STATUS:
-        _print_added(target, [kept])
+        _print_added(target, [body])
     elif target.as_json:
-        print_json(kept)
+        print_json(body)
     else:
         echo_err(
-            f"no quorum: {kept['node_id']} has buffered the item and will try to submit it until {kept['hand_in_by']}; "
+            f"no quorum: {body['node_id']} has buffered the item and will try to submit it until {body['hand_in_by']}; "
             "see ringraft work local"
         )
-        print(kept["key"])
+        print(body["key"])
     return ExitCode.OK
 
 

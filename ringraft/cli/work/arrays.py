@@ -1,4 +1,4 @@
-"""Arrays in ``work list``: one row with counts in place of their items."""
+"""Prints job arrays in ``work list``: each array is one row with the counts of its items by state."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from ringraft.client import ApiError
 
 COLUMNS = ("GROUP", "TYPE", "!ITEMS#", "PENDING#", "RUNNING#", "COMPLETED#", "!FAILED#", "CANCELLED#", "?AGE#")
 COUNTED = (("PENDING", "BLOCKED"), ("ASSIGNED", "RUNNING"), ("COMPLETED",), ("FAILED",), ("CANCELLED",))
-"""The states behind each column of counts."""
+"""The item states that each count column adds up."""
 
 
 async def newest(client: items.Reader, limit: int) -> list[dict[str, Any]]:
-    """The newest arrays, oldest first. A cluster of the previous release lists none."""
+    """Return the newest job arrays, oldest first.
+
+    A cluster of the previous release has no such route, and gives none.
+    """
     try:
         return [group async for group in items.paginate(client, {"arrays": "true"}, limit, "/work/groups")][::-1]
     except ApiError as error:

@@ -1,4 +1,4 @@
-"""``ringraft campaign``: targets from which the cluster generates items as workers ask for work."""
+"""``ringraft campaign``: manages campaigns, which create items on demand until they reach a target."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ def campaign() -> None:
 @click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
 @click.option("--target", type=click.IntRange(1), help="Total units of work. Default: no limit.")
 @click.option("--unit", help="The config field with an item's amount of work. Default: num_games.")
-@click.option("--item-units", type=click.IntRange(1), help="Units per item. Default: ten minutes of the node's work.")
+@click.option("--item-units", type=click.IntRange(1), help="Units per item. Default: as many as take ten minutes.")
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @click.option(
     "--share", type=click.IntRange(1, 1000), help="Weight among campaigns of the same game config. Default: 10."
 )
-@click.option("--max-attempts", type=click.IntRange(1), help="Attempts per item before it is replaced.")
+@click.option("--max-attempts", type=click.IntRange(1), help="Attempts before an item fails and is replaced.")
 @click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds.")
 @with_requirements
 @click.option("--until-elo", type=int, help="Stop when an agent of this game config has this rating.")
-@click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test between these Elo bounds is decided.")
+@click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test (SPRT) with these Elo bounds ends.")
 @click.option("--min-games", type=click.IntRange(1), help="Training: new games required before each run.")
 @click.option("--cooldown-s", type=click.FloatRange(0), help="Training: minimum seconds between runs.")
 @click.option("--window", type=click.IntRange(1, 256), help="Training: use the files of this many self-play items.")
@@ -161,7 +161,7 @@ async def show(target: Target, campaign_id: str) -> int:
     if found["why"]:
         echo_err(found["why"])
     if _is_held(found):
-        echo_err("held: enough other work is queued, so campaigns only supply nodes that would be idle")
+        echo_err("held: enough other work is queued, so campaigns create items only for idle nodes")
     rule = found["training"]
     if rule is not None:
         echo_err(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")

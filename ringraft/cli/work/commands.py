@@ -36,7 +36,7 @@ from ringraft.cli.work.add import add
 from ringraft.cli.work.output import logs, metrics
 
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
-"""Reasons from ``/work/why`` that only mean that the item is waiting for its turn."""
+"""The reason codes of ``/work/why`` which mean that nothing blocks the item: it only waits for a free worker."""
 
 
 SECTIONS = {
@@ -90,9 +90,9 @@ add_alias(work, policy.unquarantine, "lift")
 @cluster_command
 @watchable
 async def local_adds(target: Target) -> int:
-    """List the adds that a node buffered without a quorum.
+    """List the items that a node buffered without a quorum.
 
-    These come from "work add --local". The list includes those that the cluster later refused.
+    These come from "work add --local". The list includes the items that the cluster later refused.
 
     \b
     Examples:
@@ -108,7 +108,7 @@ async def local_adds(target: Target) -> int:
         (one["key"], one["state"], one["count"], ago(one["taken_at"]), one["hand_in_by"], one["detail"])
         for one in found
     )
-    print_table(columns, rows, empty="no buffered adds")
+    print_table(columns, rows, empty="this node has buffered no items")
     return ExitCode.OK
 
 
@@ -262,13 +262,13 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
     from ringraft.client.batches import SINGLE_READS_MAX, wait_all
 
     async with target.client() as client, items.within(wait_s):
-        named = await _named(client, work_ids, group)
-        async with items.explaining_delay(client, named):
-            if group is not None and len(named) > SINGLE_READS_MAX:
+        full_ids = await _resolve_ids(client, work_ids, group)
+        async with items.explaining_delay(client, full_ids):
+            if group is not None and len(full_ids) > SINGLE_READS_MAX:
                 with count_bar("finished") as progress:
-                    found = await wait_all(client, group, named, progress)
+                    found = await wait_all(client, group, full_ids, progress)
             else:
-                found = [await items.wait_final(client, work_id) for work_id in named]
+                found = [await items.wait_final(client, work_id) for work_id in full_ids]
     items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
     return items.exit_code_of(found)
 
@@ -289,7 +289,7 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
     """
     async with target.client() as client, items.within(wait_s):
         found: dict[str, dict[str, Any]] = {}
-        async for item in items.changes(client, await _named(client, work_ids, group)):
+        async for item in items.changes(client, await _resolve_ids(client, work_ids, group)):
             found[item["work_id"]] = item
             if target.as_json:
                 print(json.dumps(item, ensure_ascii=False), flush=True)
@@ -309,7 +309,7 @@ def _progress(item: dict[str, Any]) -> Iterator[str]:
         yield item["error"].splitlines()[0]
 
 
-async def _named(client: items.Reader, work_ids: tuple[str, ...], group: str | None) -> list[str]:
+async def _resolve_ids(client: items.Reader, work_ids: tuple[str, ...], group: str | None) -> list[str]:
     if bool(work_ids) == bool(group):
         raise click.UsageError("give either work ids or --group")
     if group is None:

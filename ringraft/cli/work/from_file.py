@@ -1,4 +1,4 @@
-"""``work add --from``: one item for each row of a table."""
+"""``work add --from``: adds one item for each row of a CSV or JSON Lines file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COMMAS = click.option(
 )
 ITEM_FIELDS = frozenset({*FIELDS, "work_type", "config", "gang"})
 TEXT_FIELDS = frozenset({"work_id", "work_type", "group", "unique_key", "target_node"})
-"""A cell of these stays text, even when it reads as a number."""
+"""Item fields whose CSV cells stay text, even when they look like numbers."""
 LIST_FIELDS = frozenset({"depends_on", "excluded_nodes"})
 FAULTS_SHOWN = 10
 ITEM_POINTER = re.compile(r"/items/(\d+)/?(.*)")
@@ -40,7 +40,10 @@ def read(source: str, commas: Commas | None) -> Rows:
 
 
 async def add(client: Client, source: str, commas: Commas | None, defaults: dict[str, Any]) -> list[dict[str, Any]]:
-    """Add the items and return the cluster's answers. A refusal names the lines, and says which rows were added."""
+    """Add an item for each row and return the cluster's responses.
+
+    On an error, the message names the invalid lines and says which rows were already added.
+    """
     from ringraft.client.batches import add_items
 
     table = read(source, commas)
@@ -65,7 +68,7 @@ async def add(client: Client, source: str, commas: Commas | None, defaults: dict
 
 
 def _typed(row: dict[str, str]) -> dict[str, Any]:
-    """Decode the cells of a CSV row like KEY=VALUE. An empty cell is left out."""
+    """Decode the cells of a CSV row as JSON where possible, like KEY=VALUE arguments. Empty cells are left out."""
     typed: dict[str, Any] = {}
     for column, cell in row.items():
         name = column.lower() if column.lower() in ITEM_FIELDS else column
@@ -79,7 +82,10 @@ def _typed(row: dict[str, str]) -> dict[str, Any]:
 
 
 def _decoded(cell: str) -> Any:
-    """Spreadsheets write TRUE and FALSE. NaN, and a hash that reads as a huge number, stay text."""
+    """Decode one cell as JSON, or return it as text.
+
+    A spreadsheet's TRUE and FALSE become booleans. NaN, and a hash that looks like a huge number, stay text.
+    """
     try:
         value = json.loads(cell.lower() if cell.strip().lower() in ("true", "false") else cell, parse_constant=str)
     except (ValueError, RecursionError):
@@ -102,7 +108,7 @@ def _item(row: dict[str, Any], defaults: dict[str, Any], where: str) -> dict[str
 
 
 def _refusal(error: ClientError, table: Rows, added: int) -> str:
-    """The error with line numbers in place of positions in the batch."""
+    """Format a failed batch add, with the file's line numbers in place of positions in the batch."""
     faults = [
         f"{table.name}: line {table.lines[added + int(found[1])]}: {found[2]} {fault['message']}"
         for fault in (error.errors if isinstance(error, ApiError) else ())
@@ -110,5 +116,5 @@ def _refusal(error: ClientError, table: Rows, added: int) -> str:
     ]
     outcome = f"the {added} rows before line {table.lines[added]} were added" if added else "nothing was added"
     if error.outcome == "unknown":
-        outcome = f"{added} rows were added, and those from line {table.lines[added]} on may have been in part"
+        outcome = f"{added} rows were added; some rows from line {table.lines[added]} on may have been added too"
     return "\n".join((*(faults[:FAULTS_SHOWN] or [str(error)]), outcome))

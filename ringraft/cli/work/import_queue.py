@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
-UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress", "inprogress"})
+IN_PROGRESS = frozenset({"claimed", "assigned", "running", "started", "in_progress", "inprogress"})
 DONE = frozenset({"completed", "complete", "done", "succeeded", "success", "finished"})
 ENDED = DONE | {"failed", "error", "timeout", "timed_out", "timedout", "cancelled", "canceled"}
-NAMED_MAX = 100
-"""How many finished rows of one status the text output names. ``--json`` has all of them."""
+IDS_SHOWN = 100
+"""The most ids of finished rows that the text output lists per status. ``--json`` lists all of them."""
 PRIORITY, PRIORITY_MAX = 50, 100
 BATCH_ITEMS = 500
 BATCH_BYTES = 4 * 1024 * 1024
@@ -42,8 +42,8 @@ ROWS_MAX = 2_000_000
 
 
 @dataclass(slots=True)
-class Found:
-    """The contents of a queue. In ``items``, each item comes after its dependencies."""
+class LegacyQueue:
+    """The rows of a legacy queue, sorted by what the import does with them. ``items`` is in dependency order."""
 
     by_status: dict[str, int] = field(default_factory=dict)
     items: list[dict[str, Any]] = field(default_factory=list)
@@ -87,14 +87,14 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
     return ExitCode.ERROR if found.skipped else ExitCode.OK
 
 
-def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
+def _print(found: LegacyQueue, added: int, existing: int, *, dry_run: bool) -> None:
     print_table(("STATUS", "ITEMS#"), sorted(found.by_status.items()))
     for sentence in found.changed:
         echo_err(sentence)
     for status in sorted(set(found.ended.values())):
         names = [work_id for work_id, its in found.ended.items() if its == status]
-        more = f" and {len(names) - NAMED_MAX} more (--json names all)" if len(names) > NAMED_MAX else ""
-        echo_err(f"not imported, already {status}: {', '.join(names[:NAMED_MAX])}{more}")
+        more = f" and {len(names) - IDS_SHOWN} more (--json names all)" if len(names) > IDS_SHOWN else ""
+        echo_err(f"not imported, already {status}: {', '.join(names[:IDS_SHOWN])}{more}")
     for work_id, reason in found.skipped.items():
         echo_err(f"{work_id} is not imported: {reason}")
     ended = f", {len(found.ended)} already finished" if found.ended else ""
@@ -102,7 +102,7 @@ def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
     echo_err(f"{plural(len(found.items), 'item')} {verb}; {len(found.skipped)} skipped{ended}")
 
 
-def read_queue(path: Path) -> Found:
+def read_queue(path: Path) -> LegacyQueue:
     """Read a queue's file. Raises CommandFailed if it is missing or not a legacy queue."""
     require_path(path, code=ExitCode.ERROR)
     try:
@@ -115,10 +115,10 @@ def read_queue(path: Path) -> Found:
             rows = [dict(zip(columns, map(_decoded, row), strict=True)) for row in cursor]
     except sqlite3.Error as error:
         raise CommandFailed(ExitCode.ERROR, f"{path} is not a legacy work queue: {error}") from None
-    lacking = [name for name in ("work_id", "work_type", "status") if rows and name not in rows[0]]
-    if lacking:
-        raise CommandFailed(ExitCode.ERROR, f"{path}: its table work_items has no {', '.join(lacking)}")
-    return sort_out(rows)
+    missing = [name for name in ("work_id", "work_type", "status") if rows and name not in rows[0]]
+    if missing:
+        raise CommandFailed(ExitCode.ERROR, f"{path}: the table work_items has no column {', '.join(missing)}")
+    return classify_rows(rows)
 
 
 def _decoded(value: Any) -> Any:
@@ -130,9 +130,9 @@ def _status(row: Mapping[str, Any]) -> str:
     return re.sub(r"[\s-]+", "_", str(row["status"] or "").strip().rpartition(".")[2].lower()) or "(empty)"
 
 
-def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
+def classify_rows(rows: Sequence[Mapping[str, Any]]) -> LegacyQueue:
     """Convert rows of ``work_items``, oldest first. Each row ends up in ``items``, ``skipped`` or ``ended``."""
-    found = Found(dict(Counter(map(_status, rows))))
+    found = LegacyQueue(dict(Counter(map(_status, rows))))
     status = {str(row["work_id"]): _status(row) for row in rows}
     waiting: dict[str, dict[str, Any]] = {}
     taken: dict[str, str] = {}
@@ -157,7 +157,7 @@ def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
     return found
 
 
-def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found: Found) -> None:
+def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found: LegacyQueue) -> None:
     """Move items from ``waiting`` to ``found.items`` in dependency order. Items that could never run are skipped."""
     placed: set[str] = set()
     dependents: dict[str, list[str]] = {}
@@ -184,10 +184,10 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
         found.skipped[work_id] = f"it depends on {names}"
 
 
-def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
+def _item(row: Mapping[str, Any], found: LegacyQueue) -> dict[str, Any]:
     """Convert a row to the body of an add. Raises ValueError with the reason if that is impossible."""
     work_id = str(row["work_id"])
-    if _status(row) not in WAITING | UNDER_WAY:
+    if _status(row) not in WAITING | IN_PROGRESS:
         raise ValueError(f"its status {row['status']!r} is unknown; set it to pending, or to cancelled")
     if not row["work_type"]:
         raise ValueError("it has no work_type")
@@ -210,8 +210,8 @@ def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
         item["requirements"] = {"gpu": {"count": 1}}
     if timeout_s := _number(row, "timeout_seconds", 0):
         item["timeout_s"] = timeout_s
-    # The legacy queue counts an attempt at the claim. The attempt that this import interrupts is given back.
-    spent = int(_number(row, "attempts", 0)) - (_status(row) in UNDER_WAY)
+    # The legacy queue counts an attempt when it is claimed. An attempt that this import interrupts is not counted.
+    spent = int(_number(row, "attempts", 0)) - (_status(row) in IN_PROGRESS)
     item["max_attempts"] = max(1, int(_number(row, "max_attempts", 0) or 3) - max(0, spent))
     return item
 
@@ -258,31 +258,31 @@ def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
         yield batch
 
 
-async def _add(client: Client, batch: Sequence[dict[str, Any]], found: Found) -> Counter[str]:
+async def _add(client: Client, batch: Sequence[dict[str, Any]], found: LegacyQueue) -> Counter[str]:
     """Add a batch, and count the statuses ``added`` and ``exists``. Refused items are recorded as skipped.
 
     One invalid item makes the cluster refuse the whole batch, so a refused batch is sent again item by item.
     """
-    able = []
+    sendable = []
     for item in batch:
         lost = sorted(set(item.get("depends_on", ())) & found.skipped.keys())
         if lost:
             found.skipped[item["work_id"]] = f"it depends on {', '.join(lost)}"
         else:
-            able.append(item)
-    if not able:
+            sendable.append(item)
+    if not sendable:
         return Counter()
     try:
-        answer = await client.post("/work/add_batch", {"items": able}, key=client.new_key())
+        answer = await client.post("/work/add_batch", {"items": sendable}, key=client.new_key())
     except ApiError as error:
         if error.status not in (409, 413, 422):
             raise
-        if len(able) == 1:
-            found.skipped[able[0]["work_id"]] = str(error)
+        if len(sendable) == 1:
+            found.skipped[sendable[0]["work_id"]] = str(error)
             return Counter()
     else:
         return Counter(one["status"] for one in answer["items"])
     count: Counter[str] = Counter()
-    for item in able:
+    for item in sendable:
         count += await _add(client, [item], found)
     return count

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from ringraft.client import Lock
 
 TTL_S = 30.0
-"""The default of ``ringraft.client.Lock``. Importing it from there would load aiohttp for ``--help``."""
+"""The default of ``--ttl``. It is copied from ``ringraft.client.lock``, which would load aiohttp for ``--help``."""
 END_S = 10.0
 """The time between SIGTERM and SIGKILL for a command whose lock was lost."""
 KILLED = 128
-"""As in a shell, a command that a signal ended exits with this plus the signal's number."""
+"""As in a shell, the exit code of a command that a signal killed is this number plus the signal's number."""
 NOT_STARTED = 127
 """A shell's exit code for a command that cannot be started."""
 

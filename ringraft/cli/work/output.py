@@ -1,4 +1,4 @@
-"""``ringraft work logs`` and ``ringraft work metrics``."""
+"""``ringraft work logs`` and ``ringraft work metrics``: print an item's output and plot its metrics."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from ringraft.cli.support.text_plot import text_plot
 PLOTS_MAX = 12
 PLOT_COLUMNS_MAX = 120
 WORK_ID = click.argument("work_id", shell_complete=completion.work_ids)
-RANK = click.option("--rank", type=click.IntRange(0), default=0, help="The member of a gang; default 0.")
+RANK = click.option("--rank", type=click.IntRange(0), default=0, help="Which node of a multi-node item; default 0.")
 
 
 @click.command()
 @WORK_ID
 @click.option("--attempt", type=click.IntRange(1), metavar="N", help="The Nth attempt, from 1; default the newest.")
 @RANK
-@click.option("-f", "--follow", is_flag=True, help="Keep printing until the item is final, or the --attempt ends.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing until the item or the given --attempt ends.")
 @cluster_command
 async def logs(target: Target, work_id: str, attempt: int | None, rank: int, follow: bool) -> int:
     """Print the output of an item's program.
@@ -60,7 +60,7 @@ async def logs(target: Target, work_id: str, attempt: int | None, rank: int, fol
 
 
 def announce_attempt(number: int, node_id: str, prefix: str = "") -> None:
-    """Separate the output of a later attempt from that of the one before."""
+    """Print a heading on stderr before the output of each attempt after the first."""
     if number > 1:
         echo_err(f"{prefix}attempt {number}, on {node_id}:")
 
@@ -116,7 +116,7 @@ async def metrics(target: Target, work_id: str, names: tuple[str, ...], attempt:
 
 
 def _number(value: Any) -> float | None:
-    """The API sends NaN and the infinities as strings."""
+    """Return a metric value as a float, or None if it is not numeric. The API sends NaN and infinity as strings."""
     return float(value) if type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity") else None
 
 

@@ -92,7 +92,7 @@ def _weight(word: str) -> tuple[str, int]:
 @click.option(
     "--set", "given", multiple=True, metavar="TYPE=LIMIT", help="Set a limit; TYPE=none removes it. Repeatable."
 )
-@click.option("--node", help="Set it for this node. Default: every node without its own limit.")
+@click.option("--node", help="Set the limit for this node. Default: every node without its own limit.")
 @cluster_command
 async def limits(target: Target, given: tuple[str, ...], node: str | None) -> int:
     """Show or limit how many items a node runs at once.
@@ -184,9 +184,10 @@ def _limit_text(value: int | None) -> str | int:
 @cluster_command
 @watchable
 async def quarantine(target: Target) -> int:
-    """List the game configs whose items keep failing fast.
+    """List the game configs whose items fail repeatedly.
 
-    Items of a held config are not started until you run "work unquarantine". A suspected config still runs.
+    A config is quarantined (STATE held) after several items in a row failed soon after their start. Its items are not
+    started until you run "work unquarantine". A suspected config has too few failures for that, and still runs.
 
     \b
     Examples:

@@ -1,4 +1,4 @@
-"""``ringraft run``: options, progress and output around ``Queue.run``."""
+"""``ringraft run``: the command line of ``Queue.run``, with progress bars and the programs' output."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from ringraft.client import Job, Queue
 
 FOLLOWED_MAX = 32
-"""The most items whose output is followed at once. The output of the others is printed as these finish."""
+"""The most items whose output is streamed at once. The next item's output starts when one of them finishes."""
 ROWS_SHOWN = 100
-"""Of a larger array, only the items that did not complete are listed after a wait."""
+"""After waiting for an array with more items than this, only the items that did not complete are listed."""
 FAILURES_SHOWN = 10
 LINE_CHARS_MAX = 65_536
-"""A longer line of a prefixed stream is printed in parts."""
+"""When output lines are prefixed with their item, a line longer than this is printed in parts."""
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
@@ -60,13 +60,14 @@ LINE_CHARS_MAX = 65_536
 @click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
 @click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
 @click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Wait, then save the files of {out} in DIR, or for an array in DIR/WORK_ID.")  # fmt: skip
+              help="Wait, then save the files written to {out} in DIR (an array: DIR/WORK_ID).")  # fmt: skip
 @cluster_command
 async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
     """Run a command on the workers.
 
-    No shell reads the command. {out} is a directory whose files are kept as the item's artifacts. {index} and {COLUMN}
-    are filled in for arrays, and other braces stay as they are. Prints the item's id, or an array's group.
+    The command is run without a shell. {out} is replaced by a directory whose files become the item's artifacts. In an
+    array, {index} and {COLUMN} are replaced too. Other braces are left unchanged. Prints the item's id, or an array's
+    group name.
 
     Needs the role developer or admin, and workers with worker.allow_code.
 
@@ -138,7 +139,7 @@ async def _submit(
 
 @contextmanager
 def _step_bars() -> Iterator[Callable[[str, int, int], None]]:
-    """One progress bar at a time: for each upload, then for the items."""
+    """Yield a progress callback that shows one bar at a time: one for each upload, then one for adding the items."""
     from ringraft.client.runs import SUBMIT_STEP
 
     bars: dict[str, Callable[[int, int], None]] = {}
@@ -174,7 +175,7 @@ def _print_job(target: Target, job: Job) -> None:
 
 @contextmanager
 def _detaching(target: Target, job: Job) -> Iterator[None]:
-    """After Ctrl-C or an error, say that the job goes on and how to reach it."""
+    """On Ctrl-C or an error, print that the job keeps running, and the commands that reattach to it or cancel it."""
     try:
         yield
     except BaseException:
@@ -190,7 +191,7 @@ def _detaching(target: Target, job: Job) -> Iterator[None]:
 
 
 async def _follow(queue: Queue, job: Job, ranks: int, *, to_stderr: bool) -> None:
-    """Print the output of every item and gang member. With several, each line starts with its source."""
+    """Stream the output of every item and gang member. If there are several, each line is prefixed with its source."""
     from ringraft.client.output import follow_log
 
     stream = sys.stderr if to_stderr else sys.stdout
@@ -235,7 +236,10 @@ async def _download(queue: Queue, job: Job, found: list[items.Item], to: Path) -
 
 
 def _print_outcome(job: Job, found: list[items.Item], *, is_followed: bool) -> None:
-    """After --follow, standard output holds only the programs' own output."""
+    """Print the results of the job's items.
+
+    After ``--follow`` only stderr is used, so stdout has just the programs' output.
+    """
     failed = [item for item in found if item["state"] != "COMPLETED"]
     if not is_followed and len(found) <= ROWS_SHOWN:
         items.print_outcomes(found, as_json=False)

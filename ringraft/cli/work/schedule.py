@@ -37,10 +37,10 @@ def schedule() -> None:
 @click.option(
     "--overlap",
     type=click.Choice(["skip", "queue", "cancel", "allow"]),
-    help="What to do if the previous item has not finished.",
+    help="What to do if the previous item has not finished. Default: skip.",
 )
 @click.option(
-    "--catch-up-s", type=click.FloatRange(0), help="Still fire a missed time up to this many seconds late. Default: 0."
+    "--catch-up-s", type=click.FloatRange(0), help="Run a missed firing up to this many seconds late. Default: 0."
 )
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @cluster_command

@@ -14,17 +14,17 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.output import options
 from ringraft.cli.work.requirements import with_requirements
 
-SPAN = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
+OFFSET = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-class When(click.types.StringParamType):
+class TimeParamType(click.types.StringParamType):
     """An RFC 3339 time, or an offset from now: +90s, +10m, +2h, +1d."""
 
     name = "when"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        found = SPAN.fullmatch(value)
+        found = OFFSET.fullmatch(value)
         if found is not None:
             value = (datetime.now(UTC) + timedelta(seconds=float(found[1]) * SECONDS[found[2]])).isoformat()
         try:
@@ -43,7 +43,7 @@ OPTIONS = (
     click.option("--depends-on", multiple=True, metavar="ID", help="Run after this item has completed. Repeatable."),
     click.option("--on-dependency-failure", type=click.Choice(["cancel", "run", "wait"]),
                  help="What to do if a dependency fails or is cancelled. Default: cancel."),
-    click.option("--not-before", type=When(), metavar="TIME|+10m", help="Do not start before this time."),
+    click.option("--not-before", type=TimeParamType(), metavar="TIME|+10m", help="Do not start before this time."),
     click.option("--unique-key", help="Allow only one unfinished item with this key."),
     click.option("--max-attempts", type=click.IntRange(1), help="Attempts before the item fails. Default: 3."),
     click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds."),
@@ -52,20 +52,23 @@ OPTIONS = (
     click.option("--exclude-node", "excluded_nodes", multiple=True, shell_complete=completion.node_ids,
                  help="Never run on this node. Repeatable."),
     click.option("--nodes", "--gang", "gang_size", type=click.IntRange(1), metavar="N",
-                 help="Run on this many workers at once, as a gang."),
+                 help="Run on this many workers at once (gang scheduling)."),
     click.option("--gang-timeout-s", type=click.FloatRange(0, min_open=True),
-                 help="Seconds allowed for assembling the gang."),
+                 help="Seconds allowed for reserving all workers of a gang."),
     click.option("--strict", is_flag=True, help="Refuse the item if no registered node could run it."),
 )  # fmt: skip
 FIELDS = (
     "work_id", "priority", "group", "depends_on", "on_dependency_failure", "not_before", "unique_key", "max_attempts",
     "timeout_s", "grace_s", "target_node", "excluded_nodes", "requirements", "strict",
 )  # fmt: skip
-"""The options that are fields of an item under the same name."""
+"""The options whose names are also the names of item fields in ``POST /work/add``."""
 
 
 def with_scheduling(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options. ``function`` receives ``fields``: the given ones, as ``POST /work/add`` takes them."""
+    """Add the scheduling options to a command.
+
+    ``function`` receives the given values as ``fields``, in the format of ``POST /work/add``.
+    """
 
     @wraps(function)
     def run(gang_size: int | None, gang_timeout_s: float | None, **given: Any) -> Any:

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 CHECK_EVERY_S: Final = 3.0
 REQUEST_S: Final = 3.0
 ITEMS_MAX: Final = 50
-"""The items of each state that one check reads."""
+"""The most items that one check reads per state."""
 WARNINGS_MAX: Final = 20
 
 
 class GroupWarnings:
-    """Reports each error once, however many items have it."""
+    """Finds the items of a group that fail or that no worker can run. Each distinct error is reported once."""
 
     def __init__(self, client: Client, group: str) -> None:
         self._client = client
@@ -33,7 +33,10 @@ class GroupWarnings:
         self._next_s = 0.0
 
     async def new(self) -> list[str]:
-        """Return the warnings that were not returned before. After a failed request, a later call finds them."""
+        """Return the warnings that have not been returned yet.
+
+        A failed request is ignored, and repeated by a later call.
+        """
         if time.monotonic() < self._next_s or len(self._reported) >= WARNINGS_MAX:
             return []
         self._next_s = time.monotonic() + CHECK_EVERY_S

@@ -1,4 +1,4 @@
-// Campaigns: standing targets, their progress, and pause, resume and cancel.
+// Campaigns: each campaign's progress towards its target, and buttons to pause, resume or cancel it.
 
 import { actionButton } from "../actions.js";
 import { get } from "../api.js";
@@ -17,7 +17,7 @@ const VERBS = [
     verb: "cancel",
     from: ["ACTIVE", "PAUSED"],
     past: "cancelled",
-    text: "It ends for good, and its live items are cancelled.",
+    text: "It cannot be resumed, and its unfinished items are cancelled.",
   },
 ];
 

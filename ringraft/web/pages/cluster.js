@@ -28,9 +28,9 @@ const EVENTS_SHOWN = 200;
 const EVENT_PAGE = 1000;
 /** Enough to read all the events that a node keeps by default. */
 const EVENT_PAGES_MAX = 11;
-const CAUSES = { no_leader: "Elected", handed_over: "Handed over" };
+const CAUSES = { no_leader: "Elected", handed_over: "Transferred" };
 
-/** The notable events that were read so far, and where to go on. */
+/** The non-routine events that were read so far, and the sequence number to continue from. */
 let notable = { events: [], next: 0 };
 
 export const title = () => "Cluster";

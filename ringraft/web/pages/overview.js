@@ -1,4 +1,4 @@
-// Overview: is my model getting stronger, are my GPUs busy, and what failed?
+// Overview: the model's strength, GPU utilisation and recent failures.
 
 import { href } from "../address.js";
 import { get, optional } from "../api.js";

@@ -46,7 +46,7 @@ import {
 const PAGE_SIZE = 50;
 const FILTERS = ["q", "state", "work_type", "group", "node_id", "error"];
 
-/** The selected rows by key. The selection lasts over pages of one search. */
+/** The selected rows by key. The selection is kept while paging through one search. */
 const selection = new Map();
 let selectedIn = null;
 

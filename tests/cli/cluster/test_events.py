@@ -60,7 +60,7 @@ def test_events_are_posted_once_each_over_a_restart(live: Command, receiver: Rec
     url = f"http://127.0.0.1:{receiver.server_port}/hook"
     for receiver.wants in (1, 2):
         code, _, err = live("events", "post", url, *options)
-        assert (code, "wants no more" in err) == (0, True)
+        assert (code, "410 Gone, so no more events" in err) == (0, True)
     seqs = [event["seq"] for event in receiver.taken]
     assert len(seqs) == 3
     assert seqs == sorted(set(seqs))

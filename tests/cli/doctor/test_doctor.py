@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ringraft.cli.doctor.bundle import _without_secrets, nodes, redact
-from ringraft.cli.doctor.cluster_checks import _groups, _secrets, cluster_findings, secrets_finding
+from ringraft.cli.doctor.cluster_checks import _cgroups, _secrets, cluster_findings, secrets_finding
 from ringraft.cli.doctor.finding import ok
 from ringraft.cli.doctor.node_checks import port_finding
 from ringraft.client import Client
@@ -66,7 +66,7 @@ async def test_the_doctor_shows_workers_no_credential_and_bears_whatever_they_an
 
 def test_the_doctor_says_why_items_have_no_control_groups() -> None:
     found = [
-        [(one.level, one.observed) for one in _groups({"node_id": "w1", "worker": worker})]
+        [(one.level, one.observed) for one in _cgroups({"node_id": "w1", "worker": worker})]
         for worker in (None, {"no_groups": None}, {"no_groups": "no controller for pids"})
     ]
     assert found == [

@@ -59,7 +59,10 @@ def test_files_are_listed_found_pinned_and_planned_for(
         assert node.asked[-1][2] == {"sha256": NAME, "note": "the best of May"}
         code, told = run("plan")
         assert (
-            code == 0 and "n1 → n2" in told and "expired" in told and "3 files have too few copies, 2 must wait" in told
+            code == 0
+            and "n1 → n2" in told
+            and "expired" in told
+            and "3 files have too few copies, 2 of them cannot be copied now" in told
         )
         assert [asked[0] for asked in node.asked[-1:]] == ["GET"]
         run("plan", "--now")

@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.cli.admin.token import token
 from ringraft.client import ApiError
-from ringraft.client.runs import check_may_ship_code
+from ringraft.client.runs import check_may_upload_code
 
 
 class MixedCluster:
@@ -23,11 +23,11 @@ class MixedCluster:
 
 async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
     with pytest.raises(ApiError, match="upgrade n2, then"):
-        await check_may_ship_code(MixedCluster("developer"), "adding a game")
+        await check_may_upload_code(MixedCluster("developer"), "adding a game")
 
 
 async def test_game_add_suggests_a_token_command_that_exists():
     with pytest.raises(ApiError) as refused:
-        await check_may_ship_code(MixedCluster("submitter"), "adding a game")
+        await check_may_upload_code(MixedCluster("submitter"), "adding a game")
     words = str(refused.value).partition("ringraft token create ")[2].split()
     assert token.commands["create"].make_context("create", words).params["role"] == "developer"

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.work.import_queue import BATCH_ITEMS, batches, import_queue, read_queue, sort_out
+from ringraft.cli.work.import_queue import BATCH_ITEMS, batches, classify_rows, import_queue, read_queue
 from tests.integration.cluster import Cluster
 
 COLUMNS = (
@@ -107,7 +107,7 @@ def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
         row("y", depends_on=["x"]),
         row("orphan", depends_on=["never-was"]),
     ]
-    found = sort_out(rows)
+    found = classify_rows(rows)
     assert [item["work_id"] for item in found.items] == ["early", "late"]
     assert found.items[1]["depends_on"] == ["early"]
     assert found.skipped == {
@@ -151,17 +151,17 @@ def test_each_row_left_out_is_named(tmp_path: Path, capsys: pytest.CaptureFixtur
 
 def test_hints_in_the_config_become_fields() -> None:
     config = {"board_type": "hex8", "_excluded_nodes": ["n9"], "requires_gpu": True}
-    (item,) = sort_out([row("a", config=config, priority=250)]).items
+    (item,) = classify_rows([row("a", config=config, priority=250)]).items
     assert item["config"] == {"board_type": "hex8"}
     assert item["excluded_nodes"] == ["n9"]
     assert item["requirements"] == {"gpu": {"count": 1}}
     assert item["priority"] == 100
-    assert sort_out([row("a", priority=250)]).changed == ["a: priority 250 becomes 100"]
+    assert classify_rows([row("a", priority=250)]).changed == ["a: priority 250 becomes 100"]
 
 
 @pytest.mark.parametrize("config", ["{", "[]"])
 def test_what_cannot_be_read_is_named(config: str) -> None:
-    found = sort_out([{**row("a"), "config": config}, row("b")])
+    found = classify_rows([{**row("a"), "config": config}, row("b")])
     assert [item["work_id"] for item in found.items] == ["b"]
     assert found.skipped["a"].startswith("its config is not ")
 
