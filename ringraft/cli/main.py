@@ -13,6 +13,7 @@ from ringraft import __version__
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.help import SectionedGroup
 from ringraft.cli.support.output import OutputOptions, echo_err
+from ringraft.cli.support.reasons import readable
 from ringraft.client import ApiError, ClientError
 
 if TYPE_CHECKING:
@@ -187,4 +188,4 @@ def _report_client_error(name: str, error: ClientError, output: OutputOptions) -
         return
     advice = " The request may have been applied: check before you repeat it." if error.outcome == "unknown" else ""
     stop = "" if str(error).endswith((".", "?")) else "."
-    echo_err(f"{name}: {error}{stop}{advice}")
+    echo_err(f"{name}: {readable(str(error))}{stop}{advice}")

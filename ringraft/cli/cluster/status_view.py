@@ -12,6 +12,7 @@ from rich.text import Text
 
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import ago, clip, format_duration, plural
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import Table
 
 DEMAND_CHARS_MAX = 240
@@ -162,7 +163,7 @@ def _demands(demands: Sequence[Answer]) -> Iterator[str]:
         words = ["/".join(part for part in (demand["work_type"], demand["config"]) if part)]
         words += _requirement_words(demand["requirements"])
         words += ["on", demand["target_node"]] if demand["target_node"] else []
-        yield clip(f"waiting: {demand['count']} × {' '.join(words)}: {demand['detail']}", DEMAND_CHARS_MAX)
+        yield clip(f"waiting: {demand['count']} × {' '.join(words)}: {readable(demand['detail'])}", DEMAND_CHARS_MAX)
     if len(demands) > DEMANDS_SHOWN:
         yield f"waiting: {len(demands) - DEMANDS_SHOWN} more kinds of item; see ringraft work why ID"
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS
 from ringraft.cli.support.output import plural
+from ringraft.cli.support.reasons import readable
 from ringraft.client import ApiError, Client, ClientError
 
 REQUEST_TIMEOUT_S = 3.0
@@ -283,7 +284,7 @@ def _workers(peers: Sequence[Answer], work: Answer) -> Iterator[Finding]:
             "workers", "cluster", f"{len(gone)} not responding, among them {', '.join(gone[:5])}", "restart them"
         )
     for demand in work["demands"]:
-        observed = f"{plural(demand['count'], 'item')} waiting: {demand['detail']}"
+        observed = f"{plural(demand['count'], 'item')} waiting: {readable(demand['detail'])}"
         yield warn(
             "workers", demand["work_type"], observed, "start a worker that can run them; see ringraft work why ID"
         )

@@ -23,6 +23,7 @@ from ringraft.cli.support.output import (
     print_fields,
     print_json,
 )
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
 
@@ -144,7 +145,7 @@ async def explaining_delay(client: Reader, work_ids: Sequence[str]) -> AsyncIter
             for work_id in work_ids[:1]:
                 answer = await client.get(f"/work/why/{work_id}")
                 if answer["state"] not in FINAL and answer["reasons"]:
-                    reason = answer["reasons"][0]["detail"]
+                    reason = readable(answer["reasons"][0]["detail"])
                     echo_err(f"{work_id} is {answer['state']}: {reason}; see ringraft work why {work_id}")
 
     task = asyncio.create_task(explain())

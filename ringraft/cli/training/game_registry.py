@@ -12,6 +12,7 @@ import click
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo, echo_err, plural, print_json, transfer_bar
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Rows, get_command, post_command, show
 from ringraft.cli.support.watch import watchable
 
@@ -71,7 +72,7 @@ async def add(target: Target, directory: Path) -> int:
             deadline_s = max(REGISTER_S, target.timeout_s)
             added = await client.post("/games", {"bundle": bundle.sha256}, key=client.new_key(), deadline_s=deadline_s)
     for warning in added["warnings"]:
-        echo_err(f"warning: {warning}")
+        echo_err(f"warning: {readable(warning)}")
     if target.as_json:
         print_json({**added, "files": bundle.files, "size_bytes": bundle.size_bytes})
         return ExitCode.OK

@@ -15,6 +15,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import FINAL, paginate, parse_pairs
 from ringraft.cli.support.output import age, echo_err, escape_controls, plural, print_json, stderr_console
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Cell, Rows, get_command, show
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
@@ -96,7 +97,7 @@ async def _start(target: Target, kind: Kind, body: dict[str, Any], *, wait: bool
         started = await client.post(f"/{kind.name}/start", body, key=client.new_key())
         await warn_of_missing_models(client, body)
         for warning in started.get("warnings", ()):
-            echo_err(f"warning: {warning}")
+            echo_err(f"warning: {readable(warning)}")
         if not wait:
             print_json(started) if target.as_json else print(started["id"])
             return ExitCode.OK

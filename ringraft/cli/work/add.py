@@ -10,6 +10,7 @@ from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural, print_json
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.work import from_file
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.warnings import warn_of_missing_models
@@ -66,7 +67,7 @@ async def add(
         answers = await (_add(client, item, count) if source is None else from_file.add(client, source, commas, item))
         work_ids = [answer["work_id"] for answer in answers]
         for warning in dict.fromkeys(warning for answer in answers for warning in answer.get("warnings") or ()):
-            echo_err(f"warning: {warning}")
+            echo_err(f"warning: {readable(warning)}")
         if "board_type" in item["config"]:
             await warn_of_missing_models(client, item["config"])
         if not wait:

@@ -11,6 +11,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import paginate, parse_pairs
 from ringraft.cli.support.output import age, echo_err, print_json
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work.requirements import with_requirements
@@ -68,7 +69,7 @@ async def create(target_: Target, **given: Any) -> int:
         if done["status"] == "exists":
             echo_err("the campaign already exists")
         for warning in done.get("warnings", ()):
-            echo_err(f"warning: {warning}")
+            echo_err(f"warning: {readable(warning)}")
     return ExitCode.OK
 
 
@@ -159,7 +160,7 @@ async def show(target: Target, campaign_id: str) -> int:
         return ExitCode.OK
     _table([found])
     if found["why"]:
-        echo_err(found["why"])
+        echo_err(readable(found["why"]))
     if _is_held(found):
         echo_err("held: enough other work is queued, so campaigns create items only for idle nodes")
     rule = found["training"]

@@ -28,6 +28,7 @@ from ringraft.cli.support.output import (
     print_fields,
     print_json,
 )
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import ask_confirmation
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
@@ -232,7 +233,7 @@ async def why(target: Target, work_id: str) -> int:
     else:
         echo(f"{answer['work_id']} is {answer['state']}")
         for reason in answer["reasons"]:
-            echo(f"  {reason['code']}: {reason['detail']}")
+            echo(f"  {reason['code']}: {readable(reason['detail'])}")
         for node, code in (answer.get("rejections") or {}).items():
             echo(f"  {node} cannot run it: {code}")
         if answer.get("position") is not None:

@@ -11,6 +11,7 @@ import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import count_bar, echo_err
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.work.scheduling import FIELDS
 from ringraft.client import ApiError, ClientError
 
@@ -117,4 +118,4 @@ def _refusal(error: ClientError, table: Rows, added: int) -> str:
     outcome = f"the {added} rows before line {table.lines[added]} were added" if added else "nothing was added"
     if error.outcome == "unknown":
         outcome = f"{added} rows were added; some rows from line {table.lines[added]} on may have been added too"
-    return "\n".join((*(faults[:FAULTS_SHOWN] or [str(error)]), outcome))
+    return readable("\n".join((*(faults[:FAULTS_SHOWN] or [str(error)]), outcome)))

@@ -28,6 +28,7 @@ from ringraft.cli.support.output import (
     print_json,
     transfer_bar,
 )
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.work import from_file
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
@@ -87,7 +88,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
         queue = Queue(client)
         job = await _submit(queue, **given)
         for warning in job.warnings:
-            echo_err(f"warning: {warning}")
+            echo_err(f"warning: {readable(warning)}")
         if not (wait or follow or download):
             _print_job(target, job)
             return ExitCode.OK

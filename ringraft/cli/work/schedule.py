@@ -11,6 +11,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import paginate, parse_pairs
 from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
@@ -116,7 +117,7 @@ async def show(target: Target, schedule_id: str) -> int:
         return ExitCode.OK
     _table([found])
     if found["why"]:
-        echo_err(f"the last item was refused: {found['why']}")
+        echo_err(f"the last item was refused: {readable(found['why'])}")
     return ExitCode.OK
 
 

@@ -1,0 +1,56 @@
+"""The command line spells out the terse explanations that the state machine stores."""
+
+import msgpack
+import pytest
+
+from ringraft.cli.support.reasons import readable
+from ringraft.state import commands as ops
+from tests.state.support import Queue, new_item
+
+
+def warning_for(**fields):
+    queue = Queue()
+    for name, work_type in (("w1", "selfplay"), ("w2", "selfplay"), ("w3", "training")):
+        queue.done(ops.RegisterNode(name, 1, ("worker",), (work_type,), b"", (), "1"))
+    [warning] = queue.done(ops.Add(new_item(**fields)))["warnings"]
+    return warning
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"requirements": msgpack.packb({"gpu": "H100"})}, "2 without a suitable GPU"),
+        ({"requirements": msgpack.packb({"cpus": 4})}, "2 with too few CPUs"),
+        ({"requirements": msgpack.packb({"memory_gb": 4})}, "2 with too little memory"),
+        ({"requirements": msgpack.packb({"labels": {"zone": "a"}})}, "2 without the required labels"),
+        ({"target_node": "w9"}, "2 other than its target node"),
+        ({"excluded_nodes": ("w1", "w2")}, "2 in its excluded nodes"),
+    ],
+)
+def test_each_unmet_requirement_is_spelled_out(fields, expected):
+    assert readable(warning_for(**fields)) == (
+        f"none of the 3 registered workers can run it ({expected}, 1 without an executor for this work type)"
+    )
+
+
+def test_a_gang_with_too_few_workers_is_spelled_out():
+    assert readable(warning_for(gang_size=3, gang_timeout_ms=1000)) == (
+        "it needs 3 workers at once, and 2 of the 3 registered can run it (1 without an executor for this work type)"
+    )
+
+
+def test_an_item_quota_is_spelled_out():
+    queue = Queue()
+    queue.done(ops.SetShares((("ann", "items", 2),)))
+    queue.done(ops.Add(new_item(), by="ann"))
+    rejected = queue.do(ops.AddBatch((new_item(), new_item()), by="ann"))
+    assert readable(rejected.detail) == "ann has 1 of at most 2 unfinished items: wait for some to finish"
+
+
+def test_a_requirement_of_a_newer_release_is_named():
+    assert readable("nobody can run it (refused 2 by disk_gb)") == "nobody can run it (2 not meeting disk_gb)"
+
+
+def test_other_text_is_unchanged():
+    text = "the program failed (refused 2 by gpu)"
+    assert readable(text) == text
