@@ -54,7 +54,7 @@ def run(
     mode: str | None,
     path: Path | None,
 ) -> None:
-    """Search for the named bugs, or for all. Exits with 1 if any was not found."""
+    """Search for the named bugs, or for all. Exits with status 1 if any search did not find its bug."""
     chosen = names or tuple(MUTANTS)
     voters = int(nodes) if nodes else None
     hunts = [

@@ -25,7 +25,7 @@ STUCK_S = 120
 
 @dataclass(frozen=True, slots=True)
 class Hunt:
-    """A search for one mutant, starting at seed ``first``."""
+    """The parameters of a search for one planted bug. The search tries the random seeds from ``first`` on."""
 
     mutant: str
     first: int
@@ -46,11 +46,12 @@ class Catch:
     rule: str | None
     """The check that caught the bug, or None."""
     told: str = ""
+    """The violation's message. The field name is a key in the recorded results."""
     seed: int | None = None
 
 
 def hunt(asked: Hunt) -> Catch:
-    """Run seeds with the bug until one fails that passes without it."""
+    """Simulate one seed after another, until a seed fails with the bug and passes without it."""
     mutant = MUTANTS[asked.mutant]
     for count, seed in enumerate(range(asked.first, asked.first + asked.seeds_max), 1):
         with mutant.planted():
@@ -69,7 +70,7 @@ def _violation(seed: int, asked: Hunt) -> tuple[str, str] | None:
 
 
 class _Stuck(BaseException):
-    """Not an Exception, so that simulated code cannot catch it."""
+    """Aborts a run that exceeds ``STUCK_S``. It is not an ``Exception``, so that simulated code cannot catch it."""
 
 
 @contextlib.contextmanager
@@ -138,7 +139,7 @@ def recorded(path: Path) -> dict[str, list[Catch]]:
 
 
 def render(catches: dict[str, list[Catch]]) -> str:
-    """Summarise recorded hunts as a Markdown table."""
+    """Summarise the search results as a Markdown table."""
     lines = ["| planted bug | caught | seeds, median | worst | by |", "|---|--:|--:|--:|---|"]
     for one in (row(name, of_one) for name, of_one in catches.items()):
         seeds = f"{one.seeds_median:g} | {one.seeds_worst}"

@@ -1,4 +1,4 @@
-"""Mutants of the leader lease and its epochs."""
+"""Planted bugs in the leader lease of ``bully`` mode and in its epochs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LEAD = (
         "entries of an earlier epoch are rejected",
         (
             Edit("ringraft.state.machine:StateMachine.apply", "if entry.epoch < tables.epoch:", "if False:"),
-            # The holder itself would not make any.
+            # Without this second edit, the lease holder would never append an entry of a stale epoch.
             Edit(
                 "ringraft.consensus.modes.candidate:LeaseCandidate._hold",
                 "if view.begun > self._grants.epoch:",

@@ -1,4 +1,4 @@
-"""Mutants of the Raft log: write-ahead log, votes, commits, reads and snapshots."""
+"""Planted bugs in the Raft log: write-ahead log, votes, commits, reads and snapshots."""
 
 from __future__ import annotations
 
@@ -280,13 +280,13 @@ LOG = (
     ),
     Mutant(
         "damaged_tail_votes",
-        "a voter whose log lost its tail votes without a vote floor",
+        "a voter whose log lost its tail still votes for candidates that lack the lost entries",
         "one damaged disk loses no acknowledged write",
         (Edit("ringraft.consensus.storage.wal:WriteAheadLog._repair", "filter(None, (stored, lost))", "()"),),
     ),
     Mutant(
         "vote_floor_not_stored",
-        "a voter forgets its vote floor at the next start",
+        "a voter whose log lost its tail forgets that loss (its vote floor) at the next start",
         "one damaged disk loses no acknowledged write",
         (
             Edit(
@@ -326,7 +326,7 @@ LOG = (
             Edit(
                 "ringraft.consensus.voters:VoterSet._is_counted",
                 "intro is None or intro.standing != VoterState.MEMBER or self.is_foreign(peer_id)",
-                "said is None",
+                "intro is None",
             ),
             Edit("ringraft.consensus.voters:VoterSet._is_counted", 'record.data_id in ("", intro.data_id)', "True"),
         ),

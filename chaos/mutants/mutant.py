@@ -42,7 +42,7 @@ class Mutant:
 
     @contextmanager
     def planted(self) -> Iterator[None]:
-        """Plant the bug for the duration of the block. Raises Misfit if an edit does not match."""
+        """Plant the bug for the duration of the block. Raises MutantOutdated if an edit does not match the source."""
         texts: dict[FunctionType, str] = {}
         for edit in self.edits:
             function = function_of(edit)
@@ -72,7 +72,7 @@ def function_of(edit: Edit) -> FunctionType:
     if isinstance(found, classmethod | staticmethod):
         found = found.__func__
     found = inspect.unwrap(found)
-    assert isinstance(found, FunctionType), f"{edit.where} is no function"
+    assert isinstance(found, FunctionType), f"{edit.where} is not a function"
     return found
 
 
@@ -83,7 +83,7 @@ def _source(function: FunctionType) -> str:
 def _edited(edit: Edit, source: str) -> str:
     count = source.count(edit.old)
     if count != 1:
-        raise MutantOutdated(f"{edit.where} has {edit.old!r} {count} times, not once: update the mutant")
+        raise MutantOutdated(f"{edit.where} contains {edit.old!r} {count} times, not once: update the mutant")
     return source.replace(edit.old, edit.new)
 
 

@@ -1,4 +1,4 @@
-"""Mutants of the queue: the state machine and the replica."""
+"""Planted bugs in the work queue: the state machine and the replica."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ QUEUE = (
     Mutant(
         "batch_stops_at_refusal",
         "a batch reports every completion as successful, including rejected ones",
-        "a response reports what happened",
+        "a response reports the true outcome of each command",
         (
             Edit(
                 "ringraft.state.machine:StateMachine._complete_batch",

@@ -1,4 +1,4 @@
-"""Mutants of membership changes and of leader failure detection."""
+"""Planted bugs in membership changes and in leader failure detection."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ class Unavailable(ProposalError):
 
 
 class Indeterminate(ProposalError):
-    """The proposal may have been applied, or may be applied later. Only a retry with the same key can tell."""
+    """The proposal may have been applied, or may be applied later. Retry with the same idempotency key to find out."""
 
 
 class Role(StrEnum):
@@ -74,14 +74,17 @@ class Status:
     snapshot_index: int
     log_bytes: int
     has_quorum: bool
-    """On the leader: a majority is responding. On a follower: the leader was heard within an election timeout."""
+    """On the leader: a majority is responding. On a follower: the leader sent a message within an election timeout."""
     leader_contact_s: float | None
     """Seconds since the last message from the leader; 0 on the leader, None if there has been none."""
     voters: Sequence[VoterStatus]
     learners: Sequence[VoterStatus] = ()
     """Nodes that receive the log but do not vote yet."""
     standing: str = "member"
-    """The data directory's voter state: ``fresh``, ``learner``, ``member`` or ``removed``. Only a member votes."""
+    """The data directory's voter state: ``fresh``, ``learner``, ``member`` or ``removed``. Only a member votes.
+
+    The attribute is named after the ``standing`` field of ``GET /status``.
+    """
     leader_last_index: int = 0
     """The leader's last log index, as of its last message."""
     has_vote_floor: bool = False
@@ -145,22 +148,22 @@ class Replicated(Protocol):
 
     @property
     def log_ms(self) -> int:
-        """The log time of the last applied entry."""
+        """The log time of the last applied entry. Log time is the clock that leaders stamp on entries."""
         ...
 
     @property
     def generation(self) -> int:
-        """The generation of the latest epoch. It rises on a recovery, a restore or a change of mode."""
+        """The cluster's generation. It increases with each recovery, restore from a backup or change of mode."""
         ...
 
     @property
     def epoch(self) -> Epoch:
-        """The latest epoch that has begun."""
+        """The latest epoch (period of one leader) whose first entry has been applied."""
         ...
 
     @property
     def begun_by(self) -> str:
-        """The leader that began the latest epoch; empty if there is none."""
+        """The node id of the latest epoch's leader; empty if there is none."""
         ...
 
     @property
@@ -169,7 +172,7 @@ class Replicated(Protocol):
         ...
 
     def is_drained(self, node_id: str) -> bool:
-        """Whether the node is drained. A drained node leads only if no other can."""
+        """Whether an operator has drained the node. A drained node becomes the leader only if no other node can."""
         ...
 
     @property
@@ -182,7 +185,7 @@ class Replicated(Protocol):
         ...
 
     def prepare(self) -> Iterator[None]:
-        """Do the preparatory work of ``snapshot`` in steps of about a millisecond, so that it can start at once."""
+        """Prepare the state for ``snapshot`` in steps of about a millisecond, so that ``snapshot`` does not block."""
         ...
 
     def snapshot(self) -> Iterator[bytes]:
@@ -204,7 +207,7 @@ class Consensus(Protocol):
     def status(self) -> Status: ...
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
-        """Resolves within ``deadline_s`` seconds to an outcome, NotLeader, Unavailable or Indeterminate."""
+        """Propose a command. The future gets its outcome or a ``ProposalError`` within ``deadline_s`` seconds."""
         ...
 
     async def read_barrier(self, *, deadline_s: float) -> int:

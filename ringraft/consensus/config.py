@@ -19,7 +19,7 @@ class RaftConfig:
     entry_commands_max: int = 4096
     segment_bytes: int = 64 * MIB
     formation_wait_ms: int = 3000
-    """How long a majority of fresh voters waits for the rest before it bootstraps the cluster without them."""
+    """How long a majority of new voters waits for the other voters before it bootstraps the cluster without them."""
 
     def __post_init__(self) -> None:
         if self.election_min_ms <= 3 * self.heartbeat_ms:

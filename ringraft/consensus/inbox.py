@@ -1,8 +1,8 @@
 """Routes incoming peer messages and link events to the parts of the node.
 
-A step checks everything that may be due, so it costs more than most messages do. The log therefore handles each message
-at once and reports whether a step is needed. An idle heartbeat needs none, nor does a response that does not advance
-the quorum.
+A *step* (``node.py``) checks all of the node's timers and pending work, so it costs more than most messages do. The log
+therefore handles each message at once and reports whether a step is needed. An idle heartbeat needs none, nor does a
+response that does not advance the quorum.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from ringraft.consensus.voter_changes import MembershipDriver
 
 
 class Inbox:
-    """One node's ``LinkListener``."""
+    """Receives one node's peer messages and link events, as its ``LinkListener``."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Inbox:
         self._on_failure(error)
 
     def _take(self, peer_id: str, message: Message) -> bool:
-        """Route one message. Returns whether a step is needed."""
+        """Pass one message to its handler. Returns whether the node must run a step."""
         match message:
             case Append() | Appended():
                 # During a leadership transfer, a step sends TimeoutNow once the target has caught up.

@@ -16,7 +16,7 @@ HINT_STAGGER_MS = 40
 
 
 class LeaderProbe:
-    """Turns refused reconnects to the leader into election delays."""
+    """Decides how soon this node starts an election after the leader's port has refused a connection."""
 
     def __init__(self, node_id: str, voters: Callable[[], Sequence[str]], rng: random.Random) -> None:
         self._node_id = node_id

@@ -12,19 +12,19 @@ class Timings(Protocol):
     """Receives durations. The methods are called on the event loop and must neither block nor raise."""
 
     def synced(self, seconds: float) -> None:
-        """One write and sync of the write-ahead log."""
+        """Record the duration of one write and sync of the write-ahead log."""
         ...
 
     def committed(self, seconds: float) -> None:
-        """One entry, from its append on the leader to its commit."""
+        """Record the time from an entry's append on the leader to its commit."""
         ...
 
     def took_apply(self, seconds: float) -> None:
-        """Applying one entry."""
+        """Record the time that applying one entry took."""
         ...
 
     def took_snapshot(self, seconds: float) -> None:
-        """Creating one snapshot in the background."""
+        """Record the time that creating one snapshot took."""
         ...
 
 

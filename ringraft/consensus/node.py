@@ -46,11 +46,11 @@ from ringraft.state.model import Command, Epoch, Outcome, Rejected
 logger = logging.getLogger(__name__)
 
 STALL_MS = 150
-"""A step that is later than this means that the process was paused or starved of CPU."""
+"""A timer that fires more than this late means that the process was paused or starved of CPU."""
 
 
 def failed(error: Exception) -> asyncio.Future[Outcome]:
-    """The future of a proposal that is refused at once."""
+    """Return a future that has already failed with ``error``, for a proposal that is refused at once."""
     future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     future.set_exception(error)
     return future
@@ -62,7 +62,7 @@ def _not_running() -> Unavailable:
 
 @dataclass(frozen=True, slots=True)
 class NodeContext:
-    """The inputs of a ``RaftNode``. ``RaftConsensus`` describes them."""
+    """The constructor arguments of a ``RaftNode``. ``RaftConsensus.__init__`` describes them."""
 
     own: LocalNode
     voters: Mapping[str, str]
@@ -232,7 +232,7 @@ class RaftNode:
         return self._view.status()
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
-        """Resolves within ``deadline_s`` seconds to an outcome, NotLeader, Unavailable or Indeterminate."""
+        """Propose a command. The future gets its outcome or a ``ProposalError`` within ``deadline_s`` seconds."""
         if (refusal := self.modes.policy.refusal()) is not None:
             return failed(refusal)
         if not self.is_running:
@@ -293,7 +293,7 @@ class RaftNode:
         self._timer.soon()
 
     async def snapshot(self) -> SnapshotInfo:
-        """Create a snapshot now, unless the latest is current. Raises Unavailable."""
+        """Create a snapshot now, unless the latest snapshot covers all applied entries. Raises Unavailable."""
         if not self.is_running:
             raise _not_running()
         return await self._scheduler.ask()
@@ -335,12 +335,12 @@ class RaftNode:
     # Steps
 
     def soon(self) -> None:
-        """Schedule a step."""
+        """Schedule a step: one pass over the node's timers and pending work."""
         if self.is_running:
             self._timer.soon()
 
     def _on_installed(self, index: int) -> None:
-        """The state was replaced by the snapshot at ``index``."""
+        """Update the proposals and the voter table after the snapshot at ``index`` has replaced the state."""
         self._proposals.skipped_to(index)
         self._adopt_voter_table(index)
         self._timer.soon()
@@ -387,7 +387,7 @@ class RaftNode:
         self._reads.drive()
         self._scheduler.begin_if_due()
         if log.is_leader():
-            # After the links have sent: the followers' syncs take longest, and the sync thread competes for the GIL.
+            # Let the links send first: the followers' syncs take longest, and the sync thread competes for the GIL.
             self._syncer.after_pending()
         else:
             self._syncer.soon()

@@ -123,7 +123,7 @@ def open_log(
 
 
 def restore(replicated: Replicated, snapshot: Snapshot) -> None:
-    """Restore the state from a snapshot without yielding. The node serves nothing yet."""
+    """Restore the state from a snapshot. This blocks the event loop, which is fine before the node serves requests."""
     began_s, logged_s, taken = time.monotonic(), time.monotonic(), 0
     building = replicated.rebuild()
     for chunk in snapshot.chunks():

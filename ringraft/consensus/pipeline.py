@@ -15,11 +15,11 @@ import math
 from collections import deque
 
 ENTRIES_PER_ROUND_TRIP = 16
-"""The pace between distant voters. A write waits at most a sixteenth of a round trip for its entry."""
+"""The most entries appended per round trip. A write then waits at most a sixteenth of a round trip for its entry."""
 SPACING_MIN_S = 0.002
 """The least time between pipelined entries. A round trip shorter than twice this keeps one entry in flight."""
 SAMPLE_WINDOW_S = 5.0
-"""The round trip is the shortest commit time of the current and the previous window of this length.
+"""The length of a sampling window. The round trip is the shortest commit time in the last two windows.
 
 The minimum excludes delays from load and packet loss. Those would deepen the pipeline just when batching matters most.
 """
@@ -37,7 +37,7 @@ class Pipeline:
 
     @property
     def round_trip_s(self) -> float:
-        """0 until the first entry is committed."""
+        """The estimated time from appending an entry to committing it; 0 until the first entry is committed."""
         shortest_s = min(self._shortest_s, self._previous_shortest_s)
         return 0.0 if shortest_s == math.inf else shortest_s
 
@@ -46,7 +46,7 @@ class Pipeline:
         self._appended_s = now_s
 
     def committed(self, index: int, now_s: float) -> None:
-        """Take a sample from the entries up to ``index``."""
+        """Update the round-trip estimate with the entries up to ``index``, which are now committed."""
         while self._uncommitted and self._uncommitted[0][0] <= index:
             if now_s >= self._window_end_s:
                 self._window_end_s = now_s + SAMPLE_WINDOW_S

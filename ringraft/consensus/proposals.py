@@ -42,10 +42,10 @@ class Proposal:
 
     command: Command
     future: asyncio.Future[Outcome] | None
-    """None once the proposal has ended."""
+    """The caller's future; None once the proposal has ended."""
     deadline_s: float
     index: int = 0
-    """The index of its entry; 0 while it waits for one."""
+    """The index of the log entry that holds the command; 0 while the proposal waits for an entry."""
 
     def end(self, result: Outcome) -> None:
         future, self.future = self.future, None
@@ -65,9 +65,9 @@ class PendingEntry:
     term: int
     entry: Entry
     proposals: tuple[Proposal, ...]
-    """In the order of ``entry.commands``, after the leader's own commands."""
+    """The proposals in the order of ``entry.commands``, without the leader's own commands."""
     own_commands: int
-    """The number of leading commands without a proposal: the ``Begin`` of an epoch."""
+    """The number of commands at the start of the entry that have no proposal: 1 for an epoch's ``Begin``, else 0."""
 
 
 class Proposals:
@@ -77,7 +77,7 @@ class Proposals:
         self._loop = loop
         self._waiting: deque[Proposal] = deque()
         self._taken: list[Proposal] = []
-        """Proposals between ``take`` and ``appended``."""
+        """The proposals that ``take`` has removed from the queue and that are not in an entry yet."""
         # An index has several entries only if this node lost an entry as the leader and was elected again.
         self._pending: dict[int, list[PendingEntry]] = {}
         self._deadlines: list[tuple[float, int, Proposal]] = []
@@ -118,7 +118,7 @@ class Proposals:
         return taken
 
     def put_back(self, proposals: Iterable[Proposal]) -> None:
-        """Return proposals that did not fit to the front of the queue."""
+        """Put proposals that did not fit into an entry back at the front of the queue."""
         self._waiting.extendleft(reversed(list(proposals)))
         self._taken = []
 
@@ -146,7 +146,7 @@ class Proposals:
                     proposal.fail(NotLeader(leader_id))
 
     def skipped_to(self, index: int) -> None:
-        """Fail the proposals up to ``index`` as unknown, because a snapshot skipped their entries."""
+        """Fail the proposals up to ``index`` with an unknown outcome, because a snapshot skipped their entries."""
         for passed in [at for at in self._pending if at <= index]:
             for pending in self._pending.pop(passed):
                 _end_unknown(pending)
@@ -158,7 +158,7 @@ class Proposals:
             proposal.fail(error)
 
     def give_up(self) -> None:
-        """Fail all proposals because the node is stopping. Those already in an entry end as unknown."""
+        """Fail all proposals because the node is stopping. Those already in an entry have an unknown outcome."""
         self.refuse_waiting(Unavailable("shutting_down", "this node is stopping; the write was not proposed"))
         for pending in itertools.chain.from_iterable(self._pending.values()):
             _end_unknown(pending)
@@ -198,7 +198,8 @@ def _end_unknown(pending: PendingEntry) -> None:
 
 def _unknown(proposal: Proposal) -> Exception:
     return Indeterminate(
-        f"the write is in entry {proposal.index}, which may or may not be committed; retry with the same key"
+        f"the write is in log entry {proposal.index}, which may or may not be committed; "
+        "retry with the same idempotency key"
     )
 
 

@@ -53,7 +53,7 @@ class RaftConsensus:
         channel: Channel = CLEAR,
         disk: Disk = LOCAL_DISK,
     ) -> None:
-        """``voters`` maps the founding voters to ``host:port``. It applies until the log has a voter table.
+        """``voters`` maps the initial voters to ``host:port``. It applies until the log has a voter table.
 
         A joining node has no ``voters`` and connects to ``contacts`` instead. ``on_failure`` is called once after a
         fatal error, such as a failed disk, and ``on_removed`` once this node is removed from the cluster. In both cases
@@ -91,7 +91,7 @@ class RaftConsensus:
 
     @property
     def node(self) -> RaftNode:
-        """Raises Unavailable before ``start``."""
+        """The running node. Raises Unavailable before ``start``."""
         if self._node is None:
             raise Unavailable("starting", "this node is starting")
         return self._node
@@ -145,7 +145,7 @@ class RaftConsensus:
         return await read_log(self.node.log, first, limit)
 
     async def snapshot(self) -> SnapshotInfo:
-        """Create a snapshot now, unless the latest is current. Raises Unavailable."""
+        """Create a snapshot now, unless the latest snapshot covers all applied entries. Raises Unavailable."""
         return await self.node.snapshot()
 
     async def accept_peer(self, request: web.Request) -> web.StreamResponse:

@@ -28,7 +28,10 @@ ReadCallback = Callable[[int | Exception], None]
 
 @dataclass(slots=True)
 class Confirmation:
-    """The confirmation in progress: a heartbeat round on the leader, a request to the leader on a follower."""
+    """A pending check of leadership for a batch of reads.
+
+    On the leader it is a round of heartbeats. On a follower it is a request to the leader for a read index.
+    """
 
     number: int
     index: int

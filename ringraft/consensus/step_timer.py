@@ -18,7 +18,7 @@ TIMER_SLACK_S = 0.0005
 
 
 class StepTimer:
-    """Calls ``step`` with the number of seconds by which the due timer is late."""
+    """Schedules calls of ``step``, and passes it the number of seconds by which its timer fired late."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, step: Callable[[float], None]) -> None:
         self._loop = loop
@@ -59,7 +59,7 @@ class StepTimer:
             if self._timer_s <= due_s + TIMER_SLACK_S:
                 return
             self._timer.cancel()
-        # The library's timeouts fire only strictly after their deadline.
+        # PySyncObj's timeouts fire only strictly after their deadline.
         self._timer_s = max(due_s, self._clock.monotonic_s()) + TIMER_SLACK_S
         self._timer = self._loop.call_later(self._timer_s - self._clock.monotonic_s(), self._on_timer)
 
@@ -79,7 +79,7 @@ class StepTimer:
         if self._is_step_due:
             return
         if self._clock.monotonic_s() < self._due_s < math.inf:
-            # The deadline that set this timer has been met since.
+            # The deadline has moved to a later time since this timer was set.
             self.wake_at(self._due_s)
         else:
             self._step()

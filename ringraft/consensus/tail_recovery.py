@@ -67,7 +67,10 @@ WARN_EVERY_S = 10.0
 
 
 class TailRecovery:
-    """Lowers this voter's floor, and responds to peers that have one."""
+    """Asks peers where their logs end after this voter has lost its log's tail, and answers the same from peers.
+
+    The responses lower this voter's vote floor, which the module docstring explains.
+    """
 
     def __init__(
         self, *, log: RaftLog, voter_set: VoterSet, ask_every_s: float, send: Callable[[str, bytes], None]
@@ -83,7 +86,7 @@ class TailRecovery:
         self._warn_at_s: float | None = None
 
     def asked(self, peer_id: str, question: AskLogEnd) -> None:
-        """Respond to a peer, once the term and log position in the response are durable."""
+        """Tell a peer where this node's log ends, once the term and log position in the response are durable."""
         log = self._log
         if question.term > log.term() and not log.has_live_leader():
             log.step_down(question.term)
@@ -96,7 +99,7 @@ class TailRecovery:
             self._answers[peer_id] = answer
 
     def on_pre_vote(self, peer_id: str, request: PreVote) -> None:
-        """Use the pre-vote of a peer that does not know ``AskLogEnd`` as its response."""
+        """Take the end of a peer's log from its pre-vote, if the peer's release is too old for ``AskLogEnd``."""
         if not self._can_be_asked(peer_id):
             self.answered(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
 
@@ -105,7 +108,7 @@ class TailRecovery:
         return math.inf if self._log.vote_floor() is None else self._ask_at_s
 
     def drive(self, now_s: float) -> None:
-        """Lower the floor as far as the responses allow, and repeat the request when it is due."""
+        """Lower the vote floor as far as the peers' responses allow, and repeat the request when it is due."""
         log = self._log
         if log.vote_floor() is None:
             return
@@ -154,7 +157,7 @@ class TailRecovery:
         return intro is not None and intro.command_version >= ASKED_SINCE_VERSION
 
     def _has_no_vote(self, peer_id: str) -> bool:
-        """Whether a connected peer reports that it is no voter. A disconnected one may have been promoted since."""
+        """Whether a connected peer reports that it is not a voter. A disconnected peer may have been promoted since."""
         intro = self._voter_set.introduction_from(peer_id)
         if intro is None or not self._log.is_linked(peer_id):
             return False

@@ -51,7 +51,7 @@ class LeadershipTransfer:
         if not log.is_leader():
             raise NotLeader(log.leader_id())
         if self._transfer is not None:
-            raise Unavailable("conflict", f"a transfer to {self._transfer.to} is in progress")
+            raise Unavailable("conflict", f"a leadership transfer to {self._transfer.to} is in progress")
         voters = self._voter_set.voters()
         if to is not None and to not in voters:
             raise Unavailable("conflict", f"{to} is not one of the voters {', '.join(voters)}")
@@ -60,7 +60,7 @@ class LeadershipTransfer:
             to = max(linked, key=lambda voter: (not self._is_drained(voter), log.progress[voter].match_index))
         if to is None or to not in linked:
             reason = f"{to} is not connected or has no vote yet" if to else "no other voter is connected"
-            raise Unavailable("no_quorum", f"{reason}; leadership stays here")
+            raise Unavailable("no_quorum", f"{reason}; this node remains the leader")
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._transfer = Transfer(to, now_s + min(deadline_s, self._patience_s), future)
         return future
@@ -75,18 +75,20 @@ class LeadershipTransfer:
             if leader_id == transfer.to:
                 self._end(None)
             elif leader_id is not None:
-                self._end(Unavailable("conflict", f"{leader_id} leads now, not {transfer.to}"))
+                self._end(Unavailable("conflict", f"{leader_id} is the leader now, not {transfer.to}"))
         elif transfer.to not in log.progress:
-            self._end(Unavailable("conflict", f"{transfer.to} was removed meanwhile; {leader_id} leads"))
+            self._end(
+                Unavailable("conflict", f"{transfer.to} was removed during the transfer; {leader_id} is the leader")
+            )
         elif not transfer.is_asked and log.progress[transfer.to].match_index == log.last_index():
             transfer.is_asked = True
             log.transfer_to(transfer.to)
         if self._transfer is not None and now_s >= transfer.until_s:
-            stays = f"{leader_id} leads" if leader_id is not None else "there is no leader yet"
+            stays = f"{leader_id} is the leader" if leader_id is not None else "there is no leader yet"
             why = ""
             if transfer.is_asked and log.is_leader():
                 why = ": the target campaigns only if it can reach a majority of the voters, so check its connections"
-            self._end(Unavailable("conflict", f"{transfer.to} did not take over in time; {stays}{why}"))
+            self._end(Unavailable("conflict", f"{transfer.to} did not take over leadership in time; {stays}{why}"))
 
     def give_up(self, error: Unavailable) -> None:
         """Fail the transfer because the node is stopping."""

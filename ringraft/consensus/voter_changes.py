@@ -1,5 +1,7 @@
 """Drives membership: exchanges introductions, bootstraps the cluster and proposes membership changes.
 
+An *introduction* is the message in which a node tells a peer its identity and voter state (``voters.py``).
+
 The leader records each voter's current identity in the log, and promotes learners that have caught up. It has at most
 one such proposal in flight. The leader checks a removal when it creates the entry. An earlier check could be overtaken
 by another change, and ``apply`` cannot see which peers are connected.
@@ -96,14 +98,14 @@ class MembershipDriver:
         self._pause_until_s = 0.0
         self._announced: tuple[object, ...] = ()
         self._announced_to: set[str] = set()
-        """The peers as of the last introductions."""
+        """The voters and learners at the time when this node last sent its introduction to all of them."""
         self._is_settled = False
         """On the leader: there is nothing to propose until an introduction arrives or the voter set changes."""
 
     # Introductions
 
     def introduce(self, peer_id: str, *, asks: bool = False) -> None:
-        """Send this node's introduction, after a link came up or the introduction changed."""
+        """Send this node's identity and voter state to a peer. With ``asks``, request the peer's in return."""
         self._is_settled = False
         self._send(peer_id, encode(self._voter_set.introduction(peer_id, has_log=self._has_log(), asks=asks)))
 
@@ -112,7 +114,7 @@ class MembershipDriver:
         return self._log.last_index() > 1 or self._log.term() > 0
 
     def take(self, peer_id: str, intro: Introduce) -> None:
-        """Handle a peer's introduction."""
+        """Handle the message with a peer's identity and voter state."""
         self._is_settled = False
         if self._voter_set.on_introduction(peer_id, intro):
             self._catch_up.forget(peer_id)
@@ -167,8 +169,9 @@ class MembershipDriver:
     def _start_first_election(self) -> None:
         """Start a new cluster's first election without waiting for the election timeout.
 
-        It waits, at most that long, for connected founders that are about to bootstrap. A term would turn them into
-        learners, and the cluster could not survive the loss of its leader until they were promoted.
+        The election waits, for at most that timeout, for connected initial voters that are about to bootstrap. A first
+        term would turn them into learners, and the cluster could not survive the loss of its leader until they were
+        promoted.
         """
         voters, own = self._voter_set.voters(), self._voter_set.own.node_id
         ready = sum(1 for peer_id in voters if peer_id == own or self._voter_set.counts(peer_id))
@@ -202,12 +205,12 @@ class MembershipDriver:
         # A wiped voter is connected, but promoting it needs a majority without it.
         without_vote = [voter for voter in others if voter not in silent and not voter_set.counts(voter)]
         needed = quorum_size(left)
-        detail = f"without {node_id} the voters are {', '.join(left)}: {needed} must answer"
+        detail = f"without {node_id} the voters are {', '.join(left)}: a quorum needs {needed} of them"
         if len(left) - len(silent) < needed:
             away = f"{', '.join(silent)} cannot be reached now"
-            return Rejected("conflict", f"{detail}, and {away}; start or remove those first")
+            return Rejected("conflict", f"{detail}, but {away}; start or remove those first")
         if len(left) - len(silent) - len(without_vote) < needed:
-            return try_again(f"{detail}, and {', '.join(without_vote)} must catch up and be admitted first")
+            return try_again(f"{detail}, so {', '.join(without_vote)} must catch up and be promoted to voter first")
         return None
 
     def _next_change(self, now_s: float) -> FormVoters | AnnounceVoter | AdmitVoter | None:
@@ -240,7 +243,7 @@ class MembershipDriver:
         return None
 
     def _introduction_of(self, record: VoterRecord) -> Introduce | None:
-        """The node's introduction, or None if it is disconnected, foreign or removed."""
+        """The node's latest introduction, or None if it is disconnected, removed or part of another cluster."""
         voter_set = self._voter_set
         if record.node_id == voter_set.own.node_id:
             return voter_set.introduction(record.node_id, has_log=True)

@@ -60,8 +60,9 @@ logger = logging.getLogger(__name__)
 
 
 class ProgramTooOld(Exception):
-    """The cluster has agreed on a command version that this release does not know, so it would apply entries
-    differently.
+    """The cluster uses a newer command version than this release supports.
+
+    This release would apply the entries differently from the other voters.
     """
 
 
@@ -79,7 +80,7 @@ class LocalNode:
 
 
 class VoterSet:
-    """The voters, the learners and this directory's own status. Only the own status is persisted here."""
+    """The voters, the learners and this data directory's voter status. This class persists only the status."""
 
     def __init__(
         self,
@@ -92,10 +93,10 @@ class VoterSet:
         clock: Clock,
         formation_wait_s: float,
     ) -> None:
-        """``configured`` maps the founding voters to their addresses.
+        """``configured`` maps the initial voters to their addresses.
 
-        A joining node has none. It connects to ``contacts`` until its log has a voter table. ``persist`` makes the own
-        status durable.
+        It is empty on a joining node, which connects to ``contacts`` until its log has a voter table. ``persist`` makes
+        this directory's voter status durable.
         """
         self.own = own
         self.status = status
@@ -105,7 +106,7 @@ class VoterSet:
         self._configured = dict(configured)
         self._voters = sorted(self._configured)
         self._counted: dict[str, bool] = {}
-        """Caches ``counts`` until the table, the own status or an introduction changes."""
+        """Caches ``counts`` until the table, this node's status or a peer's introduction changes."""
         self._contacts = dict(contacts)
         self._persist = persist
         self._clock = clock
@@ -148,7 +149,9 @@ class VoterSet:
         return known
 
     def counts(self, peer_id: str) -> bool:
-        """Whether this peer's votes and acknowledgements count: it is a voter, with the data directory on record."""
+        """Whether this peer's votes and acknowledgements count: it is a voter and still has its registered data
+        directory.
+        """
         counted = self._counted.get(peer_id)
         if counted is None:
             counted = self._counted[peer_id] = self._is_counted(peer_id)
@@ -161,7 +164,7 @@ class VoterSet:
         if not self.is_formed:
             return peer_id in self._configured
         record = self.table.voters.get(peer_id)
-        # A founder may have no data id on record yet. Its own status shows that it has not been wiped.
+        # An initial voter may have no data id on record yet. Its own status shows that it has not been wiped.
         return record is not None and record.is_voter and record.data_id in ("", intro.data_id)
 
     def may_vote(self) -> bool:
@@ -173,14 +176,17 @@ class VoterSet:
         return self.may_vote() and self.own.node_id in self.voters()
 
     def names_this_start(self) -> bool:
-        """Whether an applied entry has announced or promoted the current incarnation of this directory."""
+        """Whether an applied entry lists this node as a voter with its current data directory and incarnation."""
         record = self.table.voters.get(self.own.node_id)
         return record is not None and self._is_for_this_start(record)
 
     # Introductions
 
     def introduction(self, to: str, *, has_log: bool, asks: bool = False) -> Introduce:
-        """Build this node's introduction for ``to``. ``has_log`` means that it has entries or has seen a term."""
+        """Build the message that tells ``to`` this node's identity and voter state.
+
+        ``has_log`` means that this node has entries or has seen a term.
+        """
         own, record = self.own, self.table.voters.get(to)
         return Introduce(
             standing=int(self.status.standing),
@@ -199,7 +205,7 @@ class VoterSet:
         )
 
     def introduction_from(self, peer_id: str) -> Introduce | None:
-        """The peer's latest introduction."""
+        """The latest message with the peer's identity and voter state; None if it has sent none."""
         return self._introduced.get(peer_id)
 
     def on_introduction(self, peer_id: str, intro: Introduce) -> bool:
@@ -219,7 +225,8 @@ class VoterSet:
         self._foreign.discard(peer_id)
         if intro.has_met_log and self.status.standing == VoterState.FRESH:
             self._set_status(
-                PersistedStatus(VoterState.LEARNER, since_start=self.own.incarnation), f"{peer_id} has a log already"
+                PersistedStatus(VoterState.LEARNER, since_start=self.own.incarnation),
+                f"{peer_id} reports that the cluster already exists",
             )
         self._compare_with(peer_id, intro)
         self._accept_promotion(peer_id, intro)
@@ -242,20 +249,20 @@ class VoterSet:
             # This learner was removed, unless this node or another peer has seen it listed at a later index.
             if intro.applied_index > max(self._listed_index, self._peer_listed_index):
                 status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
-                self._set_status(status, f"{peer_id} knows that this node was removed before it was admitted")
+                self._set_status(status, f"{peer_id} reports that this node was removed while it was a learner")
             return
         if self.status.standing != VoterState.MEMBER or intro.applied_index <= self.status.since_index:
             return
         if not intro.knows_you:
             status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
-            self._set_status(status, f"{peer_id} knows that this node was removed")
+            self._set_status(status, f"{peer_id} reports that this node was removed")
         elif not intro.your_data_id:
             return
         elif intro.your_data_id != own.data_id:
-            self._demote(own.incarnation, f"{peer_id} knows this node by another directory")
+            self._demote(own.incarnation, f"{peer_id} lists this node with another data directory")
         elif intro.your_incarnation > own.incarnation:
-            known = f"{peer_id} knows incarnation {intro.your_incarnation}, this is {own.incarnation}"
-            self._demote(intro.your_incarnation, f"the directory is an old copy: {known}")
+            known = f"{peer_id} lists incarnation {intro.your_incarnation} of this node, which is at {own.incarnation}"
+            self._demote(intro.your_incarnation, f"the data directory is an old copy: {known}")
 
     def _demote(self, known: int, reason: str) -> None:
         """Demote this directory to a learner until an incarnation later than ``known`` is promoted."""
@@ -276,7 +283,7 @@ class VoterSet:
                 standing=VoterState.MEMBER, since_index=intro.applied_index, formation_id=formation_id
             )
             self._set_status(
-                status, f"{peer_id} knows that incarnation {intro.your_incarnation} of this directory was admitted"
+                status, f"{peer_id} reports that incarnation {intro.your_incarnation} of this node was promoted"
             )
 
     # The voter table
@@ -286,7 +293,7 @@ class VoterSet:
         if table.version > self.own.command_version:
             raise ProgramTooOld(
                 f"the voters have agreed on version {table.version} of the log format, and this program knows "
-                f"{self.own.command_version} at most: start a release as new as theirs on this data directory"
+                f"{self.own.command_version} at most: upgrade this node to their release"
             )
         before, self.table, self.index = self.table.voters.get(self.own.node_id), table, index
         self._counted.clear()
@@ -294,7 +301,7 @@ class VoterSet:
             self._voters = sorted(self._configured)
             return
         self._voters = sorted(record.node_id for record in table.voters.values() if record.is_voter)
-        status, reason = self.status._replace(formation_id=table.formation_id), f"entry {index} names the voters"
+        status, reason = self.status._replace(formation_id=table.formation_id), f"entry {index} lists the voters"
         record = table.voters.get(self.own.node_id)
         if record is not None:
             self._listed_index = index if index > self._unknown_index and self._may_be_this_node(record) else 0
@@ -302,12 +309,12 @@ class VoterSet:
             if status.standing in (VoterState.FRESH, VoterState.LEARNER):
                 status, reason = (
                     status._replace(standing=VoterState.MEMBER, since_index=index),
-                    f"entry {index} admitted it",
+                    f"entry {index} promoted this node to voter",
                 )
         elif record is not None and not record.is_voter and status.standing == VoterState.MEMBER:
             if index > status.since_index:
                 # The node was removed and added again as a learner, and may have missed the entry that removed it.
-                detail = f"entry {index} finds it removed and added again"
+                detail = f"entry {index} shows that this node was removed and added again"
                 status, reason = (
                     status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation + 1),
                     detail,
@@ -316,7 +323,7 @@ class VoterSet:
             if index > status.since_index:
                 status, reason = (
                     status._replace(standing=VoterState.REMOVED, since_index=index),
-                    f"entry {index} removed it",
+                    f"entry {index} removed this node",
                 )
         if status.standing == VoterState.FRESH:
             status = status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation)
@@ -359,12 +366,12 @@ class VoterSet:
         if len(fresh) < len(self._configured) and now_s < self._majority_since_s + self._formation_wait_s:
             return False
         self._set_status(
-            PersistedStatus(VoterState.MEMBER), f"formed a cluster of {', '.join(sorted(self._configured))}"
+            PersistedStatus(VoterState.MEMBER), f"bootstrapped a cluster of {', '.join(sorted(self._configured))}"
         )
         return True
 
     def bootstrap_at_s(self) -> float | None:
-        """The time at which a majority stops waiting for the other founders."""
+        """The time at which a majority of the initial voters bootstraps the cluster without the others."""
         if self.status.standing != VoterState.FRESH or self._majority_since_s is None:
             return None
         return self._majority_since_s + self._formation_wait_s

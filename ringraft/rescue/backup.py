@@ -118,7 +118,7 @@ def check(path: Path) -> VerifiedBackup:
             head = _head(path, at, payload)
         elif kind == KIND_END:
             counts = END.unpack(payload)
-    assert head is not None, "the frames begin with the head"
+    assert head is not None, "the first frame must be the header"
     chunks, state_bytes, archived, digest = counts
     return VerifiedBackup(head, chunks, state_bytes, archived, digest.hex(), offset)
 
@@ -163,7 +163,7 @@ def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
             yield kind, payload, offset
             offset += FRAME.size + len(payload)
         if file.read(1):
-            raise BackupDamaged(path, offset, "there are bytes after the end")
+            raise BackupDamaged(path, offset, "there are bytes after the end frame")
 
 
 def _next_frame(path: Path, file: IO[bytes], offset: int, crc: int) -> tuple[int, bytes, int]:
@@ -172,7 +172,7 @@ def _next_frame(path: Path, file: IO[bytes], offset: int, crc: int) -> tuple[int
         raise BackupDamaged(path, offset, "the file ends here: the download was cut short")
     kind, length, expected = FRAME.unpack(header)
     if length > PAYLOAD_BYTES_MAX:
-        raise BackupDamaged(path, offset, f"a frame claims to have {length} bytes")
+        raise BackupDamaged(path, offset, f"a frame claims to have {length} bytes, more than the limit")
     payload = file.read(length)
     if len(payload) < length:
         raise BackupDamaged(path, offset, "the file ends inside a frame: the download was cut short")
@@ -196,12 +196,12 @@ def _head(path: Path, offset: int, payload: bytes) -> Head:
     try:
         found = msgpack.unpackb(payload, strict_map_key=True, max_ext_len=0)
     except (ValueError, msgpack.UnpackException) as error:
-        raise BackupDamaged(path, offset, f"the head is not msgpack: {error}") from error
+        raise BackupDamaged(path, offset, f"the header is not msgpack: {error}") from error
     if type(found) is not dict or type(found.get("format_version")) is not int:
-        raise BackupDamaged(path, offset, "this is not the head of a backup")
+        raise BackupDamaged(path, offset, "this is not the header of a backup")
     if found["format_version"] != FORMAT_VERSION:
         version = found["format_version"]
-        raise BackupDamaged(path, offset, f"it has format {version}, and this program reads {FORMAT_VERSION}")
+        raise BackupDamaged(path, offset, f"the backup has format {version}, and this program reads {FORMAT_VERSION}")
     kinds = {"int": int, "str": str, "bool": bool}
     if set(found) != {field.name for field in fields(Head)} or any(
         type(found[field.name]) is not kinds[str(field.type)] for field in fields(Head)

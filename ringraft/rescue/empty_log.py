@@ -1,7 +1,7 @@
-"""Sets aside a voter's damaged log and snapshots, so that the other voters resend theirs.
+"""Sets aside a voter's damaged log and snapshots, so that the leader sends it the state again.
 
-The node id, the archive, stored files and the spools stay. The directory is marked as a learner. So it votes only after
-the cluster admits it again, and emptied voters never bootstrap a cluster of their own.
+The node id, the archive, stored files and the spools stay. The directory is marked as a learner. The node therefore
+votes only after the cluster promotes it again, and emptied voters never bootstrap a cluster of their own.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Damage:
 
 
 def find_damage(data_dir: Path) -> Damage:
-    """Read everything that a start reads, without changing it.
+    """Find the damage by reading every file that a voter reads at startup, without changing any.
 
     Raises RescueRefused if nothing is damaged, and the errors in ``DIRECTORY_FAULTS``.
     """
@@ -77,7 +77,7 @@ def empty_log(data_dir: Path) -> Path:
     directory = DataDirectory.open(data_dir)
     try:
         identity = directory.identity()
-        assert identity is not None, "find_damage has read it"
+        assert identity is not None, "the identity file must exist, because find_damage has read it"
         # A new data id tells the cluster that this directory has lost its log.
         directory.save(replace(identity, data_id=secrets.token_hex(16)))
         seat = PersistedStatus(
@@ -100,7 +100,10 @@ def empty_log(data_dir: Path) -> Path:
 
 
 def _formation_id(log: Path) -> str:
-    """Return the old log's formation id, which keeps the node in its own cluster. Empty if that file is damaged too."""
+    """Return the id that the cluster drew at bootstrap, or an empty string if the voter status file is damaged too.
+
+    The id keeps the emptied node from joining another cluster with the same node names.
+    """
     try:
         return read_voter_status(LOCAL_DISK, log).formation_id
     except WalDamaged:

@@ -1,14 +1,14 @@
-"""Starts a new generation of a cluster from a state: a data directory whose log begins at a snapshot.
+"""Starts a new generation of a cluster from a saved state, in a data directory whose log begins at a snapshot.
 
-Three things separate it from the old cluster:
+Three things separate the new generation from the old cluster:
 
-- The generation rises, so an entry of the old generation has no effect.
+- The generation number increases, so an entry of the old generation has no effect.
 - The formation id and the data id are new, so no node mistakes this directory for the old one.
 - The log index jumps ahead. Fencing tokens derive from it, and new tokens must exceed any that the old cluster granted
   after the snapshot.
 
-Items keep their states. Log time stood still, so leases continue: a worker can renew and report, or else its lease
-expires.
+Items keep their states. Log time does not advance while the cluster is down, so leases continue: a worker can renew its
+lease and report its result, or else the lease expires.
 """
 
 from __future__ import annotations
@@ -30,9 +30,13 @@ from ringraft.state.model import Command, Done, Entry, Epoch
 from ringraft.state.records import VoterRecord
 
 INDEX_GAP: Final = 10_000_000
-"""Upper bound of the entries that the old cluster made after the snapshot: almost three hours at 1,000 per second."""
+"""How far the log index jumps ahead by default.
+
+It must exceed the number of entries that the old cluster wrote after the snapshot. This value covers almost three hours
+at 1,000 entries per second.
+"""
 INDEX_MAX: Final = 1 << 33
-"""Event numbers derive from the index. Above this they would not be exact in JSON."""
+"""The limit on the log index. Event numbers derive from the index, and above this they would not be exact in JSON."""
 
 
 DIRECTORY_FAULTS: Final = (WalDamaged, SnapshotDamaged, DiskFailed, StartRefused)
@@ -44,7 +48,10 @@ class RescueRefused(Exception):
 
 
 def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
-    """Start a new generation in ``machine``, ``gap`` entries ahead. Raises RescueRefused."""
+    """Start a new generation of the cluster in ``machine``, and advance its log index by ``gap``.
+
+    Raises RescueRefused.
+    """
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:
         raise RescueRefused(f"index {machine.index} + {gap} is not below {INDEX_MAX}: choose a smaller --index-gap")

@@ -54,7 +54,7 @@ class DirectoryContent:
     generation: int
     formation_id: str
     standing: str
-    """The voter status. A learner's log may lack many acknowledged entries."""
+    """The voter state, such as ``member`` or ``learner``. A learner's log may lack many acknowledged entries."""
     voters: tuple[str, ...]
     """The voters in the log. Empty if the log has no voter configuration."""
     uncertain: Mapping[str, int]
@@ -92,7 +92,7 @@ class StoppedNode:
             raise
 
     def close(self) -> None:
-        """Release the lock."""
+        """Unlock the data directory."""
         self._directory.close()
 
     def recover(self, *, address: str, learners: Mapping[str, str], gap: int) -> Recovered:
@@ -163,8 +163,10 @@ class StoppedNode:
                 entry: Entry = decode_entry(command[1:])
                 self.machine.apply(index, entry)
                 if self.machine.voter_table.version > COMMAND_VERSION:
-                    told = f"version {self.machine.voter_table.version}, and this program knows {COMMAND_VERSION}"
-                    raise RescueRefused(f"{data_dir}: its voters have agreed on {told} at most: use their release")
+                    raise RescueRefused(
+                        f"{data_dir}: its voters have agreed on version {self.machine.voter_table.version} of the log "
+                        f"format, and this program knows {COMMAND_VERSION} at most: use their release"
+                    )
                 if index > commit_index:
                     uncertain.update(TAGS[type(one.op)] for one in entry.commands)
         except CodecError as error:
@@ -197,8 +199,8 @@ def _refuse(data_dir: Path) -> NoReturn:
     cut_short = sorted(data_dir.parent.glob(f"{data_dir.name}{KEPT_SUFFIX}*"))
     if cut_short and not (data_dir / IDENTITY_FILE).exists():
         raise RescueRefused(
-            f"{data_dir}: an earlier recovery was interrupted; move {parts}, where {cut_short[-1]} has them, back "
-            "over the ones in the data directory, and run it again"
+            f"{data_dir}: an earlier recovery was interrupted; move whichever of {parts} are in {cut_short[-1]} back "
+            "into the data directory, replacing the ones there, and run the command again"
         )
     raise RescueRefused(
         f"{data_dir} is not a voter's data directory ({IDENTITY_FILE} and {LOG_DIRECTORY} are not both there); "

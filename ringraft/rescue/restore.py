@@ -55,7 +55,7 @@ def restore(
     The directory is created atomically. Raises BackupDamaged, RescueRefused, DiskFailed, OSError.
     """
     if node_id not in voters:
-        raise RescueRefused(f"{node_id} is not among the voters {', '.join(voters)}: name it in --peers")
+        raise RescueRefused(f"{node_id} is not among the voters {', '.join(voters)}: add it to --peers")
     _refuse_used(data_dir)
     whole = check(path)
     machine = machine_of(path)
@@ -99,7 +99,7 @@ def _refuse_used(data_dir: Path) -> None:
 
 
 def _life(whole: VerifiedBackup, voters: Mapping[str, str], gap: int) -> str:
-    """Return an id for the restored cluster. It is the same on all its voters, and differs for other inputs."""
+    """Derive an id for the restored cluster. It is the same on all its voters, and differs for other inputs."""
     text = "\n".join(
         [whole.sha256, str(whole.head.generation), str(gap), *(f"{n}={a}" for n, a in sorted(voters.items()))]
     )

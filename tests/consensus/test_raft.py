@@ -447,7 +447,7 @@ async def test_a_transfer_to_one_that_does_not_answer_ends_and_writes_go_on() ->
         transfer = asyncio.ensure_future(c.nodes[leader].transfer(deaf, deadline_s=5))
         await asyncio.sleep(0)
         waiting = c.nodes[leader].propose(note("b"), deadline_s=5)
-        with pytest.raises(Unavailable, match="did not take over in time"):
+        with pytest.raises(Unavailable, match="did not take over leadership in time"):
             await transfer
         assert c.loop.time() - began_s < 0.6
         assert isinstance(await waiting, Done)

@@ -117,7 +117,10 @@ async def test_a_voter_stays_until_one_that_lost_its_disk_votes_again() -> None:
         outcome = await c.nodes[leader].propose(removal, deadline_s=2.0)
         c.network.tamper = None
         await admitted(c, emptied)
-        assert isinstance(outcome, Rejected) and f"{emptied} must catch up and be admitted first" in outcome.detail
+        assert (
+            isinstance(outcome, Rejected)
+            and f"{emptied} must catch up and be promoted to voter first" in outcome.detail
+        )
         assert isinstance(await change(c, lambda basis: RemoveVoter(sound, basis)), Done)
         await c.write("b")
 
@@ -131,7 +134,7 @@ async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
         outcome = await change(c, lambda basis: RemoveVoter(sound.upper(), basis))
         assert isinstance(outcome, Rejected) and outcome.code == "conflict"
         assert outcome.detail == (
-            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: 2 must answer, and "
+            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: a quorum needs 2 of them, but "
             f"{dead} cannot be reached now; start or remove those first"
         )
         assert isinstance(await change(c, lambda basis: RemoveVoter(dead, basis)), Done)

@@ -189,7 +189,9 @@ async def test_a_voter_is_taken_for_whom_its_certificate_names_only(secured: Sec
     secured.vault.issue("n9")
     channel = secured.channel("n9")
     assert "nonce" in await greet(secured, channel, "n9")  # type: ignore[operator]
-    assert await greet(secured, channel, "n2") == {"refused": "claims to be 'n2' but presents the certificate of 'n9'"}
+    assert await greet(secured, channel, "n2") == {
+        "refused": "the dialling node claims to be 'n2' but presents the certificate of 'n9'"
+    }
 
 
 async def test_a_workers_certificate_or_none_is_closed_on_the_connection_for_voters(secured: Secured) -> None:

@@ -53,7 +53,10 @@ class Leader(Protocol):
 
 
 class CommitGate:
-    """Holds the commit index before a membership change until a remaining voter has recorded the commit durably."""
+    """Delays the commit of a membership change until the leader has durably stored the new commit index.
+
+    A leader does not commit its own removal. It transfers leadership to a voter that stays.
+    """
 
     def __init__(
         self,

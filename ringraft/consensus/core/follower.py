@@ -102,15 +102,15 @@ class HeldAcks:
         self._store = store
         self._host = host
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
-        """(value of ``written`` that must be synced first, callback)"""
+        """For each held callback: (the value that ``LogStore.synced`` must reach first, the callback)."""
 
     def make(self, peer_id: str, message: Message) -> None:
-        """Send ``message`` once all changes so far are durable."""
+        """Send ``message`` once all log changes so far are durable."""
         frame = encode(message)
         self.when_durable(lambda: self._host.send(peer_id, frame))
 
     def when_durable(self, act: Callable[[], None]) -> None:
-        """Call ``act`` once all changes so far are durable, or at once if they already are."""
+        """Call ``act`` once all log changes so far are durable, or at once if they already are."""
         written = self._store.written
         if not self._held and self._store.synced >= written:
             act()

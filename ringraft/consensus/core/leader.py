@@ -19,7 +19,7 @@ APPEND_BYTES_MAX = 1024 * 1024
 APPEND_BYTES_IN_FLIGHT_MAX = 8 * APPEND_BYTES_MAX
 """The limit on unacknowledged bytes per follower. More would overflow the link's send queue."""
 COMMIT_NOTICE_S = 0.005
-"""The delay before a new commit index is sent by itself. An entry that follows sooner carries it instead."""
+"""How long the leader waits for a new entry to carry a new commit index, before it sends the index alone."""
 ENTRY_OVERHEAD_BYTES = 16
 """The most that an entry's term and length fields add to a message."""
 
@@ -46,7 +46,7 @@ class Followers:
         self.round = 0
         """The number of read-index rounds that the leader has started in this term."""
         self.notice_s = math.inf
-        """When to send a commit index that no entry has carried yet."""
+        """The time at which to send the new commit index to the followers, unless an entry carries it first."""
         self._leader = leader
         self._configuration = configuration
         self._quorum = quorum_size(configuration.voters())
@@ -55,7 +55,7 @@ class Followers:
         self._frames: dict[tuple[int, int, int, int, int], bytes] = {}
 
     def begin(self, peer_ids: Iterable[str]) -> None:
-        """Reset all progress, because this node has just become the leader."""
+        """Reset the progress of all followers, because this node has just become the leader."""
         next_index = self._leader.last_index() + 1
         self.round = 0
         self.notice_s = math.inf
@@ -79,7 +79,10 @@ class Followers:
                 self.add(peer_id)
 
     def reached(self, own: Value, of: Callable[[Progress], Value]) -> Value:
-        """The highest value that a majority of voters has reached, given this node's ``own`` and each follower's."""
+        """The highest value that a majority of voters has reached.
+
+        ``own`` is this node's value, and ``of`` reads a follower's value from its progress.
+        """
         counts = self._configuration.counts
         values = [of(progress) for peer_id, progress in self.progress.items() if counts(peer_id)]
         if self._configuration.may_campaign():
@@ -87,7 +90,10 @@ class Followers:
         return quorum_value(values, self._quorum)
 
     def may_exceed(self, index: int) -> bool:
-        """A cheap precondition for a quorum beyond ``index``: a follower is beyond it, or none is needed."""
+        """A cheap pre-check of whether a majority may have entries after ``index``.
+
+        True if any follower has such entries, or if this node is the only voter.
+        """
         for progress in self.progress.values():
             if progress.match_index > index:
                 return True
@@ -128,7 +134,7 @@ class Followers:
         self._send_to(peer_id, heartbeat=False)
 
     def note_commit(self, now_s: float) -> None:
-        """Schedule a commit notice if a follower has not been sent the current commit index."""
+        """Schedule a message with the current commit index if a follower has not been sent that index yet."""
         if self.notice_s > now_s + COMMIT_NOTICE_S:
             sent_index = min((p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM), default=math.inf)
             if self._leader.commit_index() > sent_index:

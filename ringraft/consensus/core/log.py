@@ -68,7 +68,10 @@ APPLY_SLICE_MS = 10
 APPLY_CHUNK = 32
 
 TURN_SPREAD = 0.25
-"""Each voter draws its election timeout from this first fraction of its slot. The rest separates it from the next."""
+"""The fraction of a voter's slot in the election timeout range from which its timeout is drawn.
+
+The range is divided into one slot per follower. The unused rest of a slot keeps two timeouts apart.
+"""
 
 
 class RaftLog(BareSyncObj):
@@ -105,7 +108,7 @@ class RaftLog(BareSyncObj):
         self._quorum_index = 0
         """A majority of voters has the log durably up to this index."""
         self._is_slice_over = False
-        """The current step has used up its time for applying entries."""
+        """True once the current tick has used up its time for applying entries."""
         self._followers = Followers(leader=self, configuration=configuration, wal=wal, host=host)
         self._enter()
         super().__init__(self_node=Peer(node_id), others=self._others(), timing=timing, wal=wal)
@@ -203,7 +206,10 @@ class RaftLog(BareSyncObj):
         self.reset_election_timer()
 
     def note_changes(self, records: Iterable[LogRecord]) -> None:
-        """Record membership changes. A leader proposes one only after the last is applied, so that one is committed."""
+        """Track the membership changes among ``records``, and commit the change before each of them.
+
+        A leader proposes a change only after the previous change is applied, so the previous change is committed.
+        """
         for command, index, _ in records:
             if command[:1] == CHANGE:
                 self.commit_to(self._changes.add(index))
@@ -216,7 +222,7 @@ class RaftLog(BareSyncObj):
     # Inputs
 
     def tick(self) -> None:
-        """Fire due timeouts, commit what a majority has, and apply one slice of committed entries."""
+        """Fire due timeouts, commit the entries that a majority has synced, and apply entries for one time slice."""
         now = self._clock.monotonic_s()
         # Freeze the library's clock. If the deadline passed between two reads, it would campaign without a pre-vote.
         LibraryClock.monotonic_s = lambda: now
@@ -238,7 +244,7 @@ class RaftLog(BareSyncObj):
             self._SyncObj__sendAppendEntries()
 
     def _is_tick_due(self, now: float) -> bool:
-        """Whether the library must run: to commit, campaign, step down, send a heartbeat or run its 1 s timer."""
+        """Whether PySyncObj must run: to commit, campaign, step down, send a heartbeat or run its 1 s timer."""
         if now - self._SyncObj__startTime > self._SyncObj__numOneSecondDumps:
             return True
         if self.is_leader():
@@ -246,7 +252,7 @@ class RaftLog(BareSyncObj):
         return bool(self._SyncObj__raftElectionDeadline <= now)
 
     def apply_some(self) -> None:
-        """Apply one slice of committed entries. Used for the replay at startup."""
+        """Apply committed entries for one time slice. Used to replay the log at startup."""
         self._enter()
         self._is_slice_over = False
         self._SyncObj__applyLogEntries()
@@ -302,7 +308,7 @@ class RaftLog(BareSyncObj):
             self.on_timeout_now(Peer(leader_id), term - 1)
 
     def link_up(self, peer_id: str) -> None:
-        """The link to ``peer_id`` is up. Messages sent before may have been lost."""
+        """Record that the link to ``peer_id`` is up. Earlier messages to that peer may have been lost."""
         self._enter()
         # A peer that is missing from this node's voter table may be a leader or voter in a newer table.
         self.set_link(self._nodes.setdefault(peer_id, Peer(peer_id)), is_up=True)
@@ -320,7 +326,7 @@ class RaftLog(BareSyncObj):
 
     def append(self, command: bytes) -> int:
         """Append a command on the leader and return its index. ``replicate`` sends it."""
-        assert self.is_leader(), "only a leader appends"
+        assert self.is_leader(), "only the leader may append entries"
         index = self.last_index() + 1
         self._wal.add(command, index, self.term())
         self.note_changes([(command, index, self.term())])
@@ -343,7 +349,7 @@ class RaftLog(BareSyncObj):
         self._followers.send(heartbeat=False)
 
     def campaign_within(self, delay_s: float) -> None:
-        """Start an election within ``delay_s``, unless a leader is heard first."""
+        """Start an election within ``delay_s`` seconds, unless a message from a leader arrives first."""
         if not self.is_leader() and self._configuration.may_campaign():
             # The library compares with <, so an immediate deadline must be in the past.
             due = self._clock.monotonic_s() + delay_s if delay_s > 0 else 0.0
@@ -355,8 +361,11 @@ class RaftLog(BareSyncObj):
             self._SyncObj__raftElectionDeadline = self._clock.monotonic_s() + self._SyncObj__generateRaftTimeout()
 
     def transfer_to(self, peer_id: str) -> None:
-        """Send TimeoutNow to ``peer_id``, which campaigns once it has reached a majority (``TransferCheck``)."""
-        assert self.is_leader(), "only a leader transfers leadership"
+        """Ask ``peer_id`` to take over leadership, by sending it TimeoutNow.
+
+        The peer first checks that it can reach a majority of voters (``TransferCheck``), and then starts an election.
+        """
+        assert self.is_leader(), "only the leader may transfer leadership"
         self._host.send(peer_id, encode(TimeoutNow(self.term())))
 
     def install_snapshot(self, base: Base) -> None:
@@ -368,7 +377,10 @@ class RaftLog(BareSyncObj):
         self._wal.setRaftCommitIndex(self.commit_index())
 
     def compact_before(self, index: int) -> list[LogRecord]:
-        """Compact the log for a durable snapshot at or after ``index``. Returns the entries before ``index`` - 1."""
+        """Compact the log for a durable snapshot at or after ``index``, and return the dropped entries.
+
+        The log then begins at ``index`` - 1.
+        """
         assert index <= self.applied_index(), f"entry {index} is not applied yet"
         return self._wal.compact_to(index)
 
@@ -380,18 +392,18 @@ class RaftLog(BareSyncObj):
             self._election.gone(peer_id)
 
     def has_live_leader(self) -> bool:
-        """Whether the leader was heard recently. On the leader: whether a majority is responding."""
+        """Whether the leader sent a message recently. On the leader: whether a majority is responding."""
         return self.has_quorum() if self.is_leader() else self._election.is_live(self.leader_id())
 
     def accept_leader(self, peer_id: str, term: int) -> bool:
         """Accept ``peer_id`` as the leader of ``term``. Returns False if the term is stale."""
         self._enter()
-        # A leader that is missing from this node's voter table is heard before the link to it is up.
+        # A leader that is missing from this node's voter table can send messages before the link to it is up.
         node = self._nodes.get(peer_id) or Peer(peer_id)
         if term < self.term():
             return False
         if self.is_leader() and term == self.term():
-            raise SafetyViolation(f"{peer_id} and {self.node_id} both lead term {term}")
+            raise SafetyViolation(f"{peer_id} and {self.node_id} are both the leader of term {term}")
         # The library sees an empty heartbeat and updates the term, role, leader and election timer.
         self.on_heartbeat(node, term)
         self._election.hear()
@@ -400,13 +412,13 @@ class RaftLog(BareSyncObj):
     # Durability
 
     def send_when_durable(self, peer_id: str, message: Message) -> None:
-        """Send a vote, vote request or acknowledgement once all changes so far are durable."""
+        """Send a vote, vote request or acknowledgement once all log changes so far are durable."""
         if isinstance(message, RequestVote):
             message = message._replace(is_asked_to=self._election.is_asked_to(message.term))
         self._held_acks.make(peer_id, message)
 
     def when_durable(self, act: Callable[[], None]) -> None:
-        """Call ``act`` once all changes so far are durable, or at once if they already are."""
+        """Call ``act`` once all log changes so far are durable, or at once if they already are."""
         self._held_acks.when_durable(act)
 
     def synced(self) -> None:
@@ -426,7 +438,11 @@ class RaftLog(BareSyncObj):
         return not was_led or (self.is_behind() and (not message.entries or self.durable_index() == self.last_index()))
 
     def _handle_response(self, node: Node, answer: Appended) -> bool:
-        """Handle a response. Returns True if the quorum advanced, the follower is back, or a newer term exists."""
+        """Handle an AppendEntries response. Returns True if ``tick`` must be called.
+
+        That is the case if a majority has advanced, a silent follower has responded again, or the response has a newer
+        term.
+        """
         if answer.term > self.term():
             self.step_down(answer.term)
             return True
@@ -515,9 +531,10 @@ class RaftLog(BareSyncObj):
         return False
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        """Draw an election timeout. Each voter has its own slot of the range, in order after the last leader.
+        """Draw an election timeout, staggered so that followers do not split the vote.
 
-        The first voter campaigns early, and the next only if that election fails. A node without a leader draws from
+        The timeout range is divided into one slot per follower, in order of node id, starting after the last leader.
+        The first follower campaigns early, and the next only if that election fails. A node without a leader draws from
         the whole range.
         """
         low_s, high_s = self._timing.election_min_s, self._timing.election_max_s

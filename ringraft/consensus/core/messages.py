@@ -57,7 +57,7 @@ class Append(NamedTuple):
     entries: tuple[tuple[int, bytes], ...]
     """(term, command) of each entry, starting at ``prev_index + 1``."""
     round: int = 0
-    """The leader's latest read-index round. Rounds restart in each term."""
+    """The number of the leader's latest heartbeat round for confirming reads. Numbers restart in each term."""
 
 
 class Appended(NamedTuple):
@@ -71,7 +71,7 @@ class Appended(NamedTuple):
     log_term: int
     """If not matched, the term of the entry at ``log_index``. Otherwise 0."""
     round: int = 0
-    """The round of the Append that this answers."""
+    """The ``round`` of the Append that this message answers."""
 
 
 class Chunk(NamedTuple):
@@ -114,10 +114,13 @@ class ReadIndex(NamedTuple):
 
 
 class Introduce(NamedTuple):
-    """The sender's identity and voter state. It is the first message on a link, and is resent after a change."""
+    """An introduction: the sender's identity and voter state.
+
+    It is the first message on a link, and is resent after a change.
+    """
 
     standing: int
-    """A ``VoterState`` value."""
+    """The sender's voter state, as a ``VoterState`` value."""
     has_met_log: bool
     """The sender has entries or knows of a log, so the cluster already exists."""
     data_id: str
@@ -178,7 +181,7 @@ class LogEnd(NamedTuple):
     table_index: int
     """The index of the last membership change that the sender has applied."""
     voters: tuple[str, ...]
-    """The voters as of that change, plus a learner whose promotion is in the sender's log."""
+    """The voters as of ``table_index``, plus any learner whose promotion is in the sender's log but not applied."""
 
 
 Message = (
@@ -256,21 +259,21 @@ def _decode_many(data: bytes) -> list[Message]:
             messages.append(_message(fields))
             end = unpacker.tell()
     except (ValueError, msgpack.UnpackException, RecursionError) as error:
-        raise WireError(f"{len(data)} bytes that are not msgpack: {error}") from error
+        raise WireError(f"a peer message of {len(data)} bytes is not valid msgpack: {error}") from error
     if end != len(data):
-        raise WireError(f"{len(data) - end} bytes of a message that was cut off")
+        raise WireError(f"the last peer message was cut off after {len(data) - end} bytes")
     return messages
 
 
 def _message(fields: Any) -> Message:
     if type(fields) is not list or not fields or type(fields[0]) is not int:
-        raise WireError(f"a message is an array that begins with its kind, not {type(fields).__name__}")
+        raise WireError(f"a peer message must be an array that begins with its kind, not {type(fields).__name__}")
     number = fields[0]
     if not 0 <= number < len(_KINDS):
         raise WireError(f"message kind {number} is not known; kinds go up to {len(_KINDS) - 1}")
     kind, types = _KINDS[number], _FIELD_TYPES[number]
     if len(fields) != len(types) + 1:
-        raise WireError(f"{kind.__name__} has {len(types)} fields, not {len(fields) - 1}")
+        raise WireError(f"{kind.__name__} must have {len(types)} fields, not {len(fields) - 1}")
     values = fields[1:]
     for name, value, wanted in zip(kind._fields, values, types, strict=True):
         if type(value) is not wanted:
@@ -289,15 +292,18 @@ def _message(fields: Any) -> Message:
 
 def _entry(pair: Any) -> tuple[int, bytes]:
     if type(pair) is not list or len(pair) != 2 or type(pair[0]) is not int or type(pair[1]) is not bytes:
-        raise WireError("an entry is [term, command]")
+        raise WireError("a log entry must be [term, command]")
     if not 0 <= pair[0] <= INTEGER_MAX or not pair[1]:
-        raise WireError(f"an entry has a term in 0..{INTEGER_MAX} and a command, not {pair[0]}, {len(pair[1])} bytes")
+        raise WireError(
+            f"a log entry must have a term in 0..{INTEGER_MAX} and a command, "
+            f"but has term {pair[0]} and a command of {len(pair[1])} bytes"
+        )
     return pair[0], pair[1]
 
 
 def _node_ids(values: list[Any]) -> tuple[str, ...]:
     if len(values) > NODE_IDS_MAX or any(type(value) is not str or len(value) > TEXT_MAX for value in values):
-        raise WireError(f"voters are at most {NODE_IDS_MAX} ids of at most {TEXT_MAX} characters")
+        raise WireError(f"a voter list must hold at most {NODE_IDS_MAX} ids of at most {TEXT_MAX} characters")
     return tuple(values)
 
 

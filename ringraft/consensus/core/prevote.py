@@ -34,7 +34,7 @@ class Candidate(Protocol):
     def term(self) -> int: ...
 
     def last_entry(self) -> tuple[int, int]:
-        """(term, index)"""
+        """The (term, index) of the last log entry."""
         ...
 
     def vote_floor(self) -> Position | None: ...
@@ -61,7 +61,7 @@ class Candidate(Protocol):
 
 
 class Election:
-    """Pre-vote and leader stickiness for one node. The vote itself is PySyncObj's."""
+    """Pre-vote and leader stickiness for one node. PySyncObj runs the election itself."""
 
     def __init__(
         self, *, log: Candidate, configuration: Configuration, host: LogHost, clock: Clock, live_s: float
@@ -101,11 +101,11 @@ class Election:
         self._gone = leader_id
 
     def is_live(self, leader_id: str | None) -> bool:
-        """Whether ``leader_id`` was heard recently and has not refused a connection since."""
+        """Whether ``leader_id`` sent a message recently and has not refused a connection since."""
         return leader_id not in (None, self._gone) and self._clock.monotonic_s() < self._live_until_s()
 
     def next_deadline_s(self) -> float:
-        """The time at which a refused pre-vote may be granted."""
+        """The time at which to answer the refused pre-votes again; infinity if there are none."""
         return self._live_until_s() if self._refused else math.inf
 
     def _live_until_s(self) -> float:
@@ -114,7 +114,7 @@ class Election:
     # Campaigning
 
     def may_campaign(self, term: int) -> bool:
-        """Whether this node won the pre-vote for ``term``, or is the target of a transfer in it."""
+        """Whether this node won the pre-vote for ``term``, or is the target of a leadership transfer in that term."""
         return term == self._campaign_term
 
     def take_over(self, term: int) -> None:

@@ -161,7 +161,7 @@ class Outbox(Transport):  # type: ignore[misc]
             case "response_vote":
                 self._send(node.id, Vote(message["term"]))
             case other:
-                raise AssertionError(f"the library's {other} message is not used")
+                raise AssertionError(f"PySyncObj sent an unexpected {other} message")
 
 
 class NoPoller:
@@ -240,11 +240,14 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return self._wal.is_vote_durable
 
     def vote_floor(self) -> Position | None:
-        """The position up to which acknowledged entries may have been lost (``tail_recovery.py``)."""
+        """The log position up to which this node may have lost acknowledged entries; None if it has lost none.
+
+        ``tail_recovery.py`` explains how this *vote floor* restricts the node's votes.
+        """
         return self._wal.vote_floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """Record that no lost entry after ``bound`` can be committed. The floor is removed once the log reaches it."""
+        """Lower the vote floor to ``bound``. See ``WriteAheadLog.lower_vote_floor``."""
         self._wal.lower_vote_floor(bound)
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
@@ -289,7 +292,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
             self._wal.setRaftCommitIndex(index)
 
     def set_other_voters(self, others: Iterable[Node]) -> bool:
-        """Set the other voters, and return whether they changed. A new voter counts as heard just now."""
+        """Set the other voters, and return whether they changed. A new voter counts as having responded just now."""
         before: set[Node] = self._SyncObj__otherNodes
         self._SyncObj__otherNodes: set[Node] = set(others)
         for node in self._SyncObj__otherNodes - before:
@@ -309,7 +312,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         self.linked = frozenset(one.id for one in self._SyncObj__connectedNodes)
 
     def is_linked_at_all(self) -> bool:
-        """Whether the library can start an election. It needs one link, unless this is the only voter."""
+        """Whether this node is connected to a peer or is the only voter. PySyncObj starts no election otherwise."""
         return bool(self._SyncObj__connectedToAnyone())
 
     def term_begun(self) -> bool:
@@ -352,7 +355,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         self._SyncObj__onMessageReceived(node, {"type": "timeout_now", "term": term})
 
     def send_when_durable(self, peer_id: str, message: Message) -> None:
-        """Send a message once all changes so far are durable. Implemented by ``RaftLog``."""
+        """Send a message once all log changes so far are durable. Implemented by ``RaftLog``."""
         raise NotImplementedError("implemented by RaftLog")
 
     def _checkCommandsToApply(self) -> None:
@@ -362,7 +365,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """Disabled: the ``snapshot`` package creates and installs snapshots."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
-        raise AssertionError("the library's dump file is not used")
+        raise AssertionError("PySyncObj must not load a dump file: the snapshot package restores the state")
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         raise AssertionError("entries are applied by _SyncObj__applyLogEntries")

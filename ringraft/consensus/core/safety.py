@@ -43,11 +43,11 @@ class Placement(NamedTuple):
     """The changes that an accepted Append makes to the follower's log."""
 
     truncate_from: int | None
-    """First delete the entries from this index on. None if there is no conflict."""
+    """The index from which the follower first deletes its conflicting entries; None if there is no conflict."""
     entries: Sequence[LogRecord]
-    """Then append these entries."""
+    """The entries to append after any truncation."""
     matched: int
-    """The two logs then match up to this index."""
+    """The index up to which the follower's log matches the leader's after these changes."""
 
 
 class Mismatch(NamedTuple):
@@ -111,7 +111,7 @@ def retreat(log: Log, index: int, term: int) -> int:
 
 
 def trailing(entries: Sequence[LogRecord], bytes_max: int) -> int:
-    """The index from which the last of ``entries`` add up to about ``bytes_max`` bytes."""
+    """The index from which to keep ``entries`` so that the kept ones add up to about ``bytes_max`` bytes."""
     size = 0
     for command, index, _ in reversed(entries):
         size += len(command)
@@ -166,12 +166,12 @@ class Progress:
         if self.mode is Mode.SNAPSHOT:
             return
         if answer.log_index == 0:
-            return  # rejects a message that this leader sent in an earlier term
+            return  # The follower rejected a message that this leader sent in an earlier term.
         if self.mode is Mode.PROBE and answer.prev_index != self.next_index - 1:
-            return  # answers an earlier probe
+            return  # The response belongs to an earlier probe.
         if answer.prev_index <= self.match_index:
             if self.mode is not Mode.PROBE:
-                return  # sent before the logs were known to match there
+                return  # The request was sent before the logs were known to match at that index.
             # Probed on a new link, the follower lacks entries that it had acknowledged. Its disk was replaced or rolled
             # back, so its earlier acknowledgements must not count.
             self.match_index = 0

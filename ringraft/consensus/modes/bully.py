@@ -41,7 +41,7 @@ ASKS_PER_START = 1 << 24
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """The state of this voter's lease grant, as reported to a requester. ``is_granted`` is False after a refusal."""
+    """This voter's grant of the leader lease, as the REST API reports it. ``is_granted`` is False after a refusal."""
 
     is_granted: bool
     holder: str
@@ -93,7 +93,7 @@ class Bully:
 
     @property
     def grant(self) -> Grant:
-        """This voter's current grant. The holder is empty if there is none."""
+        """This voter's current grant of the leader lease. ``holder`` is empty if there is no grant."""
         return self._grant_at(self._now_ms())
 
     def _grant_at(self, now_ms: int) -> Grant:
@@ -102,7 +102,7 @@ class Bully:
         return Grant(bool(left_ms), voter.stored.holder if left_ms else "", voter.stored.epoch, left_ms)
 
     def counts_on(self, voter: str) -> bool:
-        """Whether this node, as the holder, considers the grant of ``voter`` still valid."""
+        """Whether this node, as the lease holder, considers the grant of ``voter`` still valid."""
         return self._core.candidate.counts_on(self._now_ms(), voter)
 
     def leads(self) -> bool:
@@ -119,7 +119,7 @@ class Bully:
         return self.leads()
 
     def leader_id(self) -> str | None:
-        """The Raft leader, if it began the latest epoch."""
+        """The Raft leader, if it is also the leader of the latest epoch; otherwise None."""
         log_leader_id = self._access.log.leader_id()
         if log_leader_id == self._access.node_id:
             return log_leader_id if self.leads() else None
@@ -284,7 +284,11 @@ class Bully:
         first = self._next_in_rank()
         if first is None or to not in (None, first):
             # Refuse before releasing anything. After a failed transfer the caller expects the same leader.
-            why = f"{first} ranks higher and would lead" if first is not None else "no other voter has caught up"
+            why = (
+                f"{first} ranks higher and would become the leader"
+                if first is not None
+                else "no other voter has caught up"
+            )
             who = f"{to} cannot become the leader: " if to is not None else ""
             raise Unavailable("conflict", f"leadership stays at {access.node_id}, {who}{why}")
         to = first
@@ -311,7 +315,7 @@ class Bully:
         except TimeoutError:
             raise Unavailable("conflict", "Raft leadership was transferred, but no node holds the lease yet") from None
         if leader_id != to:
-            raise Unavailable("conflict", f"{leader_id} ranks higher than {to} and leads now")
+            raise Unavailable("conflict", f"{leader_id} ranks higher than {to} and is the leader now")
         return leader_id
 
     def _next_in_rank(self) -> str | None:
@@ -330,9 +334,9 @@ class Bully:
                 future.set_result(leader_id)
 
     async def ask(self, holder: str, *, priority: int | None, epoch: int, lease_ms: int) -> Grant:
-        """Handle a request for this voter's grant from the REST API. The result is durable when this returns.
+        """Handle a lease request that arrived through the REST API. The result is durable when this returns.
 
-        Raises Unavailable if the policy has ended meanwhile.
+        Raises Unavailable if the mode has changed or the node has stopped meanwhile.
         """
         now_ms, core = self._now_ms(), self._core
         if priority is None:
@@ -367,12 +371,12 @@ class Bully:
         return True
 
     def greeted(self, node_id: str, *, priority: int) -> None:
-        """Record a voter's priority from a heartbeat of the REST API."""
+        """Record the priority that another voter reported in a heartbeat through the REST API."""
         if node_id in self._access.voters() and node_id != self._access.node_id:
             self._core.priorities[node_id] = priority
 
     async def release(self, holder: str) -> Grant:
-        """Release the grant of ``holder``. Raises Unavailable."""
+        """Withdraw this voter's lease grant to ``holder``. Raises Unavailable."""
         self._core.voter.released(holder, self._core.voter.stored.number)
         self._do(self._core.take_effects())
         await self._wait_durable()

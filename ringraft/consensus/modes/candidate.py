@@ -52,7 +52,7 @@ class Times:
     drift_max: float = 0.01
 
     def shortened(self, duration_ms: int) -> int:
-        """A local duration that ends before ``duration_ms`` has passed on any other node's clock."""
+        """Shorten ``duration_ms`` by the maximum clock drift, so that it ends here before it ends on any other node."""
         return int(duration_ms * (1 - self.drift_max) / (1 + self.drift_max))
 
     @property
@@ -179,9 +179,9 @@ class LeaseCandidate:
         return view.is_eligible and is_backoff_over and self._may_win(now_ms, view, view.linked)
 
     def _may_win(self, now_ms: int, view: LogView, others: Set[str]) -> bool:
-        """Whether ``others`` and this node are a majority.
+        """Whether ``others`` and this node are a majority of the voters.
 
-        The Raft leader may always try, as it displaces no leader.
+        Always True on the Raft leader, because its attempt to get the lease cannot displace another leader.
         """
         count = len(others & set(view.voters)) + self._voter.may_grant(now_ms, view, self.node_id)
         return view.leader_id == self.node_id or count >= quorum_size(view.voters)
@@ -325,7 +325,7 @@ class LeaseCandidate:
             self._agree(now_ms, view)
 
     def _agree(self, now_ms: int, view: LogView) -> None:
-        """After a majority has granted, make it agree on the highest of its epochs."""
+        """Ask the voters that granted a lower epoch for the highest one. Take the lease once a majority agrees."""
         grants = self._grants
         highest = max(epoch for voter, (epoch, _) in grants.granted.items() if voter in view.voters)
         if highest > grants.epoch:
@@ -369,7 +369,7 @@ class LeaseCandidate:
         self._backoff_until_ms = now_ms + backoff_ms
 
     def end_backoff(self) -> None:
-        """End the backoff."""
+        """Allow this node to compete for the lease again at once."""
         self._backoff_until_ms = 0
 
     def _release(self, now_ms: int, view: LogView, reason: str) -> None:

@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 SILENT_HEARTBEATS = 3
 """A voter that misses this many heartbeats is not eligible."""
 DOUBLINGS_MAX = 6
-"""The limit on doublings of the settle time: from five seconds to about five minutes."""
+"""How often the wait before a transfer to a flapping voter may double: from 5 s to about 5 minutes."""
 
 
 @dataclass(slots=True)
@@ -34,11 +34,11 @@ class Peer:
     heard_ms: int = 0
     eligible_since_ms: int | None = None
     failures: int = 0
-    """The number of consecutive short leaderships and failed transfers."""
+    """The number of consecutive times that this voter lost leadership quickly or a transfer to it failed."""
 
 
 class Hybrid:
-    """The leadership policy that moves Raft leadership to the highest priority. Called on the event loop."""
+    """The ``hybrid`` policy, which moves Raft leadership to the voter of highest priority. Runs on the event loop."""
 
     def __init__(self, access: LogAccess, *, priority: int, times: Times) -> None:
         self._access = access
@@ -50,7 +50,7 @@ class Hybrid:
         self._led_by: tuple[str, int] | None = None
         """The last known Raft leader and the time at which it was first seen."""
         self.transfers = 0
-        """The number of successful transfers to a higher priority."""
+        """The number of successful leadership transfers to a voter of higher priority."""
 
     def number(self, term: int) -> int | None:
         return term
@@ -84,7 +84,7 @@ class Hybrid:
         return (self._heartbeat_sent_ms + self._times.heartbeat_ms + 1) / 1000
 
     def _beat(self, now_ms: int) -> None:
-        """Send heartbeats. The leader gets one only if this node could win an election."""
+        """Send heartbeats to the other voters. The leader gets one only if this node could win an election."""
         access, body = self._access, encode(Heartbeat(self._priority))
         linked = sorted(access.linked())
         votes = 1 + sum(access.configuration.counts(voter) and self._hears(voter, now_ms) for voter in linked)
@@ -139,7 +139,9 @@ class Hybrid:
         peer = self._peers[to]
         peer.eligible_since_ms = None
         logger.info(
-            "transferring leadership to a higher priority action=hybrid_steer node=%s to=%s", self._access.node_id, to
+            "transferring leadership to a voter of higher priority action=hybrid_steer node=%s to=%s",
+            self._access.node_id,
+            to,
         )
         self._transfer = asyncio.ensure_future(self._access.transfer(to, self._times.election_ms / 1000))
         self._transfer.add_done_callback(lambda future: self._transfer_done(peer, future))
@@ -156,8 +158,8 @@ class Hybrid:
         logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._access.node_id, error)
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Transfer leadership. An eligible voter of higher priority takes it back after the settle time."""
+        """Transfer leadership. An eligible voter of higher priority gets it back after ``settle_ms``."""
         return await self._access.transfer(to, deadline_s)
 
     def end(self) -> None:
-        """This policy holds no resources."""
+        """Do nothing, because this policy holds no resources."""

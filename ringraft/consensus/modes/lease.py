@@ -1,4 +1,7 @@
-"""One node's lease voter and lease candidate as a pure state machine: messages and time in, effects out."""
+"""One node's part in the leader lease election, without I/O.
+
+The inputs are messages and the current time. The outputs are messages to send and state to persist.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class Effects:
     send: tuple[tuple[str, Message], ...]
     """(recipient, message) in order. Messages to this node are delivered like any other."""
     transfer_to: str | None = None
-    """This node is the Raft leader and must transfer leadership to this lease holder."""
+    """The lease holder to which this node, as the Raft leader, must transfer leadership; None if there is none."""
 
 
 class Lease(NamedTuple):
@@ -80,7 +83,7 @@ class ElectionCore:
         return self.candidate.next_ms()
 
     def tick(self, now_ms: int, view: LogView) -> Effects:
-        """Advance the timers and observe the log."""
+        """Advance the timers, and update the election with the current state of the Raft log."""
         self.voter.see(now_ms, view)
         self.candidate.tick(now_ms, view)
         return self._effects()
@@ -129,7 +132,7 @@ class ElectionCore:
         return self._effects()
 
     def end_backoff(self) -> None:
-        """End the backoff."""
+        """Allow this node to compete for the lease again at once."""
         self.candidate.end_backoff()
 
     def take_effects(self) -> Effects:

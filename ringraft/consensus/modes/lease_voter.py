@@ -32,7 +32,7 @@ class GrantReason(StrEnum):
 
 
 class Answer(NamedTuple):
-    """A voter's response to an Ask. ``ground`` is None for a refusal."""
+    """A voter's response to a lease request, and its reason for granting. The reason is None for a refusal."""
 
     message: Granted | Refused
     ground: GrantReason | None
@@ -53,7 +53,7 @@ class LogView:
     is_eligible: bool
     """This node is eligible: Raft has a leader, and this node has caught up and may campaign."""
     begun: int
-    """The latest epoch that has begun in this node's log."""
+    """The number of the latest epoch whose first entry this node has applied."""
 
 
 class LeaseVoter:
@@ -78,7 +78,7 @@ class LeaseVoter:
         self._quiet_until_ms = 0
 
     def see(self, now_ms: int, view: LogView) -> None:
-        """Observe the current state of the log."""
+        """Update this voter with the current state of the Raft log."""
         if view.may_vote and not self._may_vote and view.begun and (self._had_no_vote or not self.stored.epoch):
             # The data directory is new or an old copy, so this voter may have granted an epoch that it does not know.
             self._quiet_until_ms = now_ms + self._lease_ms
@@ -88,7 +88,7 @@ class LeaseVoter:
             self._has_led = True
 
     def standing(self, now_ms: int, view: LogView) -> GrantReason | None:
-        """The reason for which any candidate could get the grant now; None while the current grant is valid."""
+        """The reason why this voter is free to grant the lease to any candidate; None while its last grant is valid."""
         if not self.stored.holder:
             return GrantReason.NONE
         if now_ms >= self._until_ms:
@@ -146,10 +146,10 @@ class LeaseVoter:
         return ground
 
     def renewed(self, now_ms: int, view: LogView, holder: str, epoch: int, lease_ms: int | None) -> bool:
-        """Extend a valid grant by ``lease_ms``, or by its original duration. False if it is expired or another's.
+        """Extend a valid grant by ``lease_ms``, or by its original duration.
 
-        This serves the REST API. The grant is never shortened and its request number is unchanged, so the holder's own
-        requests are not affected.
+        Returns False if the grant has expired or belongs to another holder or epoch. This serves the REST API. The
+        grant is never shortened and its request number is unchanged, so the holder's own requests are not affected.
         """
         self.see(now_ms, view)
         is_own = (holder, epoch) == (self.stored.holder, self.stored.epoch)
@@ -161,6 +161,6 @@ class LeaseVoter:
         return True
 
     def released(self, candidate: str, number: int) -> None:
-        """Clear the grant, unless it belongs to a request later than ``number``."""
+        """Clear the grant to ``candidate``, unless the grant answered a request later than ``number``."""
         if candidate == self.stored.holder and number >= self.stored.number:
             self.stored = StoredGrant(self.stored.epoch)

@@ -22,7 +22,7 @@ class Rank(NamedTuple):
 
     @classmethod
     def of(cls, priority: int, node_id: str) -> Rank:
-        """Node ids are case-insensitive."""
+        """Build a rank. The node id is lowercased, because node ids are case-insensitive."""
         return cls(priority, node_id.lower())
 
 
@@ -38,14 +38,14 @@ class Response(NamedTuple):
 
     number: int
     stands: bool
-    """The sender ranks higher and is eligible, so it becomes the candidate instead."""
+    """True if the sender ranks higher than the inquirer and is eligible, so that it becomes the candidate instead."""
 
 
 class Ask(NamedTuple):
     """A candidate requests a voter's grant, or the holder renews it."""
 
     number: int
-    """Increases with each request of a node, also across restarts."""
+    """The request number. It increases with each request of a node, also across restarts."""
     priority: int
     epoch: int
     """0 for a new lease. Otherwise the epoch that the candidate holds or wants a majority to agree on."""
@@ -62,11 +62,11 @@ class Granted(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """Another node holds the voter's grant, or the voter has granted a newer epoch."""
+    """The voter refuses the lease, because it has granted it to another node or under a newer epoch."""
 
     number: int
     holder: str
-    """Empty if the voter has no grant but may not give one now."""
+    """The node that holds the voter's grant. Empty if the voter has no grant but may not give one now."""
     epoch: int
     """The highest epoch that the voter has granted."""
     left_ms: int
@@ -107,21 +107,21 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Raises WireError if ``data`` is not a valid message."""
+    """Decode an election message. Raises WireError if ``data`` is not valid."""
     try:
         fields: Any = msgpack.unpackb(data, strict_map_key=True, max_ext_len=0)
     except (ValueError, msgpack.UnpackException, RecursionError) as error:
-        raise WireError(f"{len(data)} bytes that are not an election message: {error}") from error
+        raise WireError(f"an election message of {len(data)} bytes is not valid msgpack: {error}") from error
     if type(fields) is not list or not fields or type(fields[0]) is not int or not 0 <= fields[0] < len(_KINDS):
-        raise WireError("an election message is an array that begins with its kind")
+        raise WireError("an election message must be an array that begins with its kind")
     kind, types = _KINDS[fields[0]], _TYPES[fields[0]]
     if len(fields) != len(types) + 1:
-        raise WireError(f"{kind.__name__} has {len(types)} fields, not {len(fields) - 1}")
+        raise WireError(f"{kind.__name__} must have {len(types)} fields, not {len(fields) - 1}")
     for name, value, wanted in zip(kind._fields, fields[1:], types, strict=True):
         if type(value) is not wanted:
             raise WireError(f"{kind.__name__}.{name} is {type(value).__name__}, not {wanted.__name__}")
         if type(value) is int and (abs(value) > INTEGER_MAX or (value < 0 and name != "priority")):
-            raise WireError(f"{kind.__name__}.{name} is {value}")
+            raise WireError(f"{kind.__name__}.{name} is {value}, which is out of range")
         if type(value) is str and len(value) > TEXT_MAX:
             raise WireError(f"{kind.__name__}.{name} has {len(value)} characters, more than {TEXT_MAX}")
     message: Message = kind(*fields[1:])

@@ -1,7 +1,7 @@
 """The interface of a leadership policy, and the policy of ``raft`` mode.
 
-The leader stamps log time, appends entries and runs the duties. Only the Raft leader can append, and it does so only
-under an epoch that its policy gives it.
+The leader timestamps and appends entries, and runs the cluster's background tasks (``ringraft.duties``). Only the Raft
+leader can append, and it does so only under an epoch that its policy gives it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NEAR_ENTRIES = 64
 """A node within this many entries of the leader has caught up, since the next message brings the rest."""
 
 PRIORITY_DRAINED = -1
-"""Lower than any configurable priority."""
+"""The election priority of a drained voter. It is lower than any configurable priority."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +129,7 @@ class LeadershipPolicy(Protocol):
         ...
 
     def drive(self) -> float:
-        """Called in every step of the node. Returns the monotonic time by which it must be called again."""
+        """Run the policy's timers. Returns the monotonic time by which the node must call this again."""
         ...
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
@@ -175,7 +175,7 @@ class RaftPolicy:
         return await self._access.transfer(to, deadline_s)
 
     def end(self) -> None:
-        """This policy holds no resources."""
+        """Do nothing, because this policy holds no resources."""
 
 
 class StartingPolicy(RaftPolicy):

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 PROPOSE_S = 5.0
 """The deadline of the proposal that writes the mode to the log."""
 RETRY_S = 1.0
-"""The pause after that proposal was rejected or failed."""
+"""The pause before the mode is proposed again, after the proposal was rejected or failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +31,9 @@ class Modes:
 
     policies: Mapping[str, PolicyFactory]
     configured: str
-    """Applies until the log sets a mode. If empty, no mode is written to the log."""
+    """The mode from the settings. It applies until the log sets a mode. If empty, no mode is written to the log."""
     on_mode: Callable[[str], None] = lambda mode: None
-    """Called with each mode that the log sets, once this node has caught up. Earlier ones may be outdated."""
+    """Called with the mode that the log sets, once this node has caught up. Modes in older entries are skipped."""
 
 
 RAFT_ONLY = Modes({"": RaftPolicy}, "")
@@ -70,7 +70,7 @@ class ModeSwitch:
             )
 
     def drive(self) -> float:
-        """Called in every step of the node. Returns the monotonic time by which it must be called again."""
+        """Follow a change of mode and run the policy. Returns the monotonic time by which to call this again."""
         self.follow_mode()
         self._report_mode()
         due_s = self.policy.drive()
@@ -116,5 +116,7 @@ class ModeSwitch:
         if error is not None or future.cancelled() or isinstance(future.result(), Rejected):
             self._pause_until_s = self._access.clock.monotonic_s() + RETRY_S
             logger.info(
-                "the mode is not in the log yet action=mode_not_entered node=%s: %s", self._access.node_id, error
+                "could not write the consensus mode to the log, retrying action=mode_not_entered node=%s: %s",
+                self._access.node_id,
+                error,
             )

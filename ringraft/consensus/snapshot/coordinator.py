@@ -29,12 +29,12 @@ SLICE_MS = 4
 PAUSE_MS = 4
 """The pause between two slices of encoding."""
 LOG_BYTES_MAX = 64 * 1024 * 1024
-"""This much log triggers a snapshot regardless of the entry count.
+"""The growth of the log, in bytes, that triggers a snapshot regardless of the entry count.
 
 The log is held in memory and replayed at startup.
 """
 SNAPSHOT_SHARE = 8
-"""A snapshot also requires that the log has grown by an eighth of the last snapshot's size.
+"""A snapshot is due only after the log has grown by at least an eighth of the last snapshot's size.
 
 A snapshot of a million items costs 5 s of CPU. Two snapshots and their logs stay below 2.5 snapshots' size on disk.
 """
@@ -105,7 +105,7 @@ class Snapshots:
         return self._newest.chunks_bytes if self._newest is not None else 0
 
     def is_due(self) -> bool:
-        """Whether the log has grown enough since the last snapshot, both absolutely and relative to its size."""
+        """Whether the log has grown enough for a new snapshot, both absolutely and relative to the last snapshot."""
         size = self._log.log_bytes()
         # Old segments are deleted some time after compaction.
         self._log_bytes_before = min(self._log_bytes_before, size)

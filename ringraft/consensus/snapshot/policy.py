@@ -37,7 +37,7 @@ class SnapshotScheduler:
             self._begin()
 
     async def ask(self) -> SnapshotInfo:
-        """Create a snapshot now, unless the latest is current. Raises Unavailable."""
+        """Create a snapshot now, unless the latest snapshot covers all applied entries. Raises Unavailable."""
         started_s = self._clock.monotonic_s()
         index = self._log.applied_index()
         if index < 2:

@@ -41,7 +41,7 @@ ACK_INTERVAL_S = 1.0
 WAITING_MAX = 2 * CHUNKS_IN_FLIGHT_MAX
 """The limit on chunks waiting to be written.
 
-A sender that exceeds it ignores its window, so further chunks are dropped.
+A sender reaches it only by ignoring its flow-control window, so further chunks are dropped.
 """
 
 
@@ -115,9 +115,9 @@ class SnapshotReceiver:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def link_up(self, peer_id: str) -> None:
-        """Resend the last acknowledgement.
+        """Resend the last acknowledgement after the link to ``peer_id`` has reconnected.
 
-        The sender cannot see this direction break and would wait for its timeout.
+        The sender cannot tell that the acknowledgement was lost, and would otherwise wait for its timeout.
         """
         answer = self._answers.get(peer_id)
         if answer is not None and answer.term == self._log.term():
@@ -144,10 +144,10 @@ class SnapshotReceiver:
                 await self._in_thread(self._writer.abort)
             self._writer = await self._in_thread(self._receive, chunk)
         elif not chunk.last:
-            assert self._writer is not None, "a first chunk came before"
+            assert self._writer is not None, "a snapshot chunk arrived before chunk 0"
             await self._in_thread(self._writer.write, chunk.data)
         else:
-            assert self._writer is not None, "a first chunk came before"
+            assert self._writer is not None, "the last snapshot chunk arrived before chunk 0"
             writer, self._writer = self._writer, None
             # The snapshot's term may be new to this node. After a power failure, a snapshot next to an older vote would
             # look like files from two different directories.

@@ -24,11 +24,11 @@ from ringraft.consensus.storage.snapshot_store import Snapshot
 logger = logging.getLogger(__name__)
 
 CHUNKS_IN_FLIGHT_MAX = 16
-"""With chunks of 64 KiB this is 1 MiB, or 10 MB/s at a round trip of 100 ms."""
+"""The limit on unacknowledged chunks. With chunks of 64 KiB this is 1 MiB, or 10 MB/s at a round trip of 100 ms."""
 TIMELY_ROUND_TRIPS = 1.25
 """An acknowledgement is timely within one heartbeat interval, or within this many round trips if that is longer."""
 STALL_TIMEOUT_S = 5.0
-"""A transfer that makes no progress for this long is restarted. A follower that already has the snapshot says so."""
+"""A transfer that makes no progress for this long is restarted. A follower that has the snapshot by then reports it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -54,7 +54,10 @@ class SnapshotTransfer:
     task: asyncio.Task[None] | None = None
 
     def answered(self, number: int, now_s: float, prompt_s: float) -> None:
-        """Handle an acknowledgement up to chunk ``number``. One within ``prompt_s`` is always timely."""
+        """Handle an acknowledgement up to chunk ``number``, and grow or shrink the window.
+
+        An acknowledgement that arrives within ``prompt_s`` seconds always grows the window.
+        """
         self.moved_s = now_s
         # Count only chunks that were sent. The acknowledgement may belong to an earlier attempt that got further.
         while self.sent_s and self.sent_s[0][0] <= number:

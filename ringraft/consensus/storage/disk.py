@@ -94,7 +94,7 @@ class Disk(Protocol):
     def sync_directory(self, directory: Path) -> None: ...
 
     def salt(self) -> int:
-        """32 random bits that clients cannot guess."""
+        """Return 32 random bits to seed a segment's checksums, so that clients cannot forge a record."""
         ...
 
 

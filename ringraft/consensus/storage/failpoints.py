@@ -33,8 +33,10 @@ STEPS = (
     )
     + ("floor.remove",)
 )
-"""Adds the operations on a voter's small state files: voter status, lease grant, committed membership change,
-high-water mark and vote floor.
+"""``LOG_STEPS``, plus the disk operations on a voter's small state files.
+
+Those files hold the voter status (``seat``), the lease grant, the commit index of the last membership change, the
+high-water mark and the vote floor.
 """
 
 POINTS = tuple(f"{step}.{moment}" for step in STEPS for moment in ("before", "after"))
@@ -80,14 +82,14 @@ class Failpoint:
         """Parse ``name:count:action``. Raises ValueError with the reason."""
         parts = text.split(":")
         if len(parts) != 3:
-            raise ValueError(f"a failpoint is name:count:action, not {text!r}")
+            raise ValueError(f"a failpoint must have the form name:count:action, not {text!r}")
         point, count, action = parts
         if point not in POINTS:
-            raise ValueError(f"there is no failpoint {point!r}; there are {', '.join(POINTS)}")
+            raise ValueError(f"there is no failpoint {point!r}; choose one of {', '.join(POINTS)}")
         if not count.isdecimal() or int(count) < 1:
-            raise ValueError(f"a failpoint's count is a number from 1, not {count!r}")
+            raise ValueError(f"a failpoint's count must be a whole number of at least 1, not {count!r}")
         if action not in ACTIONS:
-            raise ValueError(f"a failpoint's action is one of {', '.join(ACTIONS)}, not {action!r}")
+            raise ValueError(f"a failpoint's action must be one of {', '.join(ACTIONS)}, not {action!r}")
         return cls(point, int(count), action)
 
     def reach(self, point: str, path: Path) -> None:
@@ -104,7 +106,7 @@ class Failpoint:
 
 
 class FailpointDisk:
-    """A ``Disk`` with one armed point."""
+    """A ``Disk`` wrapper that triggers one failpoint."""
 
     def __init__(self, disk: Disk, failpoint: Failpoint) -> None:
         self._disk = disk
@@ -116,7 +118,7 @@ class FailpointDisk:
         return self._renamed.get(path, path)
 
     def around(self, operation: str, path: Path, act: Callable[[], None]) -> None:
-        """Run ``act`` between its ``before`` and ``after`` points."""
+        """Run the disk operation ``act`` between its ``before`` and ``after`` failpoints."""
         step = step_of(operation, path)
         if step is None:
             act()

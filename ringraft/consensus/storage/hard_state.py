@@ -42,7 +42,10 @@ class Vote(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """Lower bounds on the commit index and on the synced position."""
+    """The contents of the ``mark`` file: a commit index, and a segment position up to which the log is synced.
+
+    Both are lower bounds.
+    """
 
     commit_index: int
     sequence: int
@@ -56,26 +59,26 @@ def encode_vote(vote: Vote) -> bytes:
 
 
 def decode_vote(data: bytes) -> Vote:
-    """Raises Unreadable."""
+    """Decode the contents of the ``vote`` file. Raises Unreadable."""
     body, crc = data[: -CRC.size], data[-CRC.size :]
     if len(body) < VOTE.size or crc != CRC.pack(crc32(body)):
-        raise Unreadable("the vote's checksum is wrong")
+        raise Unreadable("the vote file's checksum is wrong")
     magic, version, marker, term = VOTE.unpack_from(body)
     if magic != VOTE_MAGIC or version != FORMAT_VERSION:
-        raise Unreadable(f"the vote has format {version}; this version reads {FORMAT_VERSION}")
+        raise Unreadable(f"the vote file has format {version}; this version reads {FORMAT_VERSION}")
     name = body[VOTE.size :]
     if len(name) != max(0, marker - 1):
-        raise Unreadable("the vote's length is wrong")
+        raise Unreadable("the vote file's length is wrong")
     return Vote(term, name.decode() if marker else None)
 
 
 def write_vote(disk: Disk, directory: Path, vote: Vote) -> None:
-    """Durable when this returns. Raises OSError."""
+    """Replace the ``vote`` file atomically and durably. Raises OSError."""
     create_durably(disk, directory / VOTE_NAME, encode_vote(vote)).close()
 
 
 def decode_mark(data: bytes) -> Mark | None:
-    """Returns None if the mark is unreadable."""
+    """Decode the contents of the ``mark`` or ``committed`` file. Returns None if they are unreadable."""
     body = data[: MARK.size]
     if len(data) != MARK_BYTES or data[MARK.size :] != CRC.pack(crc32(body)):
         return None
@@ -89,10 +92,10 @@ def encode_mark(mark: Mark) -> bytes:
 
 
 def write_committed(disk: Disk, directory: Path, mark: Mark) -> None:
-    """Durable when this returns. Raises OSError."""
+    """Replace the ``committed`` file atomically and durably. Raises OSError."""
     create_durably(disk, directory / COMMITTED_NAME, encode_mark(mark)).close()
 
 
 def write_mark(file: DiskFile, mark: Mark) -> None:
-    """Raises OSError."""
+    """Overwrite the ``mark`` file in place, without a sync. Raises OSError."""
     file.pwrite(encode_mark(mark), 0)

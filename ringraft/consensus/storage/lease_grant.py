@@ -42,7 +42,7 @@ class StoredGrant(NamedTuple):
 
 
 def read_grant(disk: Disk, directory: Path) -> StoredGrant:
-    """Raises WalDamaged, DiskFailed."""
+    """Read the stored lease grant, or an empty one if there is no file. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         if GRANT_NAME not in disk.names(directory):
             return StoredGrant()
@@ -54,14 +54,14 @@ def read_grant(disk: Disk, directory: Path) -> StoredGrant:
     magic, version, name_bytes, epoch, priority, lease_ms, number = GRANT.unpack_from(body)
     name = body[GRANT.size :]
     if magic != GRANT_MAGIC or version != FORMAT_VERSION or len(name) != name_bytes:
-        raise WalDamaged(path, 0, f"the grant has format {version}; this version reads {FORMAT_VERSION}")
+        raise WalDamaged(path, 0, f"the lease grant has format {version}; this version reads {FORMAT_VERSION}")
     return StoredGrant(epoch, name.decode(), priority, lease_ms, number)
 
 
 def write_grant(disk: Disk, directory: Path, stored: StoredGrant) -> None:
-    """Durable when this returns. Raises DiskFailed."""
+    """Replace the ``grant`` file atomically and durably. Raises DiskFailed."""
     name = stored.holder.encode()
     parts = (len(name), stored.epoch, stored.priority, stored.lease_ms, stored.number)
     body = GRANT.pack(GRANT_MAGIC, FORMAT_VERSION, *parts) + name
-    with disk_failure(directory / GRANT_NAME, "write the grant"):
+    with disk_failure(directory / GRANT_NAME, "write the lease grant"):
         create_durably(disk, directory / GRANT_NAME, body + CRC.pack(crc32(body))).close()

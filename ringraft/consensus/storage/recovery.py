@@ -162,7 +162,7 @@ def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: i
                 path,
                 0,
                 f"entry {base.index - 1} has term {prev_term} here and {base.prev_term} in the snapshot at "
-                f"{base.index}: they are of different histories",
+                f"{base.index}: the log and the snapshot come from different histories",
             )
         return Alignment.KEEP
     if not base.received or commit_index >= base.index:
@@ -170,13 +170,13 @@ def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: i
             path,
             0,
             f"entry {base.index} has term {term} here and {base.term} in the snapshot, and both count as committed: "
-            "they are of different histories",
+            "the log and the snapshot come from different histories",
         )
     return Alignment.RESET
 
 
 def _headers(directory: Path, names: list[str], disk: Disk) -> tuple[list[tuple[Path, SegmentHeader]], list[Path]]:
-    """The valid segments, oldest first, and the paths of those that a reset made obsolete."""
+    """The headers of the valid segments, oldest first, and the paths of the segments before the last log reset."""
     sequences = sorted(sequence for name in names if (sequence := segment_sequence(name)) is not None)
     paths = {segment_sequence(name): directory / name for name in names}
     headers: list[tuple[Path, SegmentHeader]] = []
@@ -185,7 +185,7 @@ def _headers(directory: Path, names: list[str], disk: Disk) -> tuple[list[tuple[
         path = paths[sequence]
         header = _read_header(path, disk)
         if header.sequence != sequence:
-            raise WalDamaged(path, 0, f"the file holds segment {header.sequence}")
+            raise WalDamaged(path, 0, f"the header says segment {header.sequence}, which differs from the file name")
         if headers and headers[0][1].sequence != sequence + 1:
             raise WalDamaged(path, 0, f"segment {sequence + 1}, which follows this one, is missing")
         headers.insert(0, (path, header))
@@ -274,15 +274,15 @@ def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vo
     path = directory / VOTE_NAME
     if VOTE_NAME not in names:
         if found.entries or found.cut is not None or found.mark is not None or len(found.segments) > 1:
-            raise WalDamaged(path, 0, "the vote is missing although there is a log, so this node could vote twice")
+            raise WalDamaged(path, 0, "the vote file is missing although there is a log, so this node could vote twice")
         return None
     if not found.segments:
-        raise WalDamaged(path, 0, "there is a vote, but the log segments are missing")
+        raise WalDamaged(path, 0, "there is a vote file, but the log segments are missing")
     try:
         vote = decode_vote(read_whole(disk, path))
     except Unreadable as fault:
         raise WalDamaged(path, 0, str(fault)) from fault
     newest_term = found.entries[-1][2] if found.entries else 0
     if vote.term < newest_term:
-        raise WalDamaged(path, 0, f"the vote is of term {vote.term}, but the log has term {newest_term}")
+        raise WalDamaged(path, 0, f"the vote file has term {vote.term}, but the log has the later term {newest_term}")
     return vote

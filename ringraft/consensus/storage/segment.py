@@ -55,7 +55,7 @@ PAYLOAD_BYTES_MAX = 64 * 1024 * 1024
 
 SEGMENT_HEADER = struct.Struct("<8sHHIQQQII")
 RECORD_HEADER = struct.Struct("<2sBBIQQQI")
-"""Excludes the header's own checksum, which follows it."""
+"""The layout of a record header, without the header's own checksum, which follows it."""
 CRC = struct.Struct("<I")
 RECORD_BYTES = RECORD_HEADER.size + CRC.size
 
@@ -85,7 +85,7 @@ class SegmentHeader:
     base: int
     """The index of the next entry at the time the segment was created."""
     reset: bool
-    """All earlier segments are obsolete."""
+    """True if the log restarts with this segment, which makes all earlier segments obsolete."""
     salt: int
     previous_size: int
     previous_salt: int
@@ -142,11 +142,11 @@ class Scanned:
     end: int
     """The offset at which the consecutive readable records end."""
     fault: str | None
-    """The reason why they end before the end of the file, if they do."""
+    """The reason why the record at ``end`` is unreadable; None if the whole file is readable."""
     synced: int
-    """The highest ``synced`` offset in any record, including those after the fault."""
+    """The highest ``synced`` offset in any record, including the records after an unreadable one."""
     stated_at: int
-    """The offset of the record with that value."""
+    """The offset of the record that holds the highest ``synced`` offset."""
 
 
 def scan(data: bytes, salt: int) -> Scanned:
@@ -230,4 +230,4 @@ class Segment:
     header: SegmentHeader
     size: int
     last_index: int
-    """The highest index of a valid entry in this file is at most this."""
+    """An upper bound on the index of any valid entry in this file."""

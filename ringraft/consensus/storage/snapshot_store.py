@@ -133,14 +133,16 @@ class SnapshotWriter:
 
     def write(self, chunk: bytes) -> None:
         """Append a chunk of 1 to ``CHUNK_BYTES_MAX`` bytes. Chunk boundaries are preserved."""
-        assert 0 < len(chunk) <= CHUNK_BYTES_MAX, f"a chunk of {len(chunk)} bytes; 1 to {CHUNK_BYTES_MAX} are allowed"
+        assert 0 < len(chunk) <= CHUNK_BYTES_MAX, (
+            f"a snapshot chunk must have 1 to {CHUNK_BYTES_MAX} bytes, not {len(chunk)}"
+        )
         self._chunks += 1
         self._bytes += len(chunk)
         self._hash.update(chunk)
         self._frame(KIND_CHUNK, chunk)
 
     def commit(self) -> Snapshot:
-        """Sync and rename the snapshot, then delete the ones that are too old to keep."""
+        """Sync the snapshot, give it its final name, and delete old snapshots."""
         self._frame(KIND_END, END.pack(self._chunks, self._bytes, self._hash.digest()))
         assert self._file is not None
         disk = self._store.disk
@@ -190,8 +192,8 @@ class SnapshotStore:
         self._damaged: set[str] = set()
         with disk_failure(directory, "open"):
             disk.make_directory(directory)
-            # The last process may have crashed between renaming a snapshot and syncing the directory. The log is about
-            # to be compacted on the strength of that snapshot.
+            # The last process may have crashed between renaming a snapshot and syncing the directory. The snapshot must
+            # be durable before the log is compacted up to it.
             disk.sync_directory(directory)
             for name in disk.names(directory):
                 if name.endswith(TEMPORARY_SUFFIX):
@@ -248,9 +250,9 @@ class SnapshotStore:
             elif kind == KIND_END:
                 chunks, size, _digest = END.unpack(payload)
                 counts = (chunks, size)
-        assert base is not None, "the frames begin with the head"
+        assert base is not None, "the first frame must be the header"
         if path != self.path(base.index):
-            raise SnapshotDamaged(path, 0, f"the file holds the snapshot at index {base.index}")
+            raise SnapshotDamaged(path, 0, f"the header says index {base.index}, which differs from the file name")
         return Snapshot(path, base, meta, *counts, self.disk)
 
     def remove_old(self, newest: int) -> None:
@@ -316,6 +318,6 @@ def _frames(disk: Disk, path: Path) -> Iterator[tuple[int, bytes, int]]:
             yield kind, payload, offset
             offset += FRAME.size + length
         if offset != size:
-            raise SnapshotDamaged(path, offset, "there are bytes after the end")
+            raise SnapshotDamaged(path, offset, "there are bytes after the end frame")
     finally:
         file.close()

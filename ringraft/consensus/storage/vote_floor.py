@@ -55,7 +55,10 @@ Position = tuple[int, int]
 
 
 class HighWater(NamedTuple):
-    """The log was synced up to ``offset`` of segment ``sequence``, and ended at or before (term, last_index)."""
+    """The contents of the ``highwater`` file: the end of the log at its last sync.
+
+    The log was synced up to ``offset`` of segment ``sequence``, and ended at or before (term, last_index).
+    """
 
     term: int
     last_index: int
@@ -68,29 +71,32 @@ def encode_high_water(high_water: HighWater) -> bytes:
 
 
 def decode_high_water(data: bytes) -> HighWater | None:
-    """Returns None if the mark is unreadable."""
+    """Decode the contents of the ``highwater`` file. Returns None if they are unreadable."""
     fields = _unsealed(HIGH_WATER, HIGH_WATER_MAGIC, data)
     return None if fields is None else HighWater(*fields)
 
 
 def open_high_water(disk: Disk, directory: Path, high_water: HighWater) -> DiskFile:
-    """Replace the mark durably and return its open file for later in-place writes. Raises OSError."""
+    """Replace the ``highwater`` file durably, and return it open for later in-place writes. Raises OSError."""
     return create_durably(disk, directory / HIGH_WATER_NAME, encode_high_water(high_water))
 
 
 def write_floor(disk: Disk, directory: Path, floor: Position) -> None:
-    """Durable when this returns. Raises OSError."""
+    """Replace the ``floor`` file atomically and durably. Raises OSError."""
     create_durably(disk, directory / FLOOR_NAME, _sealed(FLOOR.pack(FLOOR_MAGIC, *floor))).close()
 
 
 def remove_floor(disk: Disk, directory: Path) -> None:
-    """Durable when this returns. Raises OSError."""
+    """Delete the ``floor`` file durably. Raises OSError."""
     disk.remove(directory / FLOOR_NAME)
     disk.sync_directory(directory)
 
 
 def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | None:
-    """The floor from an earlier start. An unreadable one is given the highest possible value. Raises DiskFailed."""
+    """Read the vote floor that an earlier start stored; None if there is none. Raises DiskFailed.
+
+    An unreadable file gives the highest possible floor, the end of the current term.
+    """
     if FLOOR_NAME not in found.names:
         return None
     fields = _unsealed(FLOOR, FLOOR_MAGIC, read_whole(disk, directory / FLOOR_NAME))
@@ -98,7 +104,10 @@ def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | No
 
 
 def lost_tail(disk: Disk, directory: Path, found: Recovered) -> Position | None:
-    """The furthest position that a lost tail may have reached, or None if nothing is lost. Raises DiskFailed."""
+    """The last log position that entries lost from the end of the log may have had; None if none were lost.
+
+    Raises DiskFailed.
+    """
     if not found.segments:
         return None
     newest = found.segments[-1]

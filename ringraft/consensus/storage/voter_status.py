@@ -1,4 +1,4 @@
-"""The file ``status``, which records whether this data directory is a voter, a learner or removed.
+"""The file ``seat``, which records whether this data directory is a voter, a learner or removed.
 
 A directory becomes a voter when it bootstraps the cluster, or when a log entry promotes it. Until then its votes and
 acknowledgements do not count, because a wiped or replaced directory has forgotten the ones that it gave. The file is
@@ -38,22 +38,25 @@ class VoterState(IntEnum):
 
 
 class PersistedStatus(NamedTuple):
-    """The contents of the file."""
+    """The contents of the voter status file."""
 
     standing: VoterState = VoterState.FRESH
     since_index: int = 0
     """The index of the entry that set the state; 0 after bootstrap.
 
-    Peers' reports as of earlier indexes are ignored.
+    A peer's report about this node is ignored unless the peer has applied a later entry.
     """
     formation_id: str = ""
-    """The cluster's formation id; empty until the entry that sets it is applied."""
+    """The random id that the cluster drew at bootstrap; empty until the entry that sets it is applied."""
     since_start: int = 0
-    """For a learner: the first incarnation whose promotion is valid for this directory. Nothing was lost since then."""
+    """For a learner: the lowest incarnation (start count) of this node whose promotion to voter is still valid.
+
+    The directory has lost no data since that incarnation.
+    """
 
 
 def read_voter_status(disk: Disk, directory: Path) -> PersistedStatus:
-    """Returns the fresh status if the file is missing. Raises WalDamaged, DiskFailed."""
+    """Read the voter status file. A missing file means ``VoterState.FRESH``. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         if VOTER_STATUS_NAME not in disk.names(directory):
             return PersistedStatus()
@@ -71,7 +74,7 @@ def read_voter_status(disk: Disk, directory: Path) -> PersistedStatus:
 
 
 def write_voter_status(disk: Disk, directory: Path, status: PersistedStatus) -> None:
-    """Durable when this returns. Raises DiskFailed."""
+    """Replace the voter status file atomically and durably. Raises DiskFailed."""
     formation = status.formation_id.encode()
     head = (MAGIC, FORMAT_VERSION, status.standing, status.since_index, status.since_start, len(formation))
     body = LAYOUT.pack(*head) + formation

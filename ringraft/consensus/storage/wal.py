@@ -213,7 +213,9 @@ class WriteAheadLog:
         """Append the next entry."""
         self._writer.refuse_if_failed()
         assert idx == self.last_index + 1, f"entry {idx} cannot follow entry {self.last_index}"
-        assert term <= self._vote.term, f"entry {idx} is of term {term}, beyond the current term, {self._vote.term}"
+        assert term <= self._vote.term, (
+            f"entry {idx} has term {term}, which is after the current term {self._vote.term}"
+        )
         self._entries.append((command, idx, term))
         self._enqueue(Record(Kind.ENTRY, idx, term, command))
 
@@ -235,10 +237,10 @@ class WriteAheadLog:
         self._compact(self._first + entryTo)
 
     def compact_to(self, index: int) -> list[LogEntry]:
-        """Compact for a durable snapshot at ``index``, so that the log begins at ``index`` - 1. Returns what is
-        dropped.
+        """Compact the log for a durable snapshot at ``index``, and return the dropped entries.
 
-        The disk keeps the entries since the previous snapshot, so that it can replace this one if that is corrupt.
+        The log in memory then begins at ``index`` - 1. The disk keeps the entries since the previous snapshot, so that
+        the previous snapshot can be used if this one is corrupt.
         """
         return self._compact(index - 1)
 
@@ -255,7 +257,9 @@ class WriteAheadLog:
 
     def install(self, base: Base) -> bool:
         """Align the log with a leader's snapshot that is durable here. Returns True if later entries are kept."""
-        assert base.term <= self._vote.term, f"a snapshot of term {base.term} in term {self._vote.term}"
+        assert base.term <= self._vote.term, (
+            f"the snapshot's term {base.term} is after the current term {self._vote.term}"
+        )
         self._writer.refuse_if_failed()
         if base.index - 1 <= self._first and self._entries and self._commit_index >= base.index:
             return True
@@ -297,11 +301,14 @@ class WriteAheadLog:
         self._commit_index = max(self._commit_index, min(raftCommitIndex, self.last_index))
 
     def getRaftCommitIndex(self) -> int:
-        """At least 1, because PySyncObj's first entry is committed by definition."""
+        """The commit index. It is at least 1, because PySyncObj's first entry is committed by definition."""
         return max(1, self._commit_index)
 
     def onOneSecondTimer(self) -> None:
-        """Write the mark with the next sync if it has changed. The mark is a hint, so nothing waits for it."""
+        """Write the commit index and synced position to the ``mark`` file with the next sync, if they have changed.
+
+        The file is only a hint, so nothing waits for it.
+        """
         self._writer.refuse_if_failed()
         if self._mark() != self._marked:
             with self._state:
@@ -309,13 +316,16 @@ class WriteAheadLog:
                 self._written += 1
 
     def persist_commit_index(self) -> None:
-        """Write and sync the mark with the next sync, so that a restart applies at least this much."""
+        """Make the commit index durable with the next sync, so that a restart applies at least that many entries."""
         with self._state:
             self._is_mark_due = self._is_mark_sync_due = True
             self._written += 1
 
     def persist_change_commit(self, commit_index: int) -> None:
-        """Store the commit index of a membership change atomically with the next sync. No peer may repeat it later."""
+        """Store the commit index of a membership change atomically with the next sync.
+
+        After a removal, there may be no leader to send this commit index again (``core/config_changes.py``).
+        """
         self.setRaftCommitIndex(commit_index)
         with self._state:
             self._is_change_due = True
@@ -329,14 +339,21 @@ class WriteAheadLog:
         return self._floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """Record that no lost entry after ``bound`` can be committed. The floor is removed once the log reaches it."""
+        """Lower the vote floor to ``bound``, because no lost entry after ``bound`` can be committed.
+
+        The floor is removed once the log reaches it. With a ``bound`` of None, only that is checked.
+        """
         if self._floor is None:
             return
         self._floor = min(self._floor, bound or self._floor)
         _, index, term = self._entries[-1]
         if (term, index) < self._floor:
             return
-        logger.info("vote floor removed action=vote_floor_removed last=%d term=%d", index, term)
+        logger.info(
+            "the lost log tail no longer restricts this node's votes action=vote_floor_removed last=%d term=%d",
+            index,
+            term,
+        )
         self._floor = None
         with self._state:
             self._is_floor_removal_due = True
@@ -351,7 +368,7 @@ class WriteAheadLog:
 
     @property
     def synced(self) -> int:
-        """The number of those changes that are durable."""
+        """The number of queued changes that are durable. It follows ``written``."""
         return self._synced
 
     @property
@@ -419,7 +436,7 @@ class WriteAheadLog:
                     self._writer.drop_below(index)
 
     def _enqueue(self, write: QueuedWrite, *, ends_at: int = UNBOUNDED) -> None:
-        """Queue a write. ``ends_at`` is the new end after a truncation; a running sync does not cover later entries."""
+        """Queue a write. For a truncation, ``ends_at`` is the new last index, beyond which nothing is synced."""
         with self._state:
             self._queue.append(write)
             self._written += 1
@@ -432,7 +449,7 @@ class WriteAheadLog:
     def _write_mark(self, *, with_sync: bool = False) -> None:
         mark = self._mark()
         assert self._mark_file is not None
-        with self._writer.failing(self._directory, "write the mark"):
+        with self._writer.failing(self._directory, "write the commit mark"):
             write_mark(self._mark_file, mark)
             if with_sync:
                 self._mark_file.sync()
@@ -442,7 +459,7 @@ class WriteAheadLog:
         return HighWater(self._durable_vote.term, self._writer.last_index, *self._writer.synced_place)
 
     def _write_high_water(self) -> None:
-        """Record the synced position before any acknowledgement is sent."""
+        """Write the synced position to the ``highwater`` file, before any acknowledgement is sent."""
         if self._writer.synced_place == self._high_water_place:
             return
         assert self._high_water_file is not None
@@ -480,7 +497,9 @@ class WriteAheadLog:
             raise WalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no log")
         if found.vote.term < snapshot.term:
             raise WalDamaged(
-                self._directory, 0, f"the vote is of term {found.vote.term}, the snapshot of term {snapshot.term}"
+                self._directory,
+                0,
+                f"the vote file has term {found.vote.term}, but the snapshot has the later term {snapshot.term}",
             )
         return align(self._directory, found.first_index, found.entries, self._commit_index, snapshot)
 

@@ -84,7 +84,7 @@ class SegmentWriter:
 
     def append(self, kind: Kind, index: int, term: int, payload: bytes) -> None:
         """Buffer one record. It is written by ``flush``, or when its segment is full."""
-        assert len(payload) <= PAYLOAD_BYTES_MAX, f"an entry of {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX}"
+        assert len(payload) <= PAYLOAD_BYTES_MAX, f"an entry has {len(payload)} bytes; the limit is {PAYLOAD_BYTES_MAX}"
         length = RECORD_BYTES + len(payload)
         segment = self._segments[-1]
         if segment.size + length > self._segment_bytes and segment.size > SEGMENT_HEADER.size:

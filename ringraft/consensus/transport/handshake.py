@@ -95,13 +95,14 @@ class HandshakeLimiter:
     def __init__(self, count_max: int = UNAUTHENTICATED_MAX) -> None:
         self._count_max = count_max
         self._waiting: list[web.Request] = []
-        """Oldest first."""
+        """The connections that are in the handshake, oldest first."""
 
     @contextmanager
     def ask(self, request: web.Request) -> Iterator[None]:
-        """Count ``request`` as unauthenticated during the block. Leaving it without an exception lifts the byte limit.
+        """Count ``request`` as unauthenticated during the block. Its byte limit is lifted if the block succeeds.
 
-        At the limit, the oldest connection from the address with the most is aborted, so a flood hurts its own sender.
+        At the connection limit, the oldest connection of the address with the most connections is aborted. A flood
+        therefore displaces only its own sender.
         """
         if len(self._waiting) >= self._count_max:
             most, _ = Counter(one.remote for one in self._waiting).most_common(1)[0]

@@ -18,7 +18,7 @@ from ringraft.consensus.core.messages import join, may_wait
 BATCH_BYTES = 1024 * 1024
 """Queued messages are batched into WebSocket messages of about this size."""
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""A link with a longer queue is closed. The peer catches up from the log after reconnecting."""
+"""The limit on a link's send queue. Beyond it the link is closed, and the peer catches up after reconnecting."""
 
 
 class Addresses(Protocol):
@@ -108,7 +108,7 @@ class Outgoing:
         self.hint()
 
     def hint(self) -> None:
-        """The peer is up: dial its most likely address now, and abandon an attempt at any other."""
+        """Dial the peer's most likely address now, because the peer is known to be up. Abandon any other attempt."""
         self._dials = 0
         self.redial.set()
         connecting = self.connecting

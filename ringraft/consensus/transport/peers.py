@@ -46,9 +46,12 @@ PING_S = 2.0
 """The ping interval. A link is closed if a pong takes longer than half of it."""
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
-"""Shorter than the election timeout, so that links recover before an election starts."""
+"""The longest pause between connection attempts. It is below the election timeout, so that links recover first."""
 UNSENT_BYTES_MAX = 128 * 1024
-"""The limit on unsent bytes in the kernel, where nothing can overtake them. Bytes in the network do not count."""
+"""The limit on unsent bytes in a socket's kernel buffer, where a heartbeat cannot overtake them.
+
+Bytes that are already in the network do not count.
+"""
 UNKNOWN_PEERS_MAX = 16
 """The limit on authenticated peers that are not in this node's voter table."""
 ADDRESS_CHARS_MAX = 300
@@ -396,18 +399,22 @@ class PeerLinks:
         fault, version = None, self._versions.negotiate(hello)
         if version is None:
             fault = (
-                f"version {hello.get('version')!r} of the peer protocol; this node speaks {self._versions.describe()}"
+                f"the dialling node uses version {hello.get('version')!r} of the peer protocol; "
+                f"{self._node_id} supports {self._versions.describe()}"
             )
         elif hello.get("cluster") != self._cluster_id:
-            fault = f"cluster id {hello.get('cluster')!r}; this node belongs to {self._cluster_id!r}"
+            fault = (
+                f"the dialling node has cluster id {hello.get('cluster')!r}; "
+                f"{self._node_id} belongs to {self._cluster_id!r}"
+            )
         elif hello.get("to") != self._node_id:
-            fault = f"expected {hello.get('to')!r} at the address of {self._node_id!r}"
+            fault = f"the dialling node expected {hello.get('to')!r} at the address of {self._node_id!r}"
         elif not isinstance(peer_id, str) or not 0 < len(peer_id) <= ID_CHARS_MAX or peer_id == self._node_id:
-            fault = "the handshake names no valid peer"
+            fault = "the handshake has no valid node id"
         elif certified is not None and peer_id.lower() != certified.lower():
-            fault = f"claims to be {peer_id!r} but presents the certificate of {certified!r}"
+            fault = f"the dialling node claims to be {peer_id!r} but presents the certificate of {certified!r}"
         elif peer_id not in self._outgoing and len(self._outgoing.keys() - self._peers.keys()) >= UNKNOWN_PEERS_MAX:
-            fault = f"{UNKNOWN_PEERS_MAX} unknown nodes are already connected"
+            fault = f"{UNKNOWN_PEERS_MAX} nodes that are not in the voter table are already connected"
         elif not isinstance(address, str) or not 0 < len(address) <= ADDRESS_CHARS_MAX:
             fault = "the handshake has no address"
         if fault is not None:
@@ -427,7 +434,10 @@ class PeerLinks:
         return peer_id, address
 
     def _proof(self, key: bytes, version: int, label: bytes, *ends: str | bytes) -> bytes:
-        """``ends`` are the dialler's id, the acceptor's id, the dialler's nonce and the acceptor's nonce."""
+        """Compute the HMAC that proves knowledge of the cluster secret.
+
+        ``ends`` are the dialler's id, the acceptor's id, the dialler's nonce and the acceptor's nonce.
+        """
         signed = msgpack.packb([b"ringraft peer", version, label, self._cluster_id, *ends])
         return hmac.digest(key, signed, hashlib.sha256)
 
@@ -440,5 +450,5 @@ def _limit_unsent_bytes(socket: aiohttp.ClientWebSocketResponse) -> None:
 
 
 async def _wait_closed(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Peers never send on an outgoing connection, so anything received means that it has closed."""
+    """Wait until an outgoing connection closes. Peers never send on it, so anything received means a close."""
     await socket.receive()

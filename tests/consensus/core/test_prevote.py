@@ -335,7 +335,9 @@ def test_a_transfer_to_a_voter_that_reaches_no_majority_is_refused_and_deposes_n
                 await asyncio.sleep(0.01)
             else:
                 c.network.tamper = lambda source, target, _: (source, target) not in cut
-            with pytest.raises(Unavailable, match="n1 leads: the target campaigns only if it can reach a majority"):
+            with pytest.raises(
+                Unavailable, match="n1 is the leader: the target campaigns only if it can reach a majority"
+            ):
                 await c.consensus["n1"].transfer("n2", deadline_s=5)
             await c.write("b")
             assert (await c.leader(), terms(c)) == ("n1", before)

@@ -132,7 +132,7 @@ def test_a_snapshot_under_another_name_is_refused() -> None:
     store = SnapshotStore(DIRECTORY, disk=disk)
     path = write(store, 7).path
     wrong = MemoryDisk.holding({store.path(9): disk.contents()[path]})
-    with pytest.raises(SnapshotDamaged, match="holds the snapshot at index 7"):
+    with pytest.raises(SnapshotDamaged, match="the header says index 7"):
         SnapshotStore(DIRECTORY, disk=wrong).latest()
 
 

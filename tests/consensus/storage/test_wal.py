@@ -97,7 +97,7 @@ def test_entries_follow_each_other_and_the_term(tmp_path: Path) -> None:
     journal = filled(tmp_path, 2)
     with pytest.raises(AssertionError, match="cannot follow"):
         journal.add(b"", 4, 1)
-    with pytest.raises(AssertionError, match="beyond the current term"):
+    with pytest.raises(AssertionError, match="after the current term"):
         journal.add(b"", 3, 2)
     journal.close()
 
@@ -393,7 +393,7 @@ def test_a_mark_that_cannot_be_written_ends_the_journal() -> None:
     journal.setRaftCommitIndex(1)
     journal.onOneSecondTimer()
     disk.fail_at = disk.operations + 1
-    with pytest.raises(DiskFailed, match="write the mark"):
+    with pytest.raises(DiskFailed, match="write the commit mark"):
         journal.sync()
     with pytest.raises(DiskFailed):
         journal.onOneSecondTimer()

@@ -182,7 +182,7 @@ def test_a_snapshot_without_its_journal_is_refused() -> None:
     with pytest.raises(WalDamaged, match="no log"):
         WriteAheadLog.open(DIRECTORY, snapshot=base, disk=MemoryDisk())
     disk, _ = small_journal(synced=True)
-    with pytest.raises(WalDamaged, match="the vote is of term 2, the snapshot of term 3"):
+    with pytest.raises(WalDamaged, match="the vote file has term 2, but the snapshot has the later term 3"):
         WriteAheadLog.open(DIRECTORY, snapshot=Base(50, 3, 1, b""), disk=disk)
 
 
