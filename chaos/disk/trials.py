@@ -32,7 +32,7 @@ class Seen:
         if damaged.vote != self.vote:
             wrong.append(f"the vote is {damaged.vote} but was {self.vote}")
         # The log corrects a stale voter status, but the status must not grant voting rights that the node lacked.
-        if damaged.seat.standing is VoterState.MEMBER and self.seat.standing is not VoterState.MEMBER:
+        if damaged.seat.state is VoterState.MEMBER and self.seat.state is not VoterState.MEMBER:
             wrong.append(f"the voter status is {damaged.seat} but was {self.seat}")
         if damaged.seat.formation_id not in ("", self.seat.formation_id):
             wrong.append(f"the bootstrap id is {damaged.seat.formation_id} but was {self.seat.formation_id}")

@@ -13,7 +13,7 @@ from rich.markdown import Markdown
 from rich.table import Table
 
 from chaos.mutants.catalogue import MUTANTS
-from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt_many, record, recorded, render
+from chaos.mutants.search import SEEDS_APART, Search, SearchResult, record, recorded, render, run_searches
 from chaos.sim.plan import MODES
 
 console = Console()
@@ -29,7 +29,7 @@ def list_all() -> None:
     """List the planted bugs."""
     table = Table("mutant", "bug", "guarantee broken")
     for mutant in MUTANTS.values():
-        table.add_row(mutant.name, mutant.does, mutant.breaks)
+        table.add_row(mutant.name, mutant.description, mutant.breaks)
     console.print(table)
 
 
@@ -57,20 +57,20 @@ def run(
     """Search for the named bugs, or for all. Exits with status 1 if any search did not find its bug."""
     chosen = names or tuple(MUTANTS)
     voters = int(nodes) if nodes else None
-    hunts = [
-        Hunt(name, first + start * START_APART, seeds_max, seconds, voters, mode)
+    searches = [
+        Search(name, first + start * SEEDS_APART, seeds_max, seconds, voters, mode)
         for start in range(starts)
         for name in chosen
     ]
-    catches: dict[str, list[Catch]] = {name: [] for name in chosen}
-    for catch in hunt_many(hunts, jobs=jobs):
-        catches[catch.mutant].append(catch)
+    results: dict[str, list[SearchResult]] = {name: [] for name in chosen}
+    for result in run_searches(searches, jobs=jobs):
+        results[result.mutant].append(result)
         if path is not None:
-            record(path, f"python -m chaos.mutants {shlex.join(sys.argv[1:])}", catch)
-        found = "not caught" if catch.rule is None else f"{catch.rule} at seed {catch.seed}: {catch.told[:160]}"
-        click.echo(f"{catch.mutant}: {catch.seeds} seeds: {found}", err=True)
-    console.print(Markdown(render(catches)))
-    sys.exit(any(catch.rule is None for of_one in catches.values() for catch in of_one))
+            record(path, f"python -m chaos.mutants {shlex.join(sys.argv[1:])}", result)
+        found = "not caught" if result.rule is None else f"{result.rule} at seed {result.seed}: {result.told[:160]}"
+        click.echo(f"{result.mutant}: {result.seeds} seeds: {found}", err=True)
+    console.print(Markdown(render(results)))
+    sys.exit(any(result.rule is None for mutant_results in results.values() for result in mutant_results))
 
 
 @main.command()

@@ -64,7 +64,7 @@ LOG = (
         "every log has the same entry at each committed index",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendReceiver.take",
+                "ringraft.consensus.core.follower:AppendReceiver.on_append",
                 "min(message.commit_index, placement.matched)",
                 "min(message.commit_index, log.last_index())",
             ),
@@ -112,7 +112,7 @@ LOG = (
         "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendReceiver.take",
+                "ringraft.consensus.core.follower:AppendReceiver.on_append",
                 "log.send_when_durable(leader_id, answer)",
                 "self._host.send(leader_id, encode(answer))",
             ),
@@ -124,7 +124,7 @@ LOG = (
         "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendReceiver.take",
+                "ringraft.consensus.core.follower:AppendReceiver.on_append",
                 "durable = min(placement.matched, log.durable_index())",
                 "durable = placement.matched",
             ),
@@ -137,8 +137,8 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.core.log:RaftLog._majority_index",
-                "self._followers.reached(self.durable_index(),",
-                "self._followers.reached(self.last_index(),",
+                "self._followers.majority_value(self.durable_index(),",
+                "self._followers.majority_value(self.last_index(),",
             ),
         ),
     ),
@@ -149,9 +149,9 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.core.log:RaftLog.send_when_durable",
-                "self._held_acks.make(peer_id, message)",
+                "self._held_acks.send(peer_id, message)",
                 "self._host.send(peer_id, encode(message)) if isinstance(message, Vote | RequestVote) "
-                "else self._held_acks.make(peer_id, message)",
+                "else self._held_acks.send(peer_id, message)",
             ),
         ),
     ),
@@ -191,7 +191,7 @@ LOG = (
         "a commit needs a majority of the configured voters",
         (
             Edit(
-                "ringraft.consensus.core.leader:Followers.reached",
+                "ringraft.consensus.core.leader:Followers.majority_value",
                 "quorum_value(values, self._quorum)",
                 "quorum_value(values, self._quorum - 1)",
             ),
@@ -228,7 +228,7 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.read_index:Reads._begin",
-                "if log.confirmed_round() >= self._question.number:",
+                "if log.confirmed_round() >= self._confirmation.number:",
                 "if log.is_leader():",
             ),
         ),
@@ -245,7 +245,7 @@ LOG = (
         "log and snapshot are consistent after any crash",
         (
             Edit(
-                "ringraft.consensus.snapshot.coordinator:Snapshots.make",
+                "ringraft.consensus.snapshot.coordinator:Snapshots.create",
                 "snapshot = await in_thread(writer.commit)\n",
                 "self._log.compact_before(base.index)\n    self._log.compact_before(base.index)\n"
                 "    self._log._wal._note(__import__('ringraft.consensus.storage.wal', "
@@ -260,7 +260,7 @@ LOG = (
         "log and snapshot are consistent after any crash",
         (
             Edit(
-                "ringraft.consensus.snapshot.coordinator:Snapshots.make",
+                "ringraft.consensus.snapshot.coordinator:Snapshots.create",
                 "await self._wait_log_durable()",
                 "pass",
             ),
@@ -320,7 +320,7 @@ LOG = (
         (
             Edit(
                 "ringraft.consensus.voters:VoterSet.may_vote",
-                "return self.status.standing == VoterState.MEMBER",
+                "return self.status.state == VoterState.MEMBER",
                 "return True",
             ),
             Edit(

@@ -34,7 +34,7 @@ class Mutant:
     """One planted bug."""
 
     name: str
-    does: str
+    description: str
     """A one-sentence description of the bug."""
     breaks: str
     """The guarantee that the bug violates."""
@@ -47,14 +47,14 @@ class Mutant:
         for edit in self.edits:
             function = function_of(edit)
             texts[function] = _edited(edit, texts.get(function) or _source(function))
-        kept = {function: function.__code__ for function in texts}
+        originals = {function: function.__code__ for function in texts}
         codes = {function: _compiled(function, text) for function, text in texts.items()}
         try:
             for function, code in codes.items():
                 function.__code__ = code
             yield
         finally:
-            for function, code in kept.items():
+            for function, code in originals.items():
                 function.__code__ = code
 
 

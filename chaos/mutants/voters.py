@@ -11,7 +11,7 @@ VOTERS = (
         "a majority of the current voters has every committed entry",
         (
             Edit(
-                "ringraft.consensus.core.leader:Followers.follow",
+                "ringraft.consensus.core.leader:Followers.adopt_configuration",
                 "quorum_size(self._configuration.voters())",
                 "min(quorum_size(self._configuration.voters()), self._quorum) if leads "
                 "else quorum_size(self._configuration.voters())",

@@ -407,8 +407,8 @@ class Process:
 
         def asked(now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
             answer = decide(now_ms, view, candidate, ask)
-            if answer.ground is not None:
-                monitors.grants(node_id, candidate, answer.ground)
+            if answer.reason is not None:
+                monitors.grants(node_id, candidate, answer.reason)
             return answer
 
         voter.asked = asked  # type: ignore[method-assign]

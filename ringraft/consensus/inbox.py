@@ -82,10 +82,10 @@ class Inbox:
         try:
             for message in messages:
                 if isinstance(message, Introduce):
-                    self._membership.take(peer_id, message)
+                    self._membership.on_introduction(peer_id, message)
                     needs_step = True
                 elif self._membership.accepts_from(peer_id):
-                    needs_step = self._take(peer_id, message) or needs_step
+                    needs_step = self._route(peer_id, message) or needs_step
         except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
             self._fail(error)
         if needs_step:
@@ -96,28 +96,28 @@ class Inbox:
     def _fail(self, error: Exception) -> None:
         self._on_failure(error)
 
-    def _take(self, peer_id: str, message: Message) -> bool:
+    def _route(self, peer_id: str, message: Message) -> bool:
         """Pass one message to its handler. Returns whether the node must run a step."""
         match message:
             case Append() | Appended():
                 # During a leadership transfer, a step sends TimeoutNow once the target has caught up.
                 return self._log.receive(peer_id, message) or self._transfers.is_in_progress
             case Chunk():
-                self._snapshots.take(peer_id, message)
+                self._snapshots.on_chunk(peer_id, message)
             case ChunkAck(term):
                 if self._log.is_leader() and term == self._log.term():
                     self._log.contact(peer_id)
-                    self._snapshots.taken(peer_id, message)
+                    self._snapshots.on_ack(peer_id, message)
             case AskIndex(_, request):
-                self._reads.asked_by(peer_id, request)
+                self._reads.on_request(peer_id, request)
             case ReadIndex(_, request, index):
-                self._reads.answered(request, index)
+                self._reads.on_response(request, index)
             case PolicyMessage(body):
                 self._to_policy(peer_id, body)
             case AskLogEnd():
-                self._tail_recovery.asked(peer_id, message)
+                self._tail_recovery.on_request(peer_id, message)
             case LogEnd():
-                self._tail_recovery.answered(peer_id, message)
+                self._tail_recovery.on_response(peer_id, message)
             case PreVote():
                 self._tail_recovery.on_pre_vote(peer_id, message)
                 self._log.receive(peer_id, message)

@@ -24,18 +24,18 @@ class LeaderProbe:
         self._rng = rng
         self._leader_id: str | None = None
         """The last known leader."""
-        self._is_taken = False
+        self._is_hint_used = False
 
-    def follow(self, leader_id: str | None) -> None:
+    def set_leader(self, leader_id: str | None) -> None:
         """Record a new leader. With None, the last known leader is kept."""
         if leader_id is not None:
-            self._leader_id, self._is_taken = leader_id, False
+            self._leader_id, self._is_hint_used = leader_id, False
 
     def delay_s(self, peer_id: str) -> float | None:
         """The seconds until this node should campaign after ``peer_id`` refused a reconnect, or None to ignore it."""
         voters = [voter for voter in self._voters() if voter != peer_id]
-        if peer_id != self._leader_id or self._is_taken or self._node_id not in voters:
+        if peer_id != self._leader_id or self._is_hint_used or self._node_id not in voters:
             return None
-        self._is_taken = True
+        self._is_hint_used = True
         rank = voters.index(self._node_id)
         return (HINT_DELAY_MS + rank * HINT_STAGGER_MS + self._rng.uniform(0, HINT_DELAY_MS)) / 1000

@@ -55,7 +55,7 @@ class Meter:
             if self._timings is not None:
                 self._timings.committed(self.now_s() - since_s)
 
-    def follows(self) -> None:
+    def forget_uncommitted(self) -> None:
         """Forget uncommitted entries, because this node is no longer the leader."""
         self._appended.clear()
 
@@ -68,7 +68,7 @@ class Meter:
         if self._timings is not None:
             self._timings.took_apply(self.now_s() - since_s)
 
-    def made_snapshot(self, since_s: float) -> None:
+    def snapshot_created(self, since_s: float) -> None:
         """Report a snapshot that started at ``since_s`` and is now durable."""
         if self._timings is not None:
             self._timings.took_snapshot(self.now_s() - since_s)

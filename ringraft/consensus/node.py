@@ -114,7 +114,7 @@ class RaftNode:
             send=self.send, on_installed=self._on_installed, on_failure=self._fail,
         )  # fmt: skip
         self._scheduler = SnapshotScheduler(
-            log=log, snapshots=snapshots, clock=clock, on_created=self._meter.made_snapshot, on_failure=self._fail
+            log=log, snapshots=snapshots, clock=clock, on_created=self._meter.snapshot_created, on_failure=self._fail
         )
         self._tail_recovery = TailRecovery(log=log, voter_set=voter_set, ask_every_s=heartbeat_s, send=self.send)
 
@@ -123,10 +123,10 @@ class RaftNode:
             log=log, proposals=self._proposals, replicated=replicated, clock=clock,
             commands_max=config.entry_commands_max, bytes_max=config.entry_bytes_max, meter=self._meter,
             refusal=lambda command: self._membership.refusal(command),
-            number=lambda term: self.modes.policy.number(term),
+            epoch_number=lambda term: self.modes.policy.epoch_number(term),
         )  # fmt: skip
         self._reads = Reads(
-            log=log, clock=clock, first_number=context.rng.getrandbits(40), patience_s=2 * heartbeat_s, send=self.send,
+            log=log, clock=clock, first_number=context.rng.getrandbits(40), retry_s=2 * heartbeat_s, send=self.send,
             may_read=lambda: self.modes.policy.may_read(),
         )  # fmt: skip
 
@@ -136,7 +136,7 @@ class RaftNode:
             has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=context.on_removed,
         )  # fmt: skip
         self._transfers = LeadershipTransfer(
-            log=log, voter_set=voter_set, patience_s=election_s, is_drained=replicated.is_drained
+            log=log, voter_set=voter_set, timeout_s=election_s, is_drained=replicated.is_drained
         )
         self._leader_probe = LeaderProbe(own.node_id, voter_set.voters, context.rng)
         self.access = self._log_access()
@@ -147,7 +147,7 @@ class RaftNode:
         self.inbox = Inbox(
             log=log, membership=self._membership, transfers=self._transfers, snapshots=snapshots, reads=self._reads,
             leader_probe=self._leader_probe, tail_recovery=self._tail_recovery, view=self._view,
-            to_policy=self.modes.take, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self._fail,
+            to_policy=self.modes.on_message, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self._fail,
         )  # fmt: skip
         self._adopt_voter_table(log.applied_index())
 
@@ -327,7 +327,7 @@ class RaftNode:
     def _adopt_voter_table(self, index: int) -> None:
         """Update the quorum, the links and this directory's status to the voter table as of entry ``index``."""
         self.voter_set.adopt_table(self._replicated.voter_table, index)
-        self.log.follow()
+        self.log.adopt_configuration()
         self._snapshots.send_only_to(self.voter_set.addresses())
         if self.is_running:
             self.links.follow(self.voter_set.addresses())
@@ -383,7 +383,7 @@ class RaftNode:
             self.entries.committed(log.commit_index(), began_s)
             self._snapshots.restart_stalled()
             if not self._transfers.is_in_progress:
-                append_due_s = self.entries.make()
+                append_due_s = self.entries.append_batches()
         self._reads.drive()
         self._scheduler.begin_if_due()
         if log.is_leader():
@@ -411,13 +411,13 @@ class RaftNode:
         if leader_id == self._leadership.leader_id and epoch == self._leadership.epoch:
             return
         self._leadership = Leadership(leader_id, Epoch(*epoch))
-        self._leader_probe.follow(leader_id)
+        self._leader_probe.set_leader(leader_id)
         logger.info(
             "leadership changed action=leadership node=%s leader=%s term=%d role=%s",
             self.node_id, leader_id, self.log.term(), self.log.role(),
         )  # fmt: skip
         if not self.log.is_leader():
             self._snapshots.stop_sending()
-            self._meter.follows()
+            self._meter.forget_uncommitted()
             self._proposals.refuse_waiting(NotLeader(leader_id))
         self._reads.leader_changed()

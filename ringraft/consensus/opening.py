@@ -46,7 +46,7 @@ def open_voter_set(
     """Create the voter set from the persisted voter status. Raises WalDamaged, DiskFailed, VoterRemoved."""
     directory = data_dir / LOG_DIRECTORY
     status = read_voter_status(disk, directory)
-    if status.standing == VoterState.REMOVED:
+    if status.state == VoterState.REMOVED:
         raise VoterRemoved(
             f"{own.node_id} was removed from its cluster by entry {status.since_index} of the log; to make it a voter "
             f"again, empty {data_dir}, start the node, and add it"

@@ -239,11 +239,11 @@ class EntryBatcher:
         bytes_max: int,
         refusal: Callable[[Command], Rejected | None],
         meter: Meter,
-        number: Callable[[int], int | None],
+        epoch_number: Callable[[int], int | None],
     ) -> None:
         """``refusal`` returns the reason why a membership change cannot be proposed now, if any.
 
-        ``number`` returns the epoch under which this node may append in a term, or None.
+        ``epoch_number`` returns the epoch under which this node may append in a term, or None.
         """
         self._log = log
         self._proposals = proposals
@@ -253,7 +253,7 @@ class EntryBatcher:
         self._bytes_max = bytes_max
         self._refusal = refusal
         self._meter = meter
-        self._number = number
+        self._epoch_number = epoch_number
         self._base: EpochBase | None = None
         self._begin_index = 0
         self._barrier_index = 0
@@ -265,7 +265,7 @@ class EntryBatcher:
         if base is None or base.term != term or self._log.applied_index() < self._begin_index:
             return False
         is_newest = self._replicated.epoch == (base.generation, base.number)
-        return is_newest and self._number(term) == base.number
+        return is_newest and self._epoch_number(term) == base.number
 
     def committed(self, index: int, now_s: float) -> None:
         """Record that the entries up to ``index`` were committed by ``now_s``."""
@@ -278,10 +278,10 @@ class EntryBatcher:
             return math.inf
         return self._pipeline.next_append_s(log.last_index() - log.applied_index())
 
-    def make(self) -> float:
+    def append_batches(self) -> float:
         """Batch the waiting proposals into entries and replicate them. Returns when to call this again."""
         log = self._log
-        number = self._number(log.term())
+        number = self._epoch_number(log.term())
         if number is None:
             return math.inf
         base, here = self._base, (log.term(), number, self._replicated.generation)

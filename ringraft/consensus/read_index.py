@@ -49,23 +49,23 @@ class Reads:
         log: RaftLog,
         clock: Clock,
         first_number: int,
-        patience_s: float,
+        retry_s: float,
         send: Callable[[str, bytes], None],
         may_read: Callable[[], bool] = lambda: True,
     ) -> None:
         """``first_number`` must differ between starts, so that a stale response matches no request.
 
-        A follower repeats a request after ``patience_s``. ``may_read`` returns whether the leadership policy lets this
+        A follower repeats a request after ``retry_s``. ``may_read`` returns whether the leadership policy lets this
         Raft leader confirm reads.
         """
         self._log = log
         self._clock = clock
         self._number = first_number
-        self._patience_s = patience_s
+        self._retry_s = retry_s
         self._send = send
         self._may_read = may_read
         self._waiting: list[ReadCallback] = []
-        self._question: Confirmation | None = None
+        self._confirmation: Confirmation | None = None
         self._applying: list[tuple[int, asyncio.Future[int]]] = []
 
     async def barrier(self, *, deadline_s: float) -> int:
@@ -93,7 +93,7 @@ class Reads:
         except TimeoutError:
             raise Unavailable("no_quorum", "no majority confirmed the read before the deadline; try again") from None
 
-    def asked_by(self, peer_id: str, request: int) -> None:
+    def on_request(self, peer_id: str, request: int) -> None:
         """Answer a follower with a read index, or with 0 if this node cannot confirm its leadership."""
 
         def callback(result: int | Exception) -> None:
@@ -105,24 +105,24 @@ class Reads:
         else:
             callback(NotLeader(self._log.leader_id()))
 
-    def answered(self, number: int, index: int) -> None:
+    def on_response(self, number: int, index: int) -> None:
         """Handle the leader's response. An index of 0 means that it could not confirm its leadership."""
-        question = self._question
-        if question is None or question.number != number or self._log.is_leader():
+        confirmation = self._confirmation
+        if confirmation is None or confirmation.number != number or self._log.is_leader():
             return
-        self._question = None
-        _notify(question.reads, index or NotLeader(self._log.leader_id()))
+        self._confirmation = None
+        _notify(confirmation.reads, index or NotLeader(self._log.leader_id()))
 
     def drive(self) -> None:
         """Resolve the reads that are confirmed and applied, and start the next confirmation if any are waiting."""
-        log, question = self._log, self._question
-        if question is not None and log.is_leader() and log.confirmed_round() >= question.number:
-            self._question = None
-            _notify(question.reads, question.index)
-        elif question is not None and not log.is_leader():
-            if self._clock.monotonic_s() >= question.asked_s + self._patience_s:
-                self._repeat(question)
-        if self._waiting and self._question is None:
+        log, confirmation = self._log, self._confirmation
+        if confirmation is not None and log.is_leader() and log.confirmed_round() >= confirmation.number:
+            self._confirmation = None
+            _notify(confirmation.reads, confirmation.index)
+        elif confirmation is not None and not log.is_leader():
+            if self._clock.monotonic_s() >= confirmation.asked_s + self._retry_s:
+                self._repeat(confirmation)
+        if self._waiting and self._confirmation is None:
             self._begin()
         if self._applying:
             applied, self._applying = self._applying, []
@@ -134,22 +134,22 @@ class Reads:
 
     def next_deadline_s(self) -> float | None:
         """The time at which an unanswered request to the leader is repeated."""
-        if self._question is None or self._log.is_leader():
+        if self._confirmation is None or self._log.is_leader():
             return None
-        return self._question.asked_s + self._patience_s
+        return self._confirmation.asked_s + self._retry_s
 
     def leader_changed(self) -> None:
         """Restart the confirmation in progress, because it involved the previous leader."""
-        self._ask_again()
+        self._requeue()
 
     def link_changed(self, peer_id: str) -> None:
         """Repeat the request if the link to the leader changed, because it may have been lost."""
         if peer_id == self._log.leader_id():
-            self._ask_again()
+            self._requeue()
 
     def give_up(self, error: Unavailable) -> None:
         """Fail all reads because the node is stopping."""
-        self._ask_again()
+        self._requeue()
         waiting, self._waiting = self._waiting, []
         _notify(waiting, error)
         for _, future in self._applying:
@@ -163,16 +163,16 @@ class Reads:
         else:
             self._waiting.append(callback)
 
-    def _repeat(self, question: Confirmation) -> None:
+    def _repeat(self, confirmation: Confirmation) -> None:
         """Resend a request under the same number, because a distant leader's response may still be on its way."""
-        question.asked_s = self._clock.monotonic_s()
+        confirmation.asked_s = self._clock.monotonic_s()
         if (leader_id := self._log.leader_id()) is not None:
-            self._send(leader_id, encode(AskIndex(self._log.term(), question.number)))
+            self._send(leader_id, encode(AskIndex(self._log.term(), confirmation.number)))
 
-    def _ask_again(self) -> None:
-        question, self._question = self._question, None
-        if question is not None:
-            self._waiting = [*question.reads, *self._waiting]
+    def _requeue(self) -> None:
+        confirmation, self._confirmation = self._confirmation, None
+        if confirmation is not None:
+            self._waiting = [*confirmation.reads, *self._waiting]
 
     def _begin(self) -> None:
         log, now_s = self._log, self._clock.monotonic_s()
@@ -180,17 +180,17 @@ class Reads:
             if log.term_begun() and self._may_read():
                 reads, self._waiting = self._waiting, []
                 index = log.commit_index()
-                self._question = Confirmation(log.begin_round(), index, now_s, reads)
-                if log.confirmed_round() >= self._question.number:
+                self._confirmation = Confirmation(log.begin_round(), index, now_s, reads)
+                if log.confirmed_round() >= self._confirmation.number:
                     # A sole voter is a majority by itself.
-                    self._question = None
+                    self._confirmation = None
                     _notify(reads, index)
             return
         leader_id = log.leader_id()
         if leader_id is not None and log.is_linked(leader_id):
             reads, self._waiting = self._waiting, []
             self._number += 1
-            self._question = Confirmation(self._number, 0, now_s, reads)
+            self._confirmation = Confirmation(self._number, 0, now_s, reads)
             self._send(leader_id, encode(AskIndex(log.term(), self._number)))
 
 

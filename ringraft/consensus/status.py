@@ -63,7 +63,7 @@ class StatusView:
             leader_contact_s=contact_s,
             voters=[self._voter_status(voter, now_s) for voter in self._voter_set.voters()],
             learners=[self._voter_status(learner, now_s) for learner in self._voter_set.learners()],
-            standing=self._voter_set.status.standing.name.lower(),
+            standing=self._voter_set.status.state.name.lower(),
             leader_last_index=max(log.last_index(), log.leader_last_index),
             has_vote_floor=log.vote_floor() is not None,
         )

@@ -60,7 +60,7 @@ from ringraft.state.encoding.codec import decode_entry
 
 logger = logging.getLogger(__name__)
 
-ASKED_SINCE_VERSION = 6
+ASK_LOG_END_VERSION = 6
 """The first command version whose voters know ``AskLogEnd``. An unknown message would close the link."""
 WARN_EVERY_S = 10.0
 """The interval between warnings that name the voters that have not responded."""
@@ -85,7 +85,7 @@ class TailRecovery:
         self._ask_at_s = 0.0
         self._warn_at_s: float | None = None
 
-    def asked(self, peer_id: str, question: AskLogEnd) -> None:
+    def on_request(self, peer_id: str, question: AskLogEnd) -> None:
         """Tell a peer where this node's log ends, once the term and log position in the response are durable."""
         log = self._log
         if question.term > log.term() and not log.has_live_leader():
@@ -93,7 +93,7 @@ class TailRecovery:
         if not log.is_behind():
             log.send_when_durable(peer_id, self._own_end())
 
-    def answered(self, peer_id: str, answer: LogEnd) -> None:
+    def on_response(self, peer_id: str, answer: LogEnd) -> None:
         """Record a peer's response."""
         if self._log.vote_floor() is not None:
             self._answers[peer_id] = answer
@@ -101,7 +101,7 @@ class TailRecovery:
     def on_pre_vote(self, peer_id: str, request: PreVote) -> None:
         """Take the end of a peer's log from its pre-vote, if the peer's release is too old for ``AskLogEnd``."""
         if not self._can_be_asked(peer_id):
-            self.answered(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
+            self.on_response(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
 
     def next_deadline_s(self) -> float:
         """The time at which ``drive`` must next be called."""
@@ -114,7 +114,7 @@ class TailRecovery:
             return
         answers = {peer_id: answer for peer_id, answer in self._answers.items() if not self._has_no_vote(peer_id)}
         bounds = [_position(answer) for answer in answers.values() if answer.led_term >= max(1, self._lost_term)]
-        if self._voter_set.names_this_start():
+        if self._voter_set.lists_current_incarnation():
             bounds.append(log.last_entry())
         if not log.is_behind() and not log.has_live_leader():
             bounds += self._bound_by_all_voters(answers, now_s)
@@ -154,7 +154,7 @@ class TailRecovery:
 
     def _can_be_asked(self, peer_id: str) -> bool:
         intro = self._voter_set.introduction_from(peer_id)
-        return intro is not None and intro.command_version >= ASKED_SINCE_VERSION
+        return intro is not None and intro.command_version >= ASK_LOG_END_VERSION
 
     def _has_no_vote(self, peer_id: str) -> bool:
         """Whether a connected peer reports that it is not a voter. A disconnected peer may have been promoted since."""

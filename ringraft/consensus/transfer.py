@@ -21,7 +21,7 @@ class Transfer:
     to: str
     until_s: float
     future: asyncio.Future[str]
-    is_asked: bool = False
+    is_timeout_now_sent: bool = False
     """The target has caught up and was sent TimeoutNow."""
 
 
@@ -29,11 +29,11 @@ class LeadershipTransfer:
     """Runs at most one transfer at a time. No entries are appended meanwhile, so that the target can catch up."""
 
     def __init__(
-        self, *, log: RaftLog, voter_set: VoterSet, patience_s: float, is_drained: Callable[[str], bool]
+        self, *, log: RaftLog, voter_set: VoterSet, timeout_s: float, is_drained: Callable[[str], bool]
     ) -> None:
         self._log = log
         self._voter_set = voter_set
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._is_drained = is_drained
         self._transfer: Transfer | None = None
 
@@ -62,7 +62,7 @@ class LeadershipTransfer:
             reason = f"{to} is not connected or has no vote yet" if to else "no other voter is connected"
             raise Unavailable("no_quorum", f"{reason}; this node remains the leader")
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self._transfer = Transfer(to, now_s + min(deadline_s, self._patience_s), future)
+        self._transfer = Transfer(to, now_s + min(deadline_s, self._timeout_s), future)
         return future
 
     def drive(self, now_s: float) -> None:
@@ -80,15 +80,17 @@ class LeadershipTransfer:
             self._end(
                 Unavailable("conflict", f"{transfer.to} was removed during the transfer; {leader_id} is the leader")
             )
-        elif not transfer.is_asked and log.progress[transfer.to].match_index == log.last_index():
-            transfer.is_asked = True
+        elif not transfer.is_timeout_now_sent and log.progress[transfer.to].match_index == log.last_index():
+            transfer.is_timeout_now_sent = True
             log.transfer_to(transfer.to)
         if self._transfer is not None and now_s >= transfer.until_s:
-            stays = f"{leader_id} is the leader" if leader_id is not None else "there is no leader yet"
-            why = ""
-            if transfer.is_asked and log.is_leader():
-                why = ": the target campaigns only if it can reach a majority of the voters, so check its connections"
-            self._end(Unavailable("conflict", f"{transfer.to} did not take over leadership in time; {stays}{why}"))
+            current = f"{leader_id} is the leader" if leader_id is not None else "there is no leader yet"
+            advice = ""
+            if transfer.is_timeout_now_sent and log.is_leader():
+                advice = (
+                    ": the target campaigns only if it can reach a majority of the voters, so check its connections"
+                )
+            self._end(Unavailable("conflict", f"{transfer.to} did not take over leadership in time; {current}{advice}"))
 
     def give_up(self, error: Unavailable) -> None:
         """Fail the transfer because the node is stopping."""

@@ -113,7 +113,7 @@ class MembershipDriver:
         # A term starts only after a majority has granted a pre-vote, so a majority has already bootstrapped.
         return self._log.last_index() > 1 or self._log.term() > 0
 
-    def take(self, peer_id: str, intro: Introduce) -> None:
+    def on_introduction(self, peer_id: str, intro: Introduce) -> None:
         """Handle the message with a peer's identity and voter state."""
         self._is_settled = False
         if self._voter_set.on_introduction(peer_id, intro):
@@ -140,7 +140,7 @@ class MembershipDriver:
         if voter_set.bootstrap_if_due(log.is_linked):
             log.reset_election_timer()
         self._announce_changes()
-        if voter_set.status.standing == VoterState.REMOVED and not self._is_removed:
+        if voter_set.status.state == VoterState.REMOVED and not self._is_removed:
             self._is_removed = True
             logger.warning("this node was removed from the cluster action=removed node=%s", voter_set.own.node_id)
             self._on_removed()
@@ -175,8 +175,10 @@ class MembershipDriver:
         """
         voters, own = self._voter_set.voters(), self._voter_set.own.node_id
         ready = sum(1 for peer_id in voters if peer_id == own or self._voter_set.counts(peer_id))
-        is_one_late = any(self._log.is_linked(peer_id) and not self._voter_set.counts(peer_id) for peer_id in voters)
-        if ready * 2 > len(voters) and not is_one_late:
+        is_any_voter_late = any(
+            self._log.is_linked(peer_id) and not self._voter_set.counts(peer_id) for peer_id in voters
+        )
+        if ready * 2 > len(voters) and not is_any_voter_late:
             self._has_campaigned = True
             self._log.campaign_within(voters.index(own) * FIRST_ELECTION_STAGGER_S)
 
@@ -218,7 +220,7 @@ class MembershipDriver:
         if not self._has_begun():
             return None
         if not voter_set.is_formed:
-            return FormVoters(f"{self._rng.getrandbits(64):016x}", voter_set.founders(log.is_linked))
+            return FormVoters(f"{self._rng.getrandbits(64):016x}", voter_set.initial_voters(log.is_linked))
         is_settled = True
         for record in sorted(voter_set.table.voters.values(), key=lambda one: one.node_id):
             intro = self._introduction_of(record)

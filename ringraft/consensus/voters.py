@@ -169,16 +169,16 @@ class VoterSet:
 
     def may_vote(self) -> bool:
         """Whether this node's own vote and copy of the log count."""
-        return self.status.standing == VoterState.MEMBER
+        return self.status.state == VoterState.MEMBER
 
     def may_campaign(self) -> bool:
         """Whether this node may become a candidate."""
         return self.may_vote() and self.own.node_id in self.voters()
 
-    def names_this_start(self) -> bool:
+    def lists_current_incarnation(self) -> bool:
         """Whether an applied entry lists this node as a voter with its current data directory and incarnation."""
         record = self.table.voters.get(self.own.node_id)
-        return record is not None and self._is_for_this_start(record)
+        return record is not None and self._is_current_incarnation(record)
 
     # Introductions
 
@@ -189,8 +189,8 @@ class VoterSet:
         """
         own, record = self.own, self.table.voters.get(to)
         return Introduce(
-            standing=int(self.status.standing),
-            has_met_log=has_log or self.status.standing in (VoterState.LEARNER, VoterState.REMOVED),
+            standing=int(self.status.state),
+            has_met_log=has_log or self.status.state in (VoterState.LEARNER, VoterState.REMOVED),
             data_id=own.data_id,
             incarnation=own.incarnation,
             command_version=own.command_version,
@@ -223,9 +223,9 @@ class VoterSet:
                 )  # fmt: skip
             return True
         self._foreign.discard(peer_id)
-        if intro.has_met_log and self.status.standing == VoterState.FRESH:
+        if intro.has_met_log and self.status.state == VoterState.FRESH:
             self._set_status(
-                PersistedStatus(VoterState.LEARNER, since_start=self.own.incarnation),
+                PersistedStatus(VoterState.LEARNER, min_incarnation=self.own.incarnation),
                 f"{peer_id} reports that the cluster already exists",
             )
         self._compare_with(peer_id, intro)
@@ -240,21 +240,23 @@ class VoterSet:
     def _compare_with(self, peer_id: str, intro: Introduce) -> None:
         """Demote or remove this node if the peer's table shows that its data directory is stale or was removed."""
         own = self.own
-        is_anothers = intro.you_vote and intro.your_data_id != own.data_id and own.node_id not in self._configured
-        if not self._listed_index and (is_anothers or not intro.knows_you):
+        is_other_directory = (
+            intro.you_vote and intro.your_data_id != own.data_id and own.node_id not in self._configured
+        )
+        if not self._listed_index and (is_other_directory or not intro.knows_you):
             self._unknown_index = max(self._unknown_index, intro.applied_index)
         if intro.knows_you:
             self._peer_listed_index = max(self._peer_listed_index, intro.applied_index)
-        elif self.status.standing == VoterState.LEARNER and self._listed_index:
+        elif self.status.state == VoterState.LEARNER and self._listed_index:
             # This learner was removed, unless this node or another peer has seen it listed at a later index.
             if intro.applied_index > max(self._listed_index, self._peer_listed_index):
-                status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
+                status = self.status._replace(state=VoterState.REMOVED, since_index=intro.applied_index)
                 self._set_status(status, f"{peer_id} reports that this node was removed while it was a learner")
             return
-        if self.status.standing != VoterState.MEMBER or intro.applied_index <= self.status.since_index:
+        if self.status.state != VoterState.MEMBER or intro.applied_index <= self.status.since_index:
             return
         if not intro.knows_you:
-            status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
+            status = self.status._replace(state=VoterState.REMOVED, since_index=intro.applied_index)
             self._set_status(status, f"{peer_id} reports that this node was removed")
         elif not intro.your_data_id:
             return
@@ -266,7 +268,7 @@ class VoterSet:
 
     def _demote(self, known: int, reason: str) -> None:
         """Demote this directory to a learner until an incarnation later than ``known`` is promoted."""
-        self._set_status(self.status._replace(standing=VoterState.LEARNER, since_start=known + 1), reason)
+        self._set_status(self.status._replace(state=VoterState.LEARNER, min_incarnation=known + 1), reason)
 
     def _accept_promotion(self, peer_id: str, intro: Introduce) -> None:
         """Accept a promotion that was committed before an earlier incarnation of this directory could apply it.
@@ -275,12 +277,12 @@ class VoterSet:
         forever, because the first of two voters needs the other's vote to become the leader.
         """
         status, own = self.status, self.own
-        if status.standing != VoterState.LEARNER or not intro.you_vote or intro.your_data_id != own.data_id:
+        if status.state != VoterState.LEARNER or not intro.you_vote or intro.your_data_id != own.data_id:
             return
-        if status.since_start <= intro.your_incarnation <= own.incarnation:
+        if status.min_incarnation <= intro.your_incarnation <= own.incarnation:
             formation_id = status.formation_id or intro.formation_id
             status = status._replace(
-                standing=VoterState.MEMBER, since_index=intro.applied_index, formation_id=formation_id
+                state=VoterState.MEMBER, since_index=intro.applied_index, formation_id=formation_id
             )
             self._set_status(
                 status, f"{peer_id} reports that incarnation {intro.your_incarnation} of this node was promoted"
@@ -305,28 +307,28 @@ class VoterSet:
         record = table.voters.get(self.own.node_id)
         if record is not None:
             self._listed_index = index if index > self._unknown_index and self._may_be_this_node(record) else 0
-        if record is not None and self._is_for_this_start(record):
-            if status.standing in (VoterState.FRESH, VoterState.LEARNER):
+        if record is not None and self._is_current_incarnation(record):
+            if status.state in (VoterState.FRESH, VoterState.LEARNER):
                 status, reason = (
-                    status._replace(standing=VoterState.MEMBER, since_index=index),
+                    status._replace(state=VoterState.MEMBER, since_index=index),
                     f"entry {index} promoted this node to voter",
                 )
-        elif record is not None and not record.is_voter and status.standing == VoterState.MEMBER:
+        elif record is not None and not record.is_voter and status.state == VoterState.MEMBER:
             if index > status.since_index:
                 # The node was removed and added again as a learner, and may have missed the entry that removed it.
                 detail = f"entry {index} shows that this node was removed and added again"
                 status, reason = (
-                    status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation + 1),
+                    status._replace(state=VoterState.LEARNER, min_incarnation=self.own.incarnation + 1),
                     detail,
                 )
         elif record is None and before is not None and before.data_id == self.own.data_id:
             if index > status.since_index:
                 status, reason = (
-                    status._replace(standing=VoterState.REMOVED, since_index=index),
+                    status._replace(state=VoterState.REMOVED, since_index=index),
                     f"entry {index} removed this node",
                 )
-        if status.standing == VoterState.FRESH:
-            status = status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation)
+        if status.state == VoterState.FRESH:
+            status = status._replace(state=VoterState.LEARNER, min_incarnation=self.own.incarnation)
         if status != self.status:
             self._set_status(status, reason)
 
@@ -336,7 +338,7 @@ class VoterSet:
         own = self.own
         return not record.is_voter or record.data_id == own.data_id or own.node_id in self._configured
 
-    def _is_for_this_start(self, record: VoterRecord) -> bool:
+    def _is_current_incarnation(self, record: VoterRecord) -> bool:
         # The incarnation distinguishes this start's promotion from an older one that the log replays.
         own = self.own
         return record.is_voter and (record.data_id, record.incarnation) == (own.data_id, own.incarnation)
@@ -349,7 +351,7 @@ class VoterSet:
 
     def bootstrap_if_due(self, linked: Callable[[str], bool]) -> bool:
         """Bootstrap the cluster if the conditions are met. Returns True if this directory has just become a voter."""
-        if self.status.standing != VoterState.FRESH or self.own.node_id not in self._configured or self.is_formed:
+        if self.status.state != VoterState.FRESH or self.own.node_id not in self._configured or self.is_formed:
             return False
         fresh = [
             peer_id
@@ -372,15 +374,17 @@ class VoterSet:
 
     def bootstrap_at_s(self) -> float | None:
         """The time at which a majority of the initial voters bootstraps the cluster without the others."""
-        if self.status.standing != VoterState.FRESH or self._majority_since_s is None:
+        if self.status.state != VoterState.FRESH or self._majority_since_s is None:
             return None
         return self._majority_since_s + self._formation_wait_s
 
-    def founders(self, linked: Callable[[str], bool]) -> tuple[VoterRecord, ...]:
+    def initial_voters(self, linked: Callable[[str], bool]) -> tuple[VoterRecord, ...]:
         """The records of the configured voters, with the identity of each one that is connected."""
-        return tuple(self._founder(peer_id, address, linked) for peer_id, address in sorted(self._configured.items()))
+        return tuple(
+            self._initial_voter(peer_id, address, linked) for peer_id, address in sorted(self._configured.items())
+        )
 
-    def _founder(self, peer_id: str, address: str, linked: Callable[[str], bool]) -> VoterRecord:
+    def _initial_voter(self, peer_id: str, address: str, linked: Callable[[str], bool]) -> VoterRecord:
         intro: Introduce | LocalNode | None = self.own if peer_id == self.own.node_id else self._introduced.get(peer_id)
         if intro is None or (intro is not self.own and not (self.counts(peer_id) and linked(peer_id))):
             return VoterRecord(peer_id, address, is_voter=True)
@@ -391,7 +395,7 @@ class VoterSet:
         self._persist(status)
         logger.info(
             "voter status changed action=seat node=%s standing=%s since=%d: %s",
-            self.own.node_id, status.standing.name.lower(), status.since_index, reason,
+            self.own.node_id, status.state.name.lower(), status.since_index, reason,
         )  # fmt: skip
         self.status = status
         self._counted.clear()

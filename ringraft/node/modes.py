@@ -61,7 +61,7 @@ class VoterLease:
     def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle ``{node_id, priority}``, a peer's presence message, and return this node's own."""
         if "node_id" in body:
-            self._bully.greeted(body["node_id"], priority=body["priority"])
+            self._bully.on_heartbeat_request(body["node_id"], priority=body["priority"])
         lease, own = self._bully.lease, self._bully.priorities[self._voter_id]
         epoch = None if lease is None else lease.epoch
         return {"node_id": self._voter_id, "priority": own, "epoch": epoch, "leader_id": self._bully.leader_id()}

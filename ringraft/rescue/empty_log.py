@@ -28,7 +28,7 @@ from ringraft.consensus.storage.voter_status import (
 from ringraft.rescue.generation import RescueRefused
 from ringraft.rescue.recover import StoppedNode
 
-KEPT_PREFIX: Final = "damaged-"
+OLD_LOG_PREFIX: Final = "damaged-"
 """Name prefix of the subdirectory that keeps the old log. A timestamp follows."""
 
 
@@ -38,7 +38,7 @@ class Damage:
 
     node_id: str
     cluster_id: str
-    told: str
+    message: str
 
 
 def find_damage(data_dir: Path) -> Damage:
@@ -51,12 +51,12 @@ def find_damage(data_dir: Path) -> Damage:
         read_grant(LOCAL_DISK, data_dir / LOG_DIRECTORY)
         read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
     except (WalDamaged, SnapshotDamaged) as fault:
-        node_id, cluster_id = _belongs_to(data_dir)
+        node_id, cluster_id = _node_and_cluster_id(data_dir)
         return Damage(node_id, cluster_id, str(fault))
     raise RescueRefused(f"{data_dir}: nothing in its log and snapshots is damaged; start the node")
 
 
-def _belongs_to(data_dir: Path) -> tuple[str, str]:
+def _node_and_cluster_id(data_dir: Path) -> tuple[str, str]:
     directory = DataDirectory.open(data_dir)
     try:
         identity = directory.identity()
@@ -80,13 +80,13 @@ def empty_log(data_dir: Path) -> Path:
         assert identity is not None, "the identity file must exist, because find_damage has read it"
         # A new data id tells the cluster that this directory has lost its log.
         directory.save(replace(identity, data_id=secrets.token_hex(16)))
-        seat = PersistedStatus(
-            VoterState.LEARNER, formation_id=_formation_id(log), since_start=identity.incarnation + 1
+        status = PersistedStatus(
+            VoterState.LEARNER, formation_id=_formation_id(log), min_incarnation=identity.incarnation + 1
         )
-        kept = data_dir / f"{KEPT_PREFIX}{datetime.now(UTC).strftime('%Y%m%dT%H%M%S%fZ')}"
+        kept = data_dir / f"{OLD_LOG_PREFIX}{datetime.now(UTC).strftime('%Y%m%dT%H%M%S%fZ')}"
         for name in (LOG_DIRECTORY, SNAPSHOT_DIRECTORY):
             disk.make_directory(kept / name)
-        write_voter_status(disk, log, seat)
+        write_voter_status(disk, log, status)
         for name in (SNAPSHOT_DIRECTORY, LOG_DIRECTORY):
             source = data_dir / name
             for path in sorted(source.iterdir()) if source.is_dir() else ():

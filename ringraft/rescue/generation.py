@@ -67,18 +67,18 @@ def write_log(directory: Path, machine: StateMachine, *, term: int) -> int:
 
     ``term`` is the newest term that the old cluster is known to have reached. Raises DiskFailed.
     """
-    journal = WriteAheadLog.open(directory / LOG_DIRECTORY)
+    wal = WriteAheadLog.open(directory / LOG_DIRECTORY)
     try:
-        journal.setCurrentTerm(term, None)
+        wal.setCurrentTerm(term, None)
         writer = SnapshotStore(directory / SNAPSHOT_DIRECTORY).begin(
             machine.index, term, term, b"", command=PLACEHOLDER
         )
         for chunk in machine.snapshot():
             writer.write(chunk)
         snapshot = writer.commit()
-        journal.install(snapshot.base)
+        wal.install(snapshot.base)
     finally:
-        journal.close()
-    seat = PersistedStatus(VoterState.MEMBER, machine.index, machine.tables.formation_id)
-    write_voter_status(LOCAL_DISK, directory / LOG_DIRECTORY, seat)
+        wal.close()
+    status = PersistedStatus(VoterState.MEMBER, machine.index, machine.tables.formation_id)
+    write_voter_status(LOCAL_DISK, directory / LOG_DIRECTORY, status)
     return snapshot.chunks_bytes

@@ -20,7 +20,7 @@ from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
-from ringraft.consensus.storage.recovery import recover as read_journal
+from ringraft.consensus.storage.recovery import recover as read_wal
 from ringraft.consensus.storage.snapshot_store import SnapshotStore
 from ringraft.consensus.storage.voter_status import read_voter_status
 from ringraft.rescue.generation import RescueRefused, start_generation, write_log
@@ -32,7 +32,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Entry
 from ringraft.state.records import VoterRecord
 
-KEPT_SUFFIX: Final = ".before-recover-"
+OLD_LOG_SUFFIX: Final = ".before-recover-"
 """The old log is kept in a directory named after the data directory, this suffix and a timestamp."""
 
 
@@ -110,7 +110,7 @@ class StoppedNode:
         start_generation(self.machine, gap=gap, voters=rows, formation_id=formation_id)
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         prepared = data_dir.with_name(f"{data_dir.name}.recovering-{stamp}")
-        kept = data_dir.with_name(f"{data_dir.name}{KEPT_SUFFIX}{stamp}")
+        kept = data_dir.with_name(f"{data_dir.name}{OLD_LOG_SUFFIX}{stamp}")
         prepared.mkdir(mode=0o700)
         try:
             write_log(prepared, self.machine, term=max(1, found.term))
@@ -118,11 +118,11 @@ class StoppedNode:
         except BaseException:
             shutil.rmtree(prepared)
             raise
-        self._exchange(prepared, kept)
+        self._swap_logs(prepared, kept)
         self._directory.save(identity)
         return Recovered(found, kept, self.machine.index, self.machine.epoch.generation, formation_id)
 
-    def _exchange(self, prepared: Path, kept: Path) -> None:
+    def _swap_logs(self, prepared: Path, kept: Path) -> None:
         """Swap the old log for the new one.
 
         The identity file is removed first and written last. So a crash at any point leaves a log without an identity,
@@ -148,16 +148,16 @@ class StoppedNode:
             raise RescueRefused(f"{data_dir} has no cluster id, so it never stored an acknowledged write")
         log, disk = data_dir / LOG_DIRECTORY, LOCAL_DISK
         snapshot = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY).latest(reach=oldest_index(log, disk=disk))
-        journal = read_journal(log, disk)
-        if snapshot is None and journal.first_index > 1:
-            raise WalDamaged(log, 0, f"the WAL begins at entry {journal.first_index}, but there is no snapshot")
+        wal = read_wal(log, disk)
+        if snapshot is None and wal.first_index > 1:
+            raise WalDamaged(log, 0, f"the WAL begins at entry {wal.first_index}, but there is no snapshot")
         snapshot_index = snapshot.index if snapshot is not None else 0
         try:
             if snapshot is not None:
                 self.machine = StateMachine.restore(snapshot.chunks())
-            commit_index = max(snapshot_index, journal.commit_index)
+            commit_index = max(snapshot_index, wal.commit_index)
             uncertain: Counter[str] = Counter()
-            for command, index, _ in journal.entries:
+            for command, index, _ in wal.entries:
                 if index <= snapshot_index or command[:1] not in (ENTRY, CHANGE):
                     continue
                 entry: Entry = decode_entry(command[1:])
@@ -173,20 +173,20 @@ class StoppedNode:
             raise RescueRefused(f"{data_dir}: {error}") from error
         tables = self.machine.tables
         snapshot_term = snapshot.term if snapshot is not None else 0
-        last_index = max(snapshot_index, journal.last_index)
+        last_index = max(snapshot_index, wal.last_index)
         return DirectoryContent(
             data_dir=data_dir,
             identity=identity,
             cluster_id=identity.cluster_id,
             snapshot_index=snapshot_index,
-            first_index=journal.first_index,
+            first_index=wal.first_index,
             last_index=last_index,
-            last_term=journal.entries[-1][2] if last_index > snapshot_index else snapshot_term,
+            last_term=wal.entries[-1][2] if last_index > snapshot_index else snapshot_term,
             commit_index=min(commit_index, last_index),
-            term=max(journal.vote.term if journal.vote is not None else 0, snapshot_term),
+            term=max(wal.vote.term if wal.vote is not None else 0, snapshot_term),
             generation=tables.epoch.generation,
             formation_id=tables.formation_id,
-            standing=read_voter_status(disk, log).standing.name.lower(),
+            standing=read_voter_status(disk, log).state.name.lower(),
             voters=tuple(record.node_id for record in tables.voters.values() if record.is_voter),
             uncertain=dict(uncertain),
             newest_wall_ms=tables.wall_ms,
@@ -196,10 +196,10 @@ class StoppedNode:
 
 def _refuse(data_dir: Path) -> NoReturn:
     parts = f"{IDENTITY_FILE}, {LOG_DIRECTORY} and {SNAPSHOT_DIRECTORY}"
-    cut_short = sorted(data_dir.parent.glob(f"{data_dir.name}{KEPT_SUFFIX}*"))
-    if cut_short and not (data_dir / IDENTITY_FILE).exists():
+    interrupted = sorted(data_dir.parent.glob(f"{data_dir.name}{OLD_LOG_SUFFIX}*"))
+    if interrupted and not (data_dir / IDENTITY_FILE).exists():
         raise RescueRefused(
-            f"{data_dir}: an earlier recovery was interrupted; move whichever of {parts} are in {cut_short[-1]} back "
+            f"{data_dir}: an earlier recovery was interrupted; move whichever of {parts} are in {interrupted[-1]} back "
             "into the data directory, replacing the ones there, and run the command again"
         )
     raise RescueRefused(

@@ -57,20 +57,20 @@ def restore(
     if node_id not in voters:
         raise RescueRefused(f"{node_id} is not among the voters {', '.join(voters)}: add it to --peers")
     _refuse_used(data_dir)
-    whole = check(path)
+    verified = check(path)
     machine = machine_of(path)
-    formation_id = refounded(machine.tables.formation_id, _life(whole, voters, gap))
-    founders = [VoterRecord(name, address, is_voter=True) for name, address in sorted(voters.items())]
-    start_generation(machine, gap=gap, voters=founders, formation_id=formation_id)
+    formation_id = refounded(machine.tables.formation_id, _restore_id(verified, voters, gap))
+    initial_voters = [VoterRecord(name, address, is_voter=True) for name, address in sorted(voters.items())]
+    start_generation(machine, gap=gap, voters=initial_voters, formation_id=formation_id)
     known = machine.nodes().get(node_id)
     identity = Identity(
-        cluster_id or whole.head.cluster_id, node_id, secrets.token_hex(16), known.incarnation + 1 if known else 1
+        cluster_id or verified.head.cluster_id, node_id, secrets.token_hex(16), known.incarnation + 1 if known else 1
     )
     data_dir.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-restoring-", dir=data_dir.parent) as scratch:
         unfinished = Path(scratch) / "data"
         directory = DataDirectory.open(unfinished)
-        write_log(unfinished, machine, term=max(1, whole.head.term))
+        write_log(unfinished, machine, term=max(1, verified.head.term))
         archived = fill(unfinished / ARCHIVE_FILE, archived_rows(path))
         directory.save(identity)
         directory.close()
@@ -88,19 +88,19 @@ def _refuse_used(data_dir: Path) -> None:
         return
     if not data_dir.is_dir():
         raise RescueRefused(f"{data_dir} is not a directory; name another with --data-dir")
-    there = sorted(path.name for path in data_dir.iterdir())
-    if there == [LOCK_FILE]:
+    names = sorted(path.name for path in data_dir.iterdir())
+    if names == [LOCK_FILE]:
         (data_dir / LOCK_FILE).unlink()
-    elif there:
+    elif names:
         raise RescueRefused(
-            f"{data_dir} is not empty ({', '.join(there[:4])}…): a restore never writes over data; "
+            f"{data_dir} is not empty ({', '.join(names[:4])}…): a restore never writes over data; "
             "name a fresh directory, or move that one away"
         )
 
 
-def _life(whole: VerifiedBackup, voters: Mapping[str, str], gap: int) -> str:
+def _restore_id(verified: VerifiedBackup, voters: Mapping[str, str], gap: int) -> str:
     """Derive an id for the restored cluster. It is the same on all its voters, and differs for other inputs."""
     text = "\n".join(
-        [whole.sha256, str(whole.head.generation), str(gap), *(f"{n}={a}" for n, a in sorted(voters.items()))]
+        [verified.sha256, str(verified.head.generation), str(gap), *(f"{n}={a}" for n, a in sorted(voters.items()))]
     )
     return hashlib.sha256(text.encode()).hexdigest()[:30]

@@ -8,8 +8,8 @@ from types import CodeType
 import pytest
 
 from chaos.mutants.catalogue import MUTANTS
-from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, row
 from chaos.mutants.mutant import Edit, Mutant, MutantOutdated, function_of
+from chaos.mutants.search import SEEDS_APART, Search, SearchResult, record, recorded, run_search, summarise
 from chaos.sim.batch import quiet
 from chaos.sim.plan import DAMAGED_TAIL, Fault, Plan
 from chaos.sim.world import World
@@ -35,8 +35,8 @@ def test_a_mutant_changes_the_product_and_is_undone(name: str) -> None:
 
 def test_they_have_names_and_sentences_of_their_own() -> None:
     assert len(MUTANTS) >= 15
-    assert len({mutant.does for mutant in MUTANTS.values()}) == len(MUTANTS)
-    assert all(mutant.does and mutant.breaks and mutant.edits for mutant in MUTANTS.values())
+    assert len({mutant.description for mutant in MUTANTS.values()}) == len(MUTANTS)
+    assert all(mutant.description and mutant.breaks and mutant.edits for mutant in MUTANTS.values())
 
 
 def test_a_mutant_that_does_not_fit_says_so() -> None:
@@ -75,8 +75,8 @@ Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run`
 @pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "term_not_kept")))
 def test_the_simulator_finds_it(name: str) -> None:
     with quiet():
-        catch = hunt(Hunt(name, first=0, seeds_max=12, seconds=20.0))
-    assert catch.rule is not None, f"{name} was not found in {catch.seeds} seeds"
+        result = run_search(Search(name, first=0, seeds_max=12, seconds=20.0))
+    assert result.rule is not None, f"{name} was not found in {result.seeds} seeds"
 
 
 @pytest.mark.parametrize(
@@ -104,13 +104,13 @@ def test_the_simulator_finds_a_write_lost_to_a_damaged_last_batch(name: str, how
 def test_hunts_are_recorded_and_the_newest_counts(tmp_path: Path) -> None:
     path = tmp_path / "mutants.jsonl"
     for seeds, rule in ((9, None), (3, "two_leaders")):
-        record(path, "run", Catch("votes_counted_twice", 0, seeds, rule))
-    record(path, "run", Catch("votes_counted_twice", START_APART, 5, "two_leaders"))
-    counted = row("votes_counted_twice", recorded(path)["votes_counted_twice"])
+        record(path, "run", SearchResult("votes_counted_twice", 0, seeds, rule))
+    record(path, "run", SearchResult("votes_counted_twice", SEEDS_APART, 5, "two_leaders"))
+    counted = summarise("votes_counted_twice", recorded(path)["votes_counted_twice"])
     assert (counted.starts, counted.caught, counted.seeds_median, counted.rules) == (2, 2, 4, ("two_leaders",))
 
 
 def test_every_planted_bug_is_on_record_as_caught() -> None:
     chaos = Path(__file__).parents[2] / "chaos"
-    catches = recorded(chaos / "results" / "mutants.jsonl")
-    assert {name for name, found in catches.items() if all(catch.rule for catch in found)} == MUTANTS.keys()
+    results = recorded(chaos / "results" / "mutants.jsonl")
+    assert {name for name, found in results.items() if all(result.rule for result in found)} == MUTANTS.keys()

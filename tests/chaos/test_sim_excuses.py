@@ -106,12 +106,12 @@ def test_no_disk_is_lost_while_a_founder_has_never_had_its_vote() -> None:
 
 
 def test_a_follower_that_is_stuck_is_found_before_a_restart_frees_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    take = AppendReceiver.take
+    take = AppendReceiver.on_append
 
     def deaf_for_a_life(self: AppendReceiver, leader_id: str, message: Append) -> None:
         own = self._log._configuration.own
         if (own.node_id, own.incarnation) != ("n3", 2):
             take(self, leader_id, message)
 
-    monkeypatch.setattr(AppendReceiver, "take", deaf_for_a_life)
+    monkeypatch.setattr(AppendReceiver, "on_append", deaf_for_a_life)
     assert rule(played(Fault("kill", 1.0, 0.1, nodes=(2,)), Fault("kill", 7.0, 0.1, nodes=(2,)))) == "stalled"

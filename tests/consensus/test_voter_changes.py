@@ -134,8 +134,8 @@ async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
         outcome = await change(c, lambda basis: RemoveVoter(sound.upper(), basis))
         assert isinstance(outcome, Rejected) and outcome.code == "conflict"
         assert outcome.detail == (
-            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: a quorum needs 2 of them, but "
-            f"{dead} cannot be reached now; start or remove those first"
+            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: a quorum needs 2 of them, "
+            f"but {dead} cannot be reached now; start or remove those first"
         )
         assert isinstance(await change(c, lambda basis: RemoveVoter(dead, basis)), Done)
         await c.write("b")

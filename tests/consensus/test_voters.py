@@ -618,7 +618,7 @@ async def test_a_candidate_whose_voters_change_stands_no_more() -> None:
         assert log.role() is Role.CANDIDATE
         others = {other: record for other, record in voter_set.table.voters.items() if other != c.leader_now()}
         voter_set.adopt_table(voter_set.table._replace(voters=others, changed_index=voter_set.index), voter_set.index)
-        log.follow()
+        log.adopt_configuration()
         assert log.role() is Role.FOLLOWER
         for other in others.keys() - {name}:
             log.receive(other, Vote(log.term()))

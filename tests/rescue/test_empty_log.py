@@ -42,7 +42,7 @@ def test_the_damaged_log_goes_aside_and_the_rest_stays(data_dir: Path) -> None:
     before = {path.name: path.read_bytes() for path in (data_dir / LOG_DIRECTORY).iterdir()}
     found = find_damage(data_dir)
     assert (found.node_id, found.cluster_id) == ("n1", "c-1")
-    assert str(journal) in found.told
+    assert str(journal) in found.message
     kept = empty_log(data_dir)
     assert {path.name: path.read_bytes() for path in (kept / LOG_DIRECTORY).iterdir()} | {
         "seat": before["seat"]
@@ -63,7 +63,7 @@ def test_after_a_death_half_way_it_does_not_vote_and_can_be_ended(data_dir: Path
     damage(data_dir)
     with dying_after(deaths_at):
         empty_log(data_dir)
-    assert find_damage(data_dir).told, "no node starts on it"
+    assert find_damage(data_dir).message, "no node starts on it"
     empty_log(data_dir)
     assert [path.name for path in (data_dir / LOG_DIRECTORY).iterdir()] == ["seat"]
-    assert read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY).standing == VoterState.LEARNER
+    assert read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY).state == VoterState.LEARNER

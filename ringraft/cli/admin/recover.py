@@ -147,9 +147,9 @@ def empty_log_command(data_dir: Path, confirm: str | None, as_json: bool) -> int
         kept = None if confirm is None else empty_log(data_dir)
     if as_json:
         view = {"data_dir": str(data_dir), "node_id": found.node_id, "cluster_id": found.cluster_id}
-        print_json(view | {"damage": found.told, "kept": None if kept is None else str(kept)})
+        print_json(view | {"damage": found.message, "kept": None if kept is None else str(kept)})
     elif kept is None:
-        echo_err(f"{found.node_id} cannot start: {found.told}")
+        echo_err(f"{found.node_id} cannot start: {found.message}")
         echo_err("The log and snapshots would be moved aside. The other voters must form a majority on their own.")
         echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}")
     else:

@@ -73,22 +73,22 @@ class CommitGate:
         self._configuration = configuration
         self._host = host
         self._timing = timing
-        self._noted_index = 0
+        self._persisted_index = 0
         self._next_transfer_s = 0.0
 
-    def passable(self, held_index: int, now_s: float) -> int:
-        """The highest index that the leader may commit now, given that a majority has the log up to ``held_index``."""
+    def committable_index(self, majority_index: int, now_s: float) -> int:
+        """The highest index that the leader may commit now. A majority has the log up to ``majority_index``."""
         log, change = self._log, self._changes.newest
-        if not log.commit_index() < change <= held_index:
-            return held_index
+        if not log.commit_index() < change <= majority_index:
+            return majority_index
         # Entries of an earlier term are never committed by counting replicas.
-        if self._noted_index < change and self._record(held_index)[2] == log.term():
+        if self._persisted_index < change and self._record(majority_index)[2] == log.term():
             if not log.is_alone() and self._host.is_own_removal(self._record(change)[0]):
                 self._transfer_to(now_s)
             else:
-                self._noted_index = held_index
-                self._wal.persist_change_commit(held_index)
-                log.when_durable(lambda: log.commit_to(held_index))
+                self._persisted_index = majority_index
+                self._wal.persist_change_commit(majority_index)
+                log.when_durable(lambda: log.commit_to(majority_index))
         return change - 1
 
     def _record(self, index: int) -> LogRecord:

@@ -54,7 +54,7 @@ class AppendReceiver:
         self._answered_round = 0
         """The last read-index round that this node has answered."""
 
-    def take(self, leader_id: str, message: Append) -> None:
+    def on_append(self, leader_id: str, message: Append) -> None:
         """Append the entries that match the log, and respond. Raises SafetyViolation."""
         log = self._log
         self.leader_last_index = max(message.commit_index, message.prev_index + len(message.entries))
@@ -104,7 +104,7 @@ class HeldAcks:
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
         """For each held callback: (the value that ``LogStore.synced`` must reach first, the callback)."""
 
-    def make(self, peer_id: str, message: Message) -> None:
+    def send(self, peer_id: str, message: Message) -> None:
         """Send ``message`` once all log changes so far are durable."""
         frame = encode(message)
         self.when_durable(lambda: self._host.send(peer_id, frame))

@@ -65,7 +65,7 @@ class Followers:
         """Start tracking a new follower, or reset one whose data directory was replaced."""
         self.progress[peer_id] = Progress(self._leader.last_index() + 1)
 
-    def follow(self, peer_ids: Iterable[str], *, leads: bool) -> None:
+    def adopt_configuration(self, peer_ids: Iterable[str], *, leads: bool) -> None:
         """Adopt a new configuration: replicate to ``peer_ids`` and recompute the quorum."""
         self._quorum = quorum_size(self._configuration.voters())
         for peer_id in sorted(self.progress.keys() - set(peer_ids)):
@@ -78,7 +78,7 @@ class Followers:
             for peer_id in sorted(set(peer_ids) - self.progress.keys()):
                 self.add(peer_id)
 
-    def reached(self, own: Value, of: Callable[[Progress], Value]) -> Value:
+    def majority_value(self, own: Value, of: Callable[[Progress], Value]) -> Value:
         """The highest value that a majority of voters has reached.
 
         ``own`` is this node's value, and ``of`` reads a follower's value from its progress.

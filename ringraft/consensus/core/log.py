@@ -67,7 +67,7 @@ APPLY_SLICE_MS = 10
 """The longest that applying entries may block the event loop."""
 APPLY_CHUNK = 32
 
-TURN_SPREAD = 0.25
+SLOT_FRACTION = 0.25
 """The fraction of a voter's slot in the election timeout range from which its timeout is drawn.
 
 The range is divided into one slot per follower. The unused rest of a slot keeps two timeouts apart.
@@ -99,7 +99,7 @@ class RaftLog(BareSyncObj):
             log=self, configuration=configuration, host=host, clock=clock, live_s=timing.election_min_s
         )
         self._transfer_check = TransferCheck(
-            node_id=node_id, configuration=configuration, host=host, clock=clock, patience_s=timing.election_min_s
+            node_id=node_id, configuration=configuration, host=host, clock=clock, timeout_s=timing.election_min_s
         )
         self._appends = AppendReceiver(log=self, wal=wal, host=host)
         self._configuration = configuration
@@ -143,7 +143,7 @@ class RaftLog(BareSyncObj):
     def has_quorum(self) -> bool:
         """Whether a majority has responded to this leader within an election timeout."""
         now_s = self._clock.monotonic_s()
-        heard_s = self._followers.reached(now_s, lambda progress: progress.last_contact_s or 0.0)
+        heard_s = self._followers.majority_value(now_s, lambda progress: progress.last_contact_s or 0.0)
         return heard_s > now_s - self._timing.election_max_s
 
     def next_deadline_s(self) -> float:
@@ -172,12 +172,12 @@ class RaftLog(BareSyncObj):
 
     # Membership
 
-    def follow(self) -> None:
+    def adopt_configuration(self) -> None:
         """Adopt a changed voter configuration, for both replication and quorums."""
         self._enter()
         peer_ids = self._configuration.addresses().keys()
         # Removed followers are notified before their links close.
-        self._followers.follow(peer_ids, leads=self.is_leader())
+        self._followers.adopt_configuration(peer_ids, leads=self.is_leader())
         for peer_id in sorted(self._nodes.keys() - peer_ids):
             if not self.is_linked(peer_id):
                 del self._nodes[peer_id]
@@ -288,9 +288,9 @@ class RaftLog(BareSyncObj):
                 if self._election.is_new_vote(peer_id, term):
                     self.on_vote(node, term)
             case PreVote():
-                self._election.asked(peer_id, message)
+                self._election.on_pre_vote(peer_id, message)
             case PreVoted():
-                self._election.answered(peer_id, message)
+                self._election.on_pre_vote_response(peer_id, message)
                 if self._transfer_check.completes_majority(peer_id, message):
                     self._take_over(message.asked_term)
             case TimeoutNow(term):
@@ -341,7 +341,7 @@ class RaftLog(BareSyncObj):
 
     def confirmed_round(self) -> int:
         """The latest read-index round that a majority has answered."""
-        return self._followers.reached(self._followers.round, lambda progress: progress.round)
+        return self._followers.majority_value(self._followers.round, lambda progress: progress.round)
 
     def replicate(self) -> None:
         """Send each follower the entries that it lacks."""
@@ -389,7 +389,7 @@ class RaftLog(BareSyncObj):
     def leader_gone(self, peer_id: str) -> None:
         """Record that ``peer_id`` refused a connection, which suggests that its process has exited."""
         if peer_id == self.leader_id():
-            self._election.gone(peer_id)
+            self._election.on_leader_refused(peer_id)
 
     def has_live_leader(self) -> bool:
         """Whether the leader sent a message recently. On the leader: whether a majority is responding."""
@@ -406,7 +406,7 @@ class RaftLog(BareSyncObj):
             raise SafetyViolation(f"{peer_id} and {self.node_id} are both the leader of term {term}")
         # The library sees an empty heartbeat and updates the term, role, leader and election timer.
         self.on_heartbeat(node, term)
-        self._election.hear()
+        self._election.on_leader_message()
         return True
 
     # Durability
@@ -414,8 +414,8 @@ class RaftLog(BareSyncObj):
     def send_when_durable(self, peer_id: str, message: Message) -> None:
         """Send a vote, vote request or acknowledgement once all log changes so far are durable."""
         if isinstance(message, RequestVote):
-            message = message._replace(is_asked_to=self._election.is_asked_to(message.term))
-        self._held_acks.make(peer_id, message)
+            message = message._replace(is_asked_to=self._election.is_transfer(message.term))
+        self._held_acks.send(peer_id, message)
 
     def when_durable(self, act: Callable[[], None]) -> None:
         """Call ``act`` once all log changes so far are durable, or at once if they already are."""
@@ -429,13 +429,15 @@ class RaftLog(BareSyncObj):
 
     def _handle_append(self, leader_id: str, message: Append) -> bool:
         """Handle AppendEntries. Returns True if the leader is new or committed entries should be applied now."""
-        was_led = message.term == self.term() and leader_id == self.leader_id() and self.has_live_leader()
+        is_same_leader = message.term == self.term() and leader_id == self.leader_id() and self.has_live_leader()
         if not self.accept_leader(leader_id, message.term):
             self.send_when_durable(leader_id, Appended(self.term(), message.prev_index, False, 0, 0))
             return False
-        self._appends.take(leader_id, message)
+        self._appends.on_append(leader_id, message)
         # New entries are synced and acknowledged first. The end of that sync schedules the step that applies.
-        return not was_led or (self.is_behind() and (not message.entries or self.durable_index() == self.last_index()))
+        return not is_same_leader or (
+            self.is_behind() and (not message.entries or self.durable_index() == self.last_index())
+        )
 
     def _handle_response(self, node: Node, answer: Appended) -> bool:
         """Handle an AppendEntries response. Returns True if ``tick`` must be called.
@@ -476,7 +478,7 @@ class RaftLog(BareSyncObj):
         return self._majority_index() > committed
 
     def _majority_index(self) -> int:
-        return self._followers.reached(self.durable_index(), lambda progress: progress.match_index)
+        return self._followers.majority_value(self.durable_index(), lambda progress: progress.match_index)
 
     def _count(self) -> None:
         """Let the library commit exactly the entries that a majority of voters has synced.
@@ -486,7 +488,7 @@ class RaftLog(BareSyncObj):
         (``_SyncObj__getEntries``). A leader with a slow disk can thus commit with its followers alone. The library
         still enforces that the entry is of the current term.
         """
-        self._quorum_index = self._gate.passable(self._majority_index(), self._clock.monotonic_s())
+        self._quorum_index = self._gate.committable_index(self._majority_index(), self._clock.monotonic_s())
         for node in self._SyncObj__otherNodes:
             self._SyncObj__raftMatchIndex[node] = self._quorum_index
 
@@ -542,4 +544,4 @@ class RaftLog(BareSyncObj):
         if leader_id == self.node_id or leader_id not in voters or self.node_id not in voters:
             return self._rng.uniform(low_s, high_s)
         turn = (voters.index(self.node_id) - voters.index(leader_id) - 1) % len(voters)
-        return low_s + (high_s - low_s) * (turn + self._rng.uniform(0.0, TURN_SPREAD)) / (len(voters) - 1)
+        return low_s + (high_s - low_s) * (turn + self._rng.uniform(0.0, SLOT_FRACTION)) / (len(voters) - 1)

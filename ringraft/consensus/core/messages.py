@@ -233,7 +233,7 @@ def encode(message: Message) -> bytes:
     return _pack((_NUMBERS[type(message)], *message))
 
 
-def may_wait(frame: bytes) -> bool:
+def can_be_overtaken(frame: bytes) -> bool:
     """Whether other messages may overtake this encoded message on its link. True for snapshot chunks."""
     return frame[1] == _NUMBERS[Chunk]
 

@@ -47,7 +47,7 @@ class Candidate(Protocol):
 
     def is_behind(self) -> bool: ...
 
-    def is_linked_at_all(self) -> bool: ...
+    def has_any_link(self) -> bool: ...
 
     def is_vote_durable(self) -> bool: ...
 
@@ -74,7 +74,7 @@ class Election:
         self._host = host
         self._clock = clock
         self._live_s = live_s
-        self._gone: str | None = None
+        self._dead_leader_id: str | None = None
         self._refused: dict[str, PreVote] = {}
         """Each peer's latest pre-vote that was refused only because the leader was alive."""
         self._term = 0
@@ -87,22 +87,22 @@ class Election:
 
     # Leader liveness
 
-    def hear(self) -> None:
+    def on_leader_message(self) -> None:
         """Record a message from the leader, and abandon any pre-vote in progress."""
         self.heard_s = self._clock.monotonic_s()
-        self._gone = None
+        self._dead_leader_id = None
         self._term = 0
         # The target of a leadership transfer continues, even while the old leader still sends heartbeats.
         self._campaign_term = self._transfer_term
         self._refused.clear()
 
-    def gone(self, leader_id: str) -> None:
+    def on_leader_refused(self, leader_id: str) -> None:
         """Treat the leader as dead, because its port refused a connection."""
-        self._gone = leader_id
+        self._dead_leader_id = leader_id
 
     def is_live(self, leader_id: str | None) -> bool:
         """Whether ``leader_id`` sent a message recently and has not refused a connection since."""
-        return leader_id not in (None, self._gone) and self._clock.monotonic_s() < self._live_until_s()
+        return leader_id not in (None, self._dead_leader_id) and self._clock.monotonic_s() < self._live_until_s()
 
     def next_deadline_s(self) -> float:
         """The time at which to answer the refused pre-votes again; infinity if there are none."""
@@ -121,7 +121,7 @@ class Election:
         """Allow a campaign in ``term`` without a pre-vote, for a leadership transfer."""
         self._campaign_term = self._transfer_term = term
 
-    def is_asked_to(self, term: int) -> bool:
+    def is_transfer(self, term: int) -> bool:
         """Whether the election in ``term`` is a leadership transfer to this node."""
         return term == self._transfer_term
 
@@ -133,13 +133,13 @@ class Election:
             log.reset_election_timer()
         elif log.vote_floor() is not None:
             log.reset_election_timer()  # The log may lack entries that this node has acknowledged.
-        elif not self.may_campaign(log.term() + 1) or not log.is_linked_at_all():
+        elif not self.may_campaign(log.term() + 1) or not log.has_any_link():
             log.reset_election_timer()
-            self.ask()
+            self.start_pre_vote()
             return True
         return False
 
-    def ask(self) -> None:
+    def start_pre_vote(self) -> None:
         """Start a pre-vote."""
         log = self._log
         # Earlier pre-votes and transfer requests have expired.
@@ -152,7 +152,7 @@ class Election:
                 self._host.send(voter, frame)
         self._count()
 
-    def answered(self, peer_id: str, answer: PreVoted) -> None:
+    def on_pre_vote_response(self, peer_id: str, answer: PreVoted) -> None:
         """Handle the response to a pre-vote."""
         log = self._log
         if answer.term > log.term():
@@ -174,7 +174,7 @@ class Election:
 
     # Answering pre-votes
 
-    def asked(self, peer_id: str, asked: PreVote) -> None:
+    def on_pre_vote(self, peer_id: str, asked: PreVote) -> None:
         """Answer a peer's pre-vote."""
         log = self._log
         granted = asked.term > log.term() and log.is_up_to_date(asked.last_term, asked.last_index)
@@ -193,7 +193,7 @@ class Election:
         refused = sorted(self._refused.items())
         self._refused.clear()
         for peer_id, asked in refused:
-            self.asked(peer_id, asked)
+            self.on_pre_vote(peer_id, asked)
 
 
 class TransferCheck:
@@ -205,21 +205,21 @@ class TransferCheck:
     """
 
     def __init__(
-        self, *, node_id: str, configuration: Configuration, host: LogHost, clock: Clock, patience_s: float
+        self, *, node_id: str, configuration: Configuration, host: LogHost, clock: Clock, timeout_s: float
     ) -> None:
-        """Responses later than ``patience_s`` are ignored, because the leader has abandoned the transfer by then."""
+        """Responses later than ``timeout_s`` are ignored, because the leader has abandoned the transfer by then."""
         self._node_id = node_id
         self._configuration = configuration
         self._host = host
         self._clock = clock
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._term = 0
         self._until_s = 0.0
         self._reached: set[str] = set()
 
     def begin(self, request: PreVote) -> None:
         """Send ``request`` to the other voters."""
-        self._term, self._until_s, self._reached = request.term, self._clock.monotonic_s() + self._patience_s, set()
+        self._term, self._until_s, self._reached = request.term, self._clock.monotonic_s() + self._timeout_s, set()
         for voter in self._configuration.voters():
             if voter != self._node_id:
                 self._host.send(voter, encode(request))

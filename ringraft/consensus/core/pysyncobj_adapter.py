@@ -311,7 +311,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
             self._SyncObj__onNodeDisconnected(node)
         self.linked = frozenset(one.id for one in self._SyncObj__connectedNodes)
 
-    def is_linked_at_all(self) -> bool:
+    def has_any_link(self) -> bool:
         """Whether this node is connected to a peer or is the only voter. PySyncObj starts no election otherwise."""
         return bool(self._SyncObj__connectedToAnyone())
 

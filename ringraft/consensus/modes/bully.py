@@ -35,7 +35,7 @@ from ringraft.consensus.storage.lease_grant import StoredGrant, read_grant, writ
 
 logger = logging.getLogger(__name__)
 
-ASKS_PER_START = 1 << 24
+REQUESTS_PER_INCARNATION = 1 << 24
 """The request numbers reserved for each incarnation of a node, so that they increase across restarts."""
 
 
@@ -64,9 +64,9 @@ class Bully:
             times=times,
             stored=stored,
             now_ms=access.clock.monotonic_ms(),
-            first_number=access.incarnation * ASKS_PER_START,
+            first_number=access.incarnation * REQUESTS_PER_INCARNATION,
         )
-        self._to_do: deque[Effects] = deque()
+        self._pending_effects: deque[Effects] = deque()
         self._is_persisting = False
         self._stored = asyncio.Event()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="grant")
@@ -109,7 +109,7 @@ class Bully:
         """Whether this node holds the lease, is the Raft leader, and has begun its epoch."""
         return self._access.log.is_leader() and self._held_epoch() is not None and self._access.has_begun()
 
-    def number(self, term: int) -> int | None:
+    def epoch_number(self, term: int) -> int | None:
         return self._held_epoch()
 
     def _held_epoch(self) -> int | None:
@@ -161,7 +161,7 @@ class Bully:
 
     # Inputs
 
-    def take(self, peer_id: str, body: bytes) -> None:
+    def on_message(self, peer_id: str, body: bytes) -> None:
         self._receive(peer_id, decode(body))
 
     def _receive(self, peer_id: str, message: Message) -> None:
@@ -169,7 +169,7 @@ class Bully:
             self._do(self._core.receive(self._now_ms(), self._view(), peer_id, message))
 
     def drive(self) -> float:
-        self._core.rank_by(self._access.priority(self._access.node_id, self._priority))
+        self._core.set_priority(self._access.priority(self._access.node_id, self._priority))
         self._do(self._core.tick(self._now_ms(), self._view()))
         if self._epoch != self._access.replicated.epoch:
             # The epoch is reported as the term, so it must not decrease after a restart.
@@ -183,7 +183,7 @@ class Bully:
         if is_leading != self._is_leading:
             logger.info(
                 "%s action=bully_lead node=%s epoch=%d why=%s", "became the leader" if is_leading else "stepped down",
-                self._access.node_id, self._access.replicated.epoch.number, self._core.candidate.why or "-",
+                self._access.node_id, self._access.replicated.epoch.number, self._core.candidate.stage_reason or "-",
             )  # fmt: skip
         self._is_leading = is_leading
         self._resolve_waiting()
@@ -197,31 +197,31 @@ class Bully:
             self._stage = self._core.stage
             logger.info(
                 "lease stage is now %s action=bully_stage node=%s epoch=%d why=%s", self._stage, self._access.node_id,
-                self._core.voter.stored.epoch, self._core.candidate.why or "-",
+                self._core.voter.stored.epoch, self._core.candidate.stage_reason or "-",
             )  # fmt: skip
         if effects.persist is not None or effects.send:
-            self._to_do.append(effects)
+            self._pending_effects.append(effects)
             self._flush()
         if effects.transfer_to is not None and self._access.log.is_leader():
             self._transfer_to(effects.transfer_to)
 
     def _flush(self) -> None:
-        while self._to_do and not self._is_persisting and not self._has_ended:
-            persist = self._to_do[0].persist
+        while self._pending_effects and not self._is_persisting and not self._has_ended:
+            persist = self._pending_effects[0].persist
             if persist is not None:
                 self._persist(persist)
                 return
-            self._send(self._to_do.popleft())
+            self._send(self._pending_effects.popleft())
 
     def _send(self, effects: Effects) -> None:
         loop = asyncio.get_running_loop()
         for to, message in effects.send:
             if to == self._access.node_id:
-                loop.call_soon(self._hear_own, message)
+                loop.call_soon(self._receive_own, message)
             else:
                 self._access.send_message(to, encode(message))
 
-    def _hear_own(self, message: Message) -> None:
+    def _receive_own(self, message: Message) -> None:
         self._receive(self._access.node_id, message)
         self._access.soon()
 
@@ -246,7 +246,7 @@ class Bully:
             self._access.fail(error)
             self.end()
             return
-        self._send(self._to_do.popleft())
+        self._send(self._pending_effects.popleft())
         self._flush()
         self._access.soon()
 
@@ -284,13 +284,13 @@ class Bully:
         first = self._next_in_rank()
         if first is None or to not in (None, first):
             # Refuse before releasing anything. After a failed transfer the caller expects the same leader.
-            why = (
+            reason = (
                 f"{first} ranks higher and would become the leader"
                 if first is not None
                 else "no other voter has caught up"
             )
-            who = f"{to} cannot become the leader: " if to is not None else ""
-            raise Unavailable("conflict", f"leadership stays at {access.node_id}, {who}{why}")
+            prefix = f"{to} cannot become the leader: " if to is not None else ""
+            raise Unavailable("conflict", f"leadership stays at {access.node_id}, {prefix}{reason}")
         to = first
         now_ms = self._now_ms()
         self._do(
@@ -320,7 +320,7 @@ class Bully:
 
     def _next_in_rank(self) -> str | None:
         """The highest-ranked other voter that has caught up."""
-        ready = [voter for voter in self._access.linked() if self._access.follows_closely(voter)]
+        ready = [voter for voter in self._access.linked() if self._access.is_peer_caught_up(voter)]
         reported, priority = self.priorities, self._access.priority
         return max(ready, key=lambda voter: Rank.of(priority(voter, reported.get(voter, 0)), voter), default=None)
 
@@ -370,7 +370,7 @@ class Bully:
         self._access.soon()
         return True
 
-    def greeted(self, node_id: str, *, priority: int) -> None:
+    def on_heartbeat_request(self, node_id: str, *, priority: int) -> None:
         """Record the priority that another voter reported in a heartbeat through the REST API."""
         if node_id in self._access.voters() and node_id != self._access.node_id:
             self._core.priorities[node_id] = priority
@@ -383,7 +383,7 @@ class Bully:
         return self.grant
 
     async def _wait_durable(self) -> None:
-        while (self._is_persisting or self._to_do) and not self._has_ended:
+        while (self._is_persisting or self._pending_effects) and not self._has_ended:
             self._stored.clear()
             await self._stored.wait()
         if self._has_ended:
@@ -393,6 +393,6 @@ class Bully:
 
     def end(self) -> None:
         self._has_ended = True
-        self._to_do.clear()
+        self._pending_effects.clear()
         self._stored.set()
         self._thread.shutdown(wait=False)

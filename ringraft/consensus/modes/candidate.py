@@ -116,7 +116,7 @@ class LeaseCandidate:
         """The last other node that announced that it holds the lease."""
         self.reported: set[str] = set()
         """The voters that have reported whether they hold the lease since this node became eligible."""
-        self.why = ""
+        self.stage_reason = ""
         """The reason for the last change of stage, for logging."""
         self._times = times
         self._voter = voter
@@ -167,11 +167,11 @@ class LeaseCandidate:
         if self.stage is Stage.HOLDING:
             ends += [self._end_ms, self._renew_at_ms]
             if self._not_leading_since_ms is not None:
-                ends.append(self._not_leading_since_ms + self._patience_ms)
+                ends.append(self._not_leading_since_ms + self._takeover_ms)
         return min(ends)
 
     @property
-    def _patience_ms(self) -> int:
+    def _takeover_ms(self) -> int:
         return self._times.shortened(self._times.election_ms)
 
     def _is_ready(self, now_ms: int, view: LogView) -> bool:
@@ -219,7 +219,7 @@ class LeaseCandidate:
         if view.leader_id not in (self.node_id, *self.reported) and eligible_ms < 2 * self._times.heartbeat_ms:
             return False  # The Raft leader may hold the lease and not have announced it yet.
         others = [Rank.of(message.priority, name) for name, message in self._leading_rival(view)]
-        if self._voter.stored.holder != self.node_id and self._voter.standing(now_ms, view) is None:
+        if self._voter.stored.holder != self.node_id and self._voter.free_reason(now_ms, view) is None:
             others.append(self._voter.rank)
         if not others:
             return True
@@ -241,7 +241,7 @@ class LeaseCandidate:
             self._not_leading_since_ms = None
         elif self._not_leading_since_ms is None:
             self._not_leading_since_ms = now_ms
-        elif now_ms - self._not_leading_since_ms >= self._patience_ms:
+        elif now_ms - self._not_leading_since_ms >= self._takeover_ms:
             self._release(now_ms, view, "did not become the Raft leader in time")
             return
         if now_ms >= self._renew_at_ms:
@@ -253,7 +253,7 @@ class LeaseCandidate:
 
     def _inquire(self, now_ms: int, view: LogView) -> None:
         self._number += 1
-        self.stage, self.why = Stage.INQUIRING, ""
+        self.stage, self.stage_reason = Stage.INQUIRING, ""
         self._unanswered = {voter for voter in view.voters if voter in view.linked and voter != self.node_id}
         self._answered, self._inquired_ms = set(), now_ms
         for voter in sorted(self._unanswered):
@@ -271,10 +271,10 @@ class LeaseCandidate:
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
         """Answer another candidate's inquiry."""
-        stands = self.rank > Rank.of(inquiry.priority, peer_id) and self._is_ready(now_ms, view)
-        if stands or peer_id == view.leader_id or self._voter.may_grant(now_ms, view, peer_id):
-            self._send(peer_id, Response(inquiry.number, stands))
-        if stands and self.stage is Stage.IDLE and not self._leading_rival(view):
+        will_campaign = self.rank > Rank.of(inquiry.priority, peer_id) and self._is_ready(now_ms, view)
+        if will_campaign or peer_id == view.leader_id or self._voter.may_grant(now_ms, view, peer_id):
+            self._send(peer_id, Response(inquiry.number, will_campaign))
+        if will_campaign and self.stage is Stage.IDLE and not self._leading_rival(view):
             self._inquire(now_ms, view)
 
     def responded(self, now_ms: int, view: LogView, peer_id: str, response: Response) -> None:
@@ -335,7 +335,7 @@ class LeaseCandidate:
                 self._send_ask(now_ms, tuple(sorted(behind)), highest)
         if grants.since_ms(view.voters) is None:
             return
-        self.stage, self.why = Stage.HOLDING, ""
+        self.stage, self.stage_reason = Stage.HOLDING, ""
         self._end_ms, grants.voters = self._ends_ms(view.voters), view.voters
         self._not_leading_since_ms = None if view.leader_id == self.node_id else now_ms
         self._renew_at_ms = now_ms + self._times.renew_ms
@@ -383,7 +383,7 @@ class LeaseCandidate:
         self._eligible_since_ms = now_ms if view.is_eligible else None
 
     def _leave(self, reason: str) -> None:
-        self.stage, self.why = Stage.IDLE, reason
+        self.stage, self.stage_reason = Stage.IDLE, reason
         self._grants = Grants()
         self._end_ms, self._until_ms, self._not_leading_since_ms = 0, FOREVER, None
 

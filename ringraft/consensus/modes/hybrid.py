@@ -47,12 +47,12 @@ class Hybrid:
         self._peers: dict[str, Peer] = {}
         self._heartbeat_sent_ms = -times.heartbeat_ms
         self._transfer: asyncio.Future[str] | None = None
-        self._led_by: tuple[str, int] | None = None
+        self._last_leader: tuple[str, int] | None = None
         """The last known Raft leader and the time at which it was first seen."""
         self.transfers = 0
         """The number of successful leadership transfers to a voter of higher priority."""
 
-    def number(self, term: int) -> int | None:
+    def epoch_number(self, term: int) -> int | None:
         return term
 
     def may_read(self) -> bool:
@@ -67,7 +67,7 @@ class Hybrid:
     def adjust_status(self, status: Status) -> Status:
         return status
 
-    def take(self, peer_id: str, body: bytes) -> None:
+    def on_message(self, peer_id: str, body: bytes) -> None:
         message = decode(body)
         if isinstance(message, Heartbeat):
             peer = self._peers.setdefault(peer_id, Peer())
@@ -77,57 +77,57 @@ class Hybrid:
         access, now_ms = self._access, self._access.clock.monotonic_ms()
         if now_ms >= self._heartbeat_sent_ms + self._times.heartbeat_ms:
             self._heartbeat_sent_ms = now_ms
-            self._beat(now_ms)
+            self._send_heartbeats(now_ms)
         self._watch_leader(now_ms)
         if access.leads_log() and access.has_begun():
-            self._steer(now_ms)
+            self._transfer_if_due(now_ms)
         return (self._heartbeat_sent_ms + self._times.heartbeat_ms + 1) / 1000
 
-    def _beat(self, now_ms: int) -> None:
+    def _send_heartbeats(self, now_ms: int) -> None:
         """Send heartbeats to the other voters. The leader gets one only if this node could win an election."""
         access, body = self._access, encode(Heartbeat(self._priority))
         linked = sorted(access.linked())
-        votes = 1 + sum(access.configuration.counts(voter) and self._hears(voter, now_ms) for voter in linked)
+        votes = 1 + sum(access.configuration.counts(voter) and self._is_alive(voter, now_ms) for voter in linked)
         may_win = votes >= quorum_size(access.voters())
         for voter in linked:
             if may_win or voter != access.live_leader_id():
                 access.send_message(voter, body)
 
-    def _hears(self, voter: str, now_ms: int) -> bool:
+    def _is_alive(self, voter: str, now_ms: int) -> bool:
         peer = self._peers.get(voter)
         return peer is not None and now_ms - peer.heard_ms <= SILENT_HEARTBEATS * self._times.heartbeat_ms
 
     def _watch_leader(self, now_ms: int) -> None:
         """Track how long each leader lasts. Every node does this, since any of them may become the leader."""
         leader_id = self._access.live_leader_id()
-        if leader_id is None or (self._led_by is not None and self._led_by[0] == leader_id):
+        if leader_id is None or (self._last_leader is not None and self._last_leader[0] == leader_id):
             return
-        if self._led_by is not None and self._led_by[0] in self._peers:
-            before, since_ms = self._led_by
+        if self._last_leader is not None and self._last_leader[0] in self._peers:
+            before, since_ms = self._last_leader
             peer = self._peers[before]
-            is_long = now_ms - since_ms >= 2 * self._patience_ms(peer)
+            is_long = now_ms - since_ms >= 2 * self._settle_ms(peer)
             peer.failures = 0 if is_long else min(peer.failures + 1, DOUBLINGS_MAX)
-        self._led_by = leader_id, now_ms
+        self._last_leader = leader_id, now_ms
         for peer in self._peers.values():
             peer.eligible_since_ms = None
 
-    def _patience_ms(self, peer: Peer) -> int:
+    def _settle_ms(self, peer: Peer) -> int:
         """How long this voter must be eligible before it is given leadership."""
         return self._times.settle_ms << peer.failures
 
-    def _steer(self, now_ms: int) -> None:
+    def _transfer_if_due(self, now_ms: int) -> None:
         access = self._access
         own = Rank.of(access.priority(access.node_id, self._priority), access.node_id)
         due_ms: dict[tuple[Rank, str], int] = {}
         for voter, peer in self._peers.items():
-            if not self._hears(voter, now_ms) or not access.follows_closely(voter):
+            if not self._is_alive(voter, now_ms) or not access.is_peer_caught_up(voter):
                 peer.eligible_since_ms = None
                 continue
             if peer.eligible_since_ms is None:
                 peer.eligible_since_ms = now_ms
             rank = Rank.of(access.priority(voter, peer.priority), voter)
             if rank > own:
-                due_ms[rank, voter] = peer.eligible_since_ms + self._patience_ms(peer)
+                due_ms[rank, voter] = peer.eligible_since_ms + self._settle_ms(peer)
         if due_ms and self._transfer is None:
             # Wait for a higher-ranked voter that is almost due, because each transfer costs an election.
             last_ms = max(now_ms, min(due_ms.values()) + self._times.settle_ms)

@@ -51,7 +51,7 @@ class ElectionCore:
     ) -> None:
         self.node_id = node_id
         self.times = times
-        self.voter = LeaseVoter(stored, now_ms=now_ms, patience_ms=times.election_ms, lease_ms=times.lease_ms)
+        self.voter = LeaseVoter(stored, now_ms=now_ms, takeover_ms=times.election_ms, lease_ms=times.lease_ms)
         self.candidate = LeaseCandidate(
             node_id, priority=priority, times=times, voter=self.voter, first_number=max(first_number, stored.number)
         )
@@ -59,7 +59,7 @@ class ElectionCore:
         """Each voter's last reported priority."""
         self.heard_ms: dict[str, int] = {}
         """The time of the last message from each other voter."""
-        self.ground: GrantReason | None = None
+        self.grant_reason: GrantReason | None = None
         """The reason for this voter's last grant."""
         self._durable = stored
 
@@ -72,7 +72,7 @@ class ElectionCore:
     def stage(self) -> Stage:
         return self.candidate.stage
 
-    def rank_by(self, priority: int) -> None:
+    def set_priority(self, priority: int) -> None:
         """Set this node's priority."""
         if priority != self.candidate.rank.priority:
             self.candidate.rank = Rank.of(priority, self.node_id)
@@ -84,13 +84,13 @@ class ElectionCore:
 
     def tick(self, now_ms: int, view: LogView) -> Effects:
         """Advance the timers, and update the election with the current state of the Raft log."""
-        self.voter.see(now_ms, view)
+        self.voter.observe(now_ms, view)
         self.candidate.tick(now_ms, view)
         return self._effects()
 
     def receive(self, now_ms: int, view: LogView, peer_id: str, message: Message) -> Effects:
         """Handle a message from ``peer_id``, which may be this node."""
-        self.voter.see(now_ms, view)
+        self.voter.observe(now_ms, view)
         candidate, transfer_to = self.candidate, None
         if peer_id != self.node_id:
             self.heard_ms[peer_id] = now_ms
@@ -122,8 +122,8 @@ class ElectionCore:
     def ask(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
         """Answer a lease request. ``take_effects().persist`` must be durable before the answer is sent."""
         answer = self.voter.asked(now_ms, view, candidate, ask)
-        if answer.ground is not None:
-            self.ground = answer.ground
+        if answer.reason is not None:
+            self.grant_reason = answer.reason
         return answer
 
     def release(self, now_ms: int, view: LogView, reason: str, *, backoff_ms: int) -> Effects:

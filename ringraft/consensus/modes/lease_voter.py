@@ -35,7 +35,7 @@ class Answer(NamedTuple):
     """A voter's response to a lease request, and its reason for granting. The reason is None for a refusal."""
 
     message: Granted | Refused
-    ground: GrantReason | None
+    reason: GrantReason | None
 
 
 @record
@@ -59,14 +59,14 @@ class LogView:
 class LeaseVoter:
     """One voter's lease state. Times are local monotonic milliseconds."""
 
-    def __init__(self, stored: StoredGrant, *, now_ms: int, patience_ms: int, lease_ms: int) -> None:
+    def __init__(self, stored: StoredGrant, *, now_ms: int, takeover_ms: int, lease_ms: int) -> None:
         """``stored`` is the grant found at startup. It is honoured for its full duration from now.
 
-        A holder that does not become the Raft leader releases its lease within ``patience_ms``. A voter that may have
+        A holder that does not become the Raft leader releases its lease within ``takeover_ms``. A voter that may have
         lost its grant refuses all requests for ``lease_ms``.
         """
         self.stored = stored
-        self._patience_ms = patience_ms
+        self._takeover_ms = takeover_ms
         self._lease_ms = lease_ms
         self._granted_ms = now_ms
         self._until_ms = now_ms + stored.lease_ms
@@ -77,7 +77,7 @@ class LeaseVoter:
         """This node was not a voting member at some time since it started."""
         self._quiet_until_ms = 0
 
-    def see(self, now_ms: int, view: LogView) -> None:
+    def observe(self, now_ms: int, view: LogView) -> None:
         """Update this voter with the current state of the Raft log."""
         if view.may_vote and not self._may_vote and view.begun and (self._had_no_vote or not self.stored.epoch):
             # The data directory is new or an old copy, so this voter may have granted an epoch that it does not know.
@@ -87,14 +87,14 @@ class LeaseVoter:
         if self.stored.holder and view.leader_id == self.stored.holder:
             self._has_led = True
 
-    def standing(self, now_ms: int, view: LogView) -> GrantReason | None:
+    def free_reason(self, now_ms: int, view: LogView) -> GrantReason | None:
         """The reason why this voter is free to grant the lease to any candidate; None while its last grant is valid."""
         if not self.stored.holder:
             return GrantReason.NONE
         if now_ms >= self._until_ms:
             return GrantReason.EXPIRED
         if view.leader_id not in (None, self.stored.holder):
-            if self._has_led or now_ms - self._granted_ms >= self._patience_ms:
+            if self._has_led or now_ms - self._granted_ms >= self._takeover_ms:
                 return GrantReason.DEPOSED
         return None
 
@@ -109,30 +109,30 @@ class LeaseVoter:
 
     def asked(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
         """Grant or refuse a request, and update ``stored``."""
-        self.see(now_ms, view)
-        ground = self._ground(now_ms, view, candidate, ask)
+        self.observe(now_ms, view)
+        reason = self._grant_reason(now_ms, view, candidate, ask)
         last = self.stored.epoch
-        if ground is GrantReason.HOLDER and ask.number == self.stored.number:
+        if reason is GrantReason.HOLDER and ask.number == self.stored.number:
             # A duplicate must get the same answer, or the candidate would rely on a stale epoch. It may also be a new
             # request from a holder whose numbers restarted, so the grant is extended too.
             self._until_ms = max(self._until_ms, now_ms + self.stored.lease_ms)
-            return Answer(Granted(ask.number, last), ground)
+            return Answer(Granted(ask.number, last), reason)
         epoch = ask.epoch or max(last, view.begun, ask.above) + 1
         # Each epoch is granted to one holder only: either it is new, or the same holder asks again.
-        if ground is None or epoch < last or (epoch == last and ground is not GrantReason.HOLDER):
+        if reason is None or epoch < last or (epoch == last and reason is not GrantReason.HOLDER):
             left_ms = max(self.left_ms(now_ms), self._quiet_until_ms - now_ms, 0)
             return Answer(Refused(ask.number, self.stored.holder, last, left_ms), None)
-        if ground is not GrantReason.HOLDER:
+        if reason is not GrantReason.HOLDER:
             self._granted_ms, self._has_led = now_ms, view.leader_id == candidate
         self.stored = StoredGrant(epoch, candidate, ask.priority, ask.lease_ms, ask.number)
         self._until_ms = now_ms + ask.lease_ms
-        return Answer(Granted(ask.number, epoch), ground)
+        return Answer(Granted(ask.number, epoch), reason)
 
     def may_grant(self, now_ms: int, view: LogView, candidate: str) -> bool:
         """Whether this voter may grant to ``candidate`` at all, regardless of the current holder."""
         return view.may_vote and candidate in view.voters and now_ms >= self._quiet_until_ms
 
-    def _ground(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> GrantReason | None:
+    def _grant_reason(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> GrantReason | None:
         if not self.may_grant(now_ms, view, candidate):
             return None
         is_holder = self.stored.holder == candidate
@@ -140,10 +140,10 @@ class LeaseVoter:
             return GrantReason.HOLDER
         # A lower number is a stale message, or the holder's data directory was wiped. In both cases it must wait for
         # the grant to end like any other candidate.
-        ground = self.standing(now_ms, view)
-        if ground is None and not is_holder and Rank.of(ask.priority, candidate) > self.rank:
-            ground = GrantReason.HIGHER
-        return ground
+        reason = self.free_reason(now_ms, view)
+        if reason is None and not is_holder and Rank.of(ask.priority, candidate) > self.rank:
+            reason = GrantReason.HIGHER
+        return reason
 
     def renewed(self, now_ms: int, view: LogView, holder: str, epoch: int, lease_ms: int | None) -> bool:
         """Extend a valid grant by ``lease_ms``, or by its original duration.
@@ -151,7 +151,7 @@ class LeaseVoter:
         Returns False if the grant has expired or belongs to another holder or epoch. This serves the REST API. The
         grant is never shortened and its request number is unchanged, so the holder's own requests are not affected.
         """
-        self.see(now_ms, view)
+        self.observe(now_ms, view)
         is_own = (holder, epoch) == (self.stored.holder, self.stored.epoch)
         if not is_own or not self.left_ms(now_ms) or not view.may_vote or holder not in view.voters:
             return False

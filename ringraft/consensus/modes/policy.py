@@ -85,7 +85,7 @@ class LogAccess:
         """Whether this node has applied nearly all of the leader's log."""
         return self.log.applied_index() + NEAR_ENTRIES >= max(self.log.leader_last_index, self.log.last_index())
 
-    def follows_closely(self, peer_id: str) -> bool:
+    def is_peer_caught_up(self, peer_id: str) -> bool:
         """On the Raft leader: whether this voter counts toward the quorum and has nearly all of the log."""
         progress = self.log.progress.get(peer_id)
         if progress is None or not self.configuration.counts(peer_id) or not self.log.is_linked(peer_id):
@@ -104,7 +104,7 @@ class LogAccess:
 class LeadershipPolicy(Protocol):
     """Decides which node is the leader in one consensus mode. Called on the event loop."""
 
-    def number(self, term: int) -> int | None:
+    def epoch_number(self, term: int) -> int | None:
         """The epoch under which this node may append as the Raft leader of ``term``, or None if it may not."""
         ...
 
@@ -124,7 +124,7 @@ class LeadershipPolicy(Protocol):
         """Replace the Raft role, leader and epoch in ``status`` with the policy's."""
         ...
 
-    def take(self, peer_id: str, body: bytes) -> None:
+    def on_message(self, peer_id: str, body: bytes) -> None:
         """Handle a message from a peer's policy. Raises WireError."""
         ...
 
@@ -150,7 +150,7 @@ class RaftPolicy:
     def __init__(self, access: LogAccess) -> None:
         self._access = access
 
-    def number(self, term: int) -> int | None:
+    def epoch_number(self, term: int) -> int | None:
         return term
 
     def may_read(self) -> bool:
@@ -165,7 +165,7 @@ class RaftPolicy:
     def adjust_status(self, status: Status) -> Status:
         return status
 
-    def take(self, peer_id: str, body: bytes) -> None:
+    def on_message(self, peer_id: str, body: bytes) -> None:
         """Ignore the message. It comes from a peer that has not applied the change of mode yet."""
 
     def drive(self) -> float:
@@ -181,7 +181,7 @@ class RaftPolicy:
 class StartingPolicy(RaftPolicy):
     """Refuses all requests while the node replays its log and the mode is not known yet."""
 
-    def number(self, term: int) -> int | None:
+    def epoch_number(self, term: int) -> int | None:
         return None
 
     def refusal(self) -> ProposalError:

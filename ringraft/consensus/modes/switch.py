@@ -60,10 +60,10 @@ class ModeSwitch:
     def mode(self) -> str:
         return self._mode or self._modes.configured
 
-    def take(self, peer_id: str, body: bytes) -> None:
+    def on_message(self, peer_id: str, body: bytes) -> None:
         """Pass a peer's message to the current policy."""
         try:
-            self.policy.take(peer_id, body)
+            self.policy.on_message(peer_id, body)
         except WireError as error:
             logger.warning(
                 "invalid election message action=say_refused node=%s peer=%s: %s", self._access.node_id, peer_id, error

@@ -114,7 +114,7 @@ class Snapshots:
             return False
         return grown >= LOG_BYTES_MAX or self._log.applied_index() - self.index >= self._entries_between
 
-    async def make(self) -> None:
+    async def create(self) -> None:
         """Write a snapshot of the current state, then compact the log."""
         started_s = self._clock.monotonic_s()
         await in_slices(self._replicated.prepare(), self._clock, SLICE_MS)
@@ -140,7 +140,7 @@ class Snapshots:
         await self._wait_log_durable()
         snapshot = await in_thread(writer.commit)
         self._stored(snapshot)
-        await self._forget()
+        await self._compact_log()
         logger.info(
             "created a snapshot action=snapshot_made node=%s index=%d chunks=%d took_ms=%d",
             self._log.node_id, base.index, snapshot.chunks_count,
@@ -157,7 +157,7 @@ class Snapshots:
         self._log.when_durable(lambda: None if durable.done() else durable.set_result(None))
         await durable
 
-    async def _forget(self) -> None:
+    async def _compact_log(self) -> None:
         oldest = max(self._log.first_index(), self.index - self._entries_between // TRAILING_SHARE)
         keep_from = trailing(self._log.entries(oldest, self.index - oldest + 1), TRAILING_BYTES_MAX)
         # A follower that is receiving a snapshot needs the entries after it.
@@ -195,16 +195,16 @@ class Snapshots:
         """Cancel the transfers to all other peers. A removed peer may still be connected but no longer responds."""
         self._sender.cancel_except(peer_ids)
 
-    def taken(self, peer_id: str, answer: ChunkAck) -> None:
+    def on_ack(self, peer_id: str, answer: ChunkAck) -> None:
         """Handle a follower's acknowledgement of chunks or of the installed snapshot."""
-        if self._sender.taken(peer_id, answer):
+        if self._sender.on_ack(peer_id, answer):
             self._log.installed(peer_id, answer.end_index)
 
     # Receiving, on a follower
 
-    def take(self, peer_id: str, chunk: Chunk) -> None:
+    def on_chunk(self, peer_id: str, chunk: Chunk) -> None:
         """Handle a chunk from the leader."""
-        self._receiver.take(peer_id, chunk)
+        self._receiver.on_chunk(peer_id, chunk)
 
     def link_up(self, peer_id: str) -> None:
         """Resend the last acknowledgement to ``peer_id``, since it may have been lost."""

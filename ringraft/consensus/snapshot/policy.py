@@ -62,13 +62,13 @@ class SnapshotScheduler:
 
     def _begin(self) -> asyncio.Task[None]:
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._make())
+            self._task = asyncio.get_running_loop().create_task(self._create())
         return self._task
 
-    async def _make(self) -> None:
+    async def _create(self) -> None:
         begun_s = self._clock.monotonic_s()
         try:
-            await self._snapshots.make()
+            await self._snapshots.create()
             self._on_created(begun_s)
         except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)

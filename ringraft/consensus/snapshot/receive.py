@@ -90,16 +90,16 @@ class SnapshotReceiver:
         """Whether received chunks are still being written or installed."""
         return self._task is not None and not self._task.done()
 
-    def take(self, peer_id: str, chunk: Chunk) -> None:
+    def on_chunk(self, peer_id: str, chunk: Chunk) -> None:
         """Queue a chunk from the leader for writing."""
         if not self._log.accept_leader(peer_id, chunk.term):
             return
         if not self._is_complete:
-            self._take(peer_id, chunk)
+            self._enqueue(peer_id, chunk)
         elif chunk.number == 0:
             self._deferred = (peer_id, chunk)
 
-    def _take(self, peer_id: str, chunk: Chunk) -> None:
+    def _enqueue(self, peer_id: str, chunk: Chunk) -> None:
         if chunk.end_index <= self._log.applied_index():
             self._answer(peer_id, chunk, installed=True)
             return
@@ -179,7 +179,7 @@ class SnapshotReceiver:
         self._answer(peer_id, chunk, installed=True)
         deferred, self._deferred = self._deferred, None
         if deferred is not None and deferred[1].term == self._log.term():
-            self._take(*deferred)
+            self._enqueue(*deferred)
         await in_slices(cleanup, self._clock, SLICE_MS)
 
     async def _build(self, building: Rebuilding, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> bool:

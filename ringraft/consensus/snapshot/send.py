@@ -38,9 +38,9 @@ class SnapshotTransfer:
     peer_id: str
     snapshot: Snapshot
     term: int
-    moved_s: float
+    progress_s: float
     """The time of the last progress on either side."""
-    taken: int = -1
+    acked: int = -1
     """The number of the last acknowledged chunk."""
     window: int = 1
     """The limit on unacknowledged chunks."""
@@ -53,15 +53,15 @@ class SnapshotTransfer:
     room: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
 
-    def answered(self, number: int, now_s: float, prompt_s: float) -> None:
+    def record_ack(self, number: int, now_s: float, prompt_s: float) -> None:
         """Handle an acknowledgement up to chunk ``number``, and grow or shrink the window.
 
         An acknowledgement that arrives within ``prompt_s`` seconds always grows the window.
         """
-        self.moved_s = now_s
+        self.progress_s = now_s
         # Count only chunks that were sent. The acknowledgement may belong to an earlier attempt that got further.
         while self.sent_s and self.sent_s[0][0] <= number:
-            self.taken, sent_s = self.sent_s.popleft()
+            self.acked, sent_s = self.sent_s.popleft()
             self.round_trip_s = min(self.round_trip_s, now_s - sent_s)
             if now_s - sent_s <= max(prompt_s, self.round_trip_s * TIMELY_ROUND_TRIPS):
                 self.window = min(self.window + 1, CHUNKS_IN_FLIGHT_MAX)
@@ -112,7 +112,7 @@ class SnapshotSender:
         return [
             peer_id
             for peer_id, sending in self._sending.items()
-            if not sending.is_reading and now_s - sending.moved_s > STALL_TIMEOUT_S
+            if not sending.is_reading and now_s - sending.progress_s > STALL_TIMEOUT_S
         ]
 
     def stop(self, peer_id: str | None = None) -> None:
@@ -127,7 +127,7 @@ class SnapshotSender:
         for peer_id in self._sending.keys() - peer_ids:
             self.stop(peer_id)
 
-    def taken(self, peer_id: str, answer: ChunkAck) -> bool:
+    def on_ack(self, peer_id: str, answer: ChunkAck) -> bool:
         """Handle an acknowledgement. Returns True once the follower has installed the snapshot."""
         sending = self._sending.get(peer_id)
         if sending is None or sending.snapshot.index != answer.end_index:
@@ -135,7 +135,7 @@ class SnapshotSender:
         if answer.installed:
             self.stop(peer_id)
             return True
-        sending.answered(answer.number, self._clock.monotonic_s(), self._heartbeat_s)
+        sending.record_ack(answer.number, self._clock.monotonic_s(), self._heartbeat_s)
         return False
 
     async def _run(self, sending: SnapshotTransfer) -> None:
@@ -149,7 +149,7 @@ class SnapshotSender:
         chunks = sending.snapshot.chunks()
         number, data, last = 0, base.command, False
         while True:
-            while number - sending.taken > sending.window:
+            while number - sending.acked > sending.window:
                 sending.room.clear()
                 await sending.room.wait()
             if not self._log.is_leader() or self._log.term() != sending.term:
@@ -162,5 +162,5 @@ class SnapshotSender:
             sending.is_reading = True
             data = await loop.run_in_executor(self._thread, next, chunks, b"")
             sending.is_reading = False
-            sending.moved_s = self._clock.monotonic_s()
+            sending.progress_s = self._clock.monotonic_s()
             number, last = number + 1, not data

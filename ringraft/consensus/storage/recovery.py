@@ -110,8 +110,8 @@ def recover(directory: Path, disk: Disk) -> Recovered:
     with disk_failure(directory, "list"):
         names = disk.names(directory)
     obsolete = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
-    headers, void = _headers(directory, names, disk)
-    found = Recovered([], 1, [], None, None, None, b"", obsolete + void, names=tuple(names))
+    headers, superseded = _headers(directory, names, disk)
+    found = Recovered([], 1, [], None, None, None, b"", obsolete + superseded, names=tuple(names))
     found.mark, committed = (
         decode_mark(read_whole(disk, directory / name)) if name in names else None
         for name in (MARK_NAME, COMMITTED_NAME)
@@ -130,7 +130,7 @@ def oldest_index(directory: Path, *, disk: Disk) -> int | None:
     """The oldest index that the log may contain, or None if there is no log. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         names = disk.names(directory)
-    headers, _void = _headers(directory, names, disk)
+    headers, _superseded = _headers(directory, names, disk)
     return headers[0][1].base if headers else None
 
 

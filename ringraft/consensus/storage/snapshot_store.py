@@ -259,11 +259,11 @@ class SnapshotStore:
         """Delete all snapshots older than the latest ``SNAPSHOTS_KEPT`` intact ones."""
         with disk_failure(self.directory, "remove old snapshots"):
             indexes = [index for index in self._indexes() if index <= newest]
-            whole = [index for index in indexes if self.path(index).name not in self._damaged]
-            if len(whole) < SNAPSHOTS_KEPT:
+            intact = [index for index in indexes if self.path(index).name not in self._damaged]
+            if len(intact) < SNAPSHOTS_KEPT:
                 return
             for index in indexes:
-                if index < whole[SNAPSHOTS_KEPT - 1]:
+                if index < intact[SNAPSHOTS_KEPT - 1]:
                     self.disk.remove(self.path(index))
             self.disk.sync_directory(self.directory)
 

@@ -67,12 +67,12 @@ class HighWater(NamedTuple):
 
 
 def encode_high_water(high_water: HighWater) -> bytes:
-    return _sealed(HIGH_WATER.pack(HIGH_WATER_MAGIC, *high_water))
+    return _with_checksum(HIGH_WATER.pack(HIGH_WATER_MAGIC, *high_water))
 
 
 def decode_high_water(data: bytes) -> HighWater | None:
     """Decode the contents of the ``highwater`` file. Returns None if they are unreadable."""
-    fields = _unsealed(HIGH_WATER, HIGH_WATER_MAGIC, data)
+    fields = _verified_fields(HIGH_WATER, HIGH_WATER_MAGIC, data)
     return None if fields is None else HighWater(*fields)
 
 
@@ -83,7 +83,7 @@ def open_high_water(disk: Disk, directory: Path, high_water: HighWater) -> DiskF
 
 def write_floor(disk: Disk, directory: Path, floor: Position) -> None:
     """Replace the ``floor`` file atomically and durably. Raises OSError."""
-    create_durably(disk, directory / FLOOR_NAME, _sealed(FLOOR.pack(FLOOR_MAGIC, *floor))).close()
+    create_durably(disk, directory / FLOOR_NAME, _with_checksum(FLOOR.pack(FLOOR_MAGIC, *floor))).close()
 
 
 def remove_floor(disk: Disk, directory: Path) -> None:
@@ -99,7 +99,7 @@ def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | No
     """
     if FLOOR_NAME not in found.names:
         return None
-    fields = _unsealed(FLOOR, FLOOR_MAGIC, read_whole(disk, directory / FLOOR_NAME))
+    fields = _verified_fields(FLOOR, FLOOR_MAGIC, read_whole(disk, directory / FLOOR_NAME))
     return _end_of_term(found) if fields is None else (fields[0], fields[1])
 
 
@@ -126,11 +126,11 @@ def _end_of_term(found: Recovered) -> Position:
     return (0 if found.vote is None else found.vote.term, END_OF_TERM)
 
 
-def _sealed(body: bytes) -> bytes:
+def _with_checksum(body: bytes) -> bytes:
     return body + CRC.pack(crc32(body))
 
 
-def _unsealed(layout: struct.Struct, magic: bytes, data: bytes) -> tuple[int, ...] | None:
-    if len(data) < layout.size or not data.startswith(magic) or data != _sealed(data[: layout.size]):
+def _verified_fields(layout: struct.Struct, magic: bytes, data: bytes) -> tuple[int, ...] | None:
+    if len(data) < layout.size or not data.startswith(magic) or data != _with_checksum(data[: layout.size]):
         return None
     return layout.unpack_from(data)[1:]

@@ -40,7 +40,7 @@ class VoterState(IntEnum):
 class PersistedStatus(NamedTuple):
     """The contents of the voter status file."""
 
-    standing: VoterState = VoterState.FRESH
+    state: VoterState = VoterState.FRESH
     since_index: int = 0
     """The index of the entry that set the state; 0 after bootstrap.
 
@@ -48,7 +48,7 @@ class PersistedStatus(NamedTuple):
     """
     formation_id: str = ""
     """The random id that the cluster drew at bootstrap; empty until the entry that sets it is applied."""
-    since_start: int = 0
+    min_incarnation: int = 0
     """For a learner: the lowest incarnation (start count) of this node whose promotion to voter is still valid.
 
     The directory has lost no data since that incarnation.
@@ -65,18 +65,18 @@ def read_voter_status(disk: Disk, directory: Path) -> PersistedStatus:
     body, crc = data[: -CRC.size], data[-CRC.size :]
     if len(body) < LAYOUT.size or crc != CRC.pack(crc32(body)):
         raise WalDamaged(path, 0, "the voter status file's checksum is wrong")
-    magic, version, standing, index, since_start, size = LAYOUT.unpack_from(body)
-    if magic != MAGIC or version != FORMAT_VERSION or standing > max(VoterState):
+    magic, version, state, index, min_incarnation, size = LAYOUT.unpack_from(body)
+    if magic != MAGIC or version != FORMAT_VERSION or state > max(VoterState):
         raise WalDamaged(path, 0, f"the voter status has format {version}; this version reads {FORMAT_VERSION}")
     if len(body) != LAYOUT.size + size:
         raise WalDamaged(path, 0, "the voter status file's length is wrong")
-    return PersistedStatus(VoterState(standing), index, body[LAYOUT.size :].decode(), since_start)
+    return PersistedStatus(VoterState(state), index, body[LAYOUT.size :].decode(), min_incarnation)
 
 
 def write_voter_status(disk: Disk, directory: Path, status: PersistedStatus) -> None:
     """Replace the voter status file atomically and durably. Raises DiskFailed."""
     formation = status.formation_id.encode()
-    head = (MAGIC, FORMAT_VERSION, status.standing, status.since_index, status.since_start, len(formation))
+    head = (MAGIC, FORMAT_VERSION, status.state, status.since_index, status.min_incarnation, len(formation))
     body = LAYOUT.pack(*head) + formation
     with disk_failure(directory / VOTER_STATUS_NAME, "write the voter status"):
         create_durably(disk, directory / VOTER_STATUS_NAME, body + CRC.pack(crc32(body))).close()

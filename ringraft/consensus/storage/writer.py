@@ -88,7 +88,7 @@ class SegmentWriter:
         length = RECORD_BYTES + len(payload)
         segment = self._segments[-1]
         if segment.size + length > self._segment_bytes and segment.size > SEGMENT_HEADER.size:
-            self._voter_set()
+            self._rotate()
             segment = self._segments[-1]
         record = encode_record(
             kind, index, term, payload, salt=segment.header.salt, offset=segment.size, synced=self._synced_to
@@ -155,16 +155,16 @@ class SegmentWriter:
         if self._active is not None:
             self._active.close()
         self._active = file
-        void = self._segments if reset else []
+        obsolete = self._segments if reset else []
         self.last_index = base - 1 + len(entries)
         # One assignment, because another thread may be reading ``synced_place``.
         self._segments = [*([] if reset else self._segments), Segment(path, header, size, self.last_index)]
         self._unwritten.clear()
         self._unwritten_from = self._synced_to = self._reserved_to = size
         self.size = sum(segment.size for segment in self._segments)
-        if void:
+        if obsolete:
             with self.failing(self._directory, "remove segments"):
-                for segment in void:
+                for segment in obsolete:
                     self._disk.remove(segment.path)
                 self._disk.sync_directory(self._directory)
 
@@ -198,7 +198,7 @@ class SegmentWriter:
         """A context manager in which an OSError disables the writer."""
         return _Failing(self, path, operation)
 
-    def _voter_set(self) -> None:
+    def _rotate(self) -> None:
         """Finish the newest segment and start the next."""
         self.begin(self.last_index + 1, [], reset=False)
 

@@ -13,7 +13,7 @@ from typing import Protocol
 
 import aiohttp
 
-from ringraft.consensus.core.messages import join, may_wait
+from ringraft.consensus.core.messages import can_be_overtaken, join
 
 BATCH_BYTES = 1024 * 1024
 """Queued messages are batched into WebSocket messages of about this size."""
@@ -55,9 +55,9 @@ class Outgoing:
         If all voters have moved, the voter table has only their old addresses.
         """
         self._addresses = addresses
-        self.likeliest = self._likeliest()
+        self.preferred = self._preferred_address()
         """The address that worked last, or is most likely to work."""
-        self.dialled = self.likeliest
+        self.dialled = self.preferred
         self.is_up = False
         self.dialling: asyncio.Task[None] | None = None
         self.refused = ""
@@ -78,7 +78,7 @@ class Outgoing:
 
     # Choosing an address
 
-    def _likeliest(self) -> str:
+    def _preferred_address(self) -> str:
         known = self._addresses.addresses_of(self.peer_id)
         return (
             known[0] if self.advertised in known else self.advertised
@@ -87,39 +87,39 @@ class Outgoing:
     def next_address(self) -> str:
         """The address for the next connection attempt."""
         named = (*self._addresses.addresses_of(self.peer_id), self.advertised, self._configured)
-        others = [address for address in dict.fromkeys(named) if address != self.likeliest]
+        others = [address for address in dict.fromkeys(named) if address != self.preferred]
         turn, is_others = divmod(self._dials, 2)
         self._dials += 1
-        self.dialled = others[turn % len(others)] if others and is_others else self.likeliest
+        self.dialled = others[turn % len(others)] if others and is_others else self.preferred
         return self.dialled
 
     def linked(self, took_s: float) -> None:
         """Record a successful handshake, ``took_s`` seconds after dialling."""
         self.clear()
-        self.is_up, self.refused, self.likeliest, self._dials = True, "", self.dialled, 0
+        self.is_up, self.refused, self.preferred, self._dials = True, "", self.dialled, 0
         self._addresses.succeeded(self.dialled, took_s)
 
     def moved(self, advertised: str) -> None:
         """Switch to the peer's new advertised address."""
         self.advertised = advertised
-        self.likeliest = self._likeliest()
-        if self.sending is not None and self.dialled != self.likeliest:
+        self.preferred = self._preferred_address()
+        if self.sending is not None and self.dialled != self.preferred:
             self.sending.cancel()
-        self.hint()
+        self.dial_now()
 
-    def hint(self) -> None:
+    def dial_now(self) -> None:
         """Dial the peer's most likely address now, because the peer is known to be up. Abandon any other attempt."""
         self._dials = 0
         self.redial.set()
         connecting = self.connecting
-        if connecting is not None and not connecting.expired() and self.dialled != self.likeliest:
+        if connecting is not None and not connecting.expired() and self.dialled != self.preferred:
             connecting.reschedule(asyncio.get_running_loop().time())
 
     # Sending
 
     def put(self, frame: bytes) -> bool:
         """Queue a frame. Returns False if the queue is over its limit."""
-        (self._chunks if may_wait(frame) else self._frames).append(frame)
+        (self._chunks if can_be_overtaken(frame) else self._frames).append(frame)
         self._bytes += len(frame)
         self._more.set()
         return self._bytes <= WAITING_BYTES_MAX
@@ -138,7 +138,7 @@ class Outgoing:
             while self._frames or self._chunks:
                 batch = [(self._frames or self._chunks).popleft()]
                 size = len(batch[0])
-                while self._frames and not may_wait(batch[0]) and size + len(self._frames[0]) <= BATCH_BYTES:
+                while self._frames and not can_be_overtaken(batch[0]) and size + len(self._frames[0]) <= BATCH_BYTES:
                     batch.append(self._frames.popleft())
                     size += len(batch[-1])
                 self._bytes -= size

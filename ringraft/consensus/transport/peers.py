@@ -248,7 +248,7 @@ class PeerLinks:
                     )
                 pause_s = REDIAL_MAX_S
             except aiohttp.ClientConnectorError as error:
-                if isinstance(error.os_error, ConnectionRefusedError) and link.dialled == link.likeliest:
+                if isinstance(error.os_error, ConnectionRefusedError) and link.dialled == link.preferred:
                     self._listener.on_refused(link.peer_id)
                 pause_s = min(pause_s * 2, REDIAL_MAX_S)
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
@@ -334,7 +334,7 @@ class PeerLinks:
             self._link_with(peer_id, address)
         else:
             self._move(link, address)
-            link.hint()
+            link.dial_now()
         try:
             await self._receive(socket, peer_id)
         finally:
@@ -425,8 +425,10 @@ class PeerLinks:
         await socket.send_bytes(msgpack.packb({"nonce": ours, **self._versions.handshake_fields()}))
         proof, ends = field_of(await receive_fields(socket), "proof"), (peer_id, self._node_id, nonce, ours)
         # Respond with the key that the peer used, which may differ from ours during a rotation of the secret.
-        fits = (key for key in self._keys if hmac.compare_digest(proof, self._proof(key, version, b"dial", *ends)))
-        if (key := next(fits, None)) is None:
+        matching_keys = (
+            key for key in self._keys if hmac.compare_digest(proof, self._proof(key, version, b"dial", *ends))
+        )
+        if (key := next(matching_keys, None)) is None:
             await socket.send_bytes(msgpack.packb({"refused": "the proof does not match this cluster's secret"}))
             raise HandshakeError(f"{peer_id} does not know the cluster secret")
         answer = self._proof(key, version, b"accept", *ends)
@@ -444,9 +446,9 @@ class PeerLinks:
 
 def _limit_unsent_bytes(socket: aiohttp.ClientWebSocketResponse) -> None:
     """Limit the unsent bytes in the kernel's buffer, on platforms that support it."""
-    under = socket.get_extra_info("socket")
-    if under is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):
-        under.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+    raw_socket = socket.get_extra_info("socket")
+    if raw_socket is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):
+        raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
 
 
 async def _wait_closed(socket: aiohttp.ClientWebSocketResponse) -> None:

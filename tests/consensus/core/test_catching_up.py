@@ -72,9 +72,9 @@ async def answers_lost_from(number: int) -> None:
 
 
 def test_an_answer_of_an_earlier_try_makes_no_room_for_chunks_that_have_not_left() -> None:
-    sending = SnapshotTransfer("n2", cast(Snapshot, None), term=1, moved_s=0.0, sent_s=deque([(0, 0.0)]))
-    sending.answered(5000, now_s=0.01, prompt_s=0.1)
-    assert sending.taken == 0
+    sending = SnapshotTransfer("n2", cast(Snapshot, None), term=1, progress_s=0.0, sent_s=deque([(0, 0.0)]))
+    sending.record_ack(5000, now_s=0.01, prompt_s=0.1)
+    assert sending.acked == 0
 
 
 @virtual

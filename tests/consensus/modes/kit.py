@@ -159,7 +159,7 @@ class World:
     def _do(self, machine: Machine, effects: Effects) -> None:
         core, starts = machine.core, machine.starts
         assert core is not None
-        ground = core.ground
+        ground = core.grant_reason
         # What is kept is kept in order, and nothing leaves before what was to be kept earlier.
         takes_us = max(0, machine.keeps_until_us - self.now_us)
         if effects.persist is not None:
@@ -225,7 +225,7 @@ class World:
             assert lease is not None
             self.tell(f"{target} holds the lease of epoch {lease.epoch}")
         elif machine.core.stage is Stage.IDLE and before is not Stage.IDLE:
-            self.tell(f"{target} stops: {machine.core.candidate.why}")
+            self.tell(f"{target} stops: {machine.core.candidate.stage_reason}")
         self._do(machine, effects)
 
 

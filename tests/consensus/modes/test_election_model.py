@@ -150,7 +150,7 @@ def test_the_disorder_is_one_that_changes_leaders() -> None:
 )
 def test_a_voter_grants_by_the_rules_alone(steps: list[tuple[int, str, int, str | None]]) -> None:
     """A naive voter: a table of what it would say, written from the rules."""
-    voter = LeaseVoter(StoredGrant(), now_ms=0, patience_ms=200, lease_ms=1000)
+    voter = LeaseVoter(StoredGrant(), now_ms=0, takeover_ms=200, lease_ms=1000)
     holder, priority, until_ms, granted_ms, has_led, last = "", 0, 0, 0, False, 0
     now_ms = 0
     for number, (wait_ms, candidate, ask_priority, leader_id) in enumerate(steps, 1):

@@ -132,7 +132,7 @@ async def test_peers_of_two_releases_speak_the_newest_version_that_both_know(cap
     two = await links("n2", ports, versions=VersionRange(3, 4)).start()
     far = await links("n3", ports, versions=VersionRange(6, 7)).start()
     await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
-    await until(lambda: "speaks 3 to 5" in caplog.text and "speaks 3 to 4" in caplog.text)
+    await until(lambda: "n1 supports 3 to 5" in caplog.text and "n2 supports 3 to 4" in caplog.text)
     assert {record.args[-1] for record in caplog.records if "action=link_up" in record.msg} == {4}
     assert not far.ear.up
     for served in (one, two, far):

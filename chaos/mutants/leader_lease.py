@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from chaos.mutants.mutant import Edit, Mutant
 
-LEAD = (
+LEADER_LEASE = (
     Mutant(
         "lease_without_majority",
         "a candidate takes the lease with a single voter's grant",
@@ -58,7 +58,7 @@ LEAD = (
         "a grant does not expire before the holder's lease",
         (
             Edit(
-                "ringraft.consensus.modes.lease_voter:LeaseVoter.standing",
+                "ringraft.consensus.modes.lease_voter:LeaseVoter.free_reason",
                 "if now_ms >= self._until_ms:",
                 "if now_ms >= self._until_ms - self._lease_ms * 3 // 4:",
             ),

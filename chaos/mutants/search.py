@@ -17,14 +17,14 @@ from chaos.machine import commit
 from chaos.mutants.catalogue import MUTANTS
 from chaos.sim.batch import Asked, play
 
-START_APART = 100_000
+SEEDS_APART = 100_000
 """The distance between the first seeds of two searches, so that they never overlap."""
 STUCK_S = 120
 """A seed that runs longer than this in real time counts as finding nothing."""
 
 
 @dataclass(frozen=True, slots=True)
-class Hunt:
+class Search:
     """The parameters of a search for one planted bug. The search tries the random seeds from ``first`` on."""
 
     mutant: str
@@ -36,7 +36,7 @@ class Hunt:
 
 
 @dataclass(frozen=True, slots=True)
-class Catch:
+class SearchResult:
     """The result of a search."""
 
     mutant: str
@@ -50,21 +50,21 @@ class Catch:
     seed: int | None = None
 
 
-def hunt(asked: Hunt) -> Catch:
+def run_search(search: Search) -> SearchResult:
     """Simulate one seed after another, until a seed fails with the bug and passes without it."""
-    mutant = MUTANTS[asked.mutant]
-    for count, seed in enumerate(range(asked.first, asked.first + asked.seeds_max), 1):
+    mutant = MUTANTS[search.mutant]
+    for count, seed in enumerate(range(search.first, search.first + search.seeds_max), 1):
         with mutant.planted():
-            found = _violation(seed, asked)
-        if found is not None and _violation(seed, asked) is None:
+            found = _violation(seed, search)
+        if found is not None and _violation(seed, search) is None:
             rule, told = found
-            return Catch(asked.mutant, asked.first, count, rule, told, seed)
-    return Catch(asked.mutant, asked.first, asked.seeds_max, None)
+            return SearchResult(search.mutant, search.first, count, rule, told, seed)
+    return SearchResult(search.mutant, search.first, search.seeds_max, None)
 
 
-def _violation(seed: int, asked: Hunt) -> tuple[str, str] | None:
-    with contextlib.suppress(_Stuck), _limited():
-        found = play(Asked(seed, asked.seconds, asked.nodes, mode=asked.mode)).violation
+def _violation(seed: int, search: Search) -> tuple[str, str] | None:
+    with contextlib.suppress(_Stuck), _time_limit():
+        found = play(Asked(seed, search.seconds, search.nodes, mode=search.mode)).violation
         return None if found is None else (found.rule, found.message)
     return None
 
@@ -74,7 +74,7 @@ class _Stuck(BaseException):
 
 
 @contextlib.contextmanager
-def _limited() -> Iterator[None]:
+def _time_limit() -> Iterator[None]:
     def stop(_signal: int, _frame: FrameType | None) -> None:
         raise _Stuck
 
@@ -87,10 +87,10 @@ def _limited() -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-def hunt_many(asked: Iterable[Hunt], *, jobs: int) -> Iterator[Catch]:
+def run_searches(searches: Iterable[Search], *, jobs: int) -> Iterator[SearchResult]:
     """Run the searches in ``jobs`` processes and yield the results as they finish."""
     with multiprocessing.get_context("spawn").Pool(jobs, initializer=_quiet, maxtasksperchild=4) as pool:
-        yield from pool.imap_unordered(hunt, asked)
+        yield from pool.imap_unordered(run_search, searches)
 
 
 def _quiet() -> None:
@@ -98,7 +98,7 @@ def _quiet() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class Summary:
     """The summary of all searches for one mutant."""
 
     mutant: str
@@ -110,38 +110,38 @@ class Row:
     """The checks that caught the bug, most frequent first."""
 
 
-def row(mutant: str, catches: list[Catch]) -> Row:
-    seeds = [catch.seeds for catch in catches]
-    rules = [catch.rule for catch in catches if catch.rule is not None]
+def summarise(mutant: str, results: list[SearchResult]) -> Summary:
+    seeds = [result.seeds for result in results]
+    rules = [result.rule for result in results if result.rule is not None]
     ordered = tuple(sorted(set(rules), key=lambda rule: (-rules.count(rule), rule)))
-    return Row(mutant, len(catches), len(rules), statistics.median(seeds), max(seeds), ordered)
+    return Summary(mutant, len(results), len(rules), statistics.median(seeds), max(seeds), ordered)
 
 
-def record(path: Path, command: str, catch: Catch) -> None:
+def record(path: Path, command: str, result: SearchResult) -> None:
     """Append a result to ``path``, with the commit and the command."""
-    line = {"commit": commit(), "command": command, **asdict(catch)}
+    line = {"commit": commit(), "command": command, **asdict(result)}
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a", encoding="utf-8") as file:
         file.write(json.dumps(line, sort_keys=True) + "\n")
 
 
-def recorded(path: Path) -> dict[str, list[Catch]]:
+def recorded(path: Path) -> dict[str, list[SearchResult]]:
     """The latest result for each mutant and first seed."""
-    newest: dict[tuple[str, int], Catch] = {}
+    newest: dict[tuple[str, int], SearchResult] = {}
     for line in path.read_text("utf-8").splitlines():
         fields = json.loads(line)
-        catch = Catch(**{name: fields[name] for name in Catch.__slots__})
-        newest[catch.mutant, catch.first] = catch
-    catches: dict[str, list[Catch]] = {}
-    for (mutant, _), catch in newest.items():
-        catches.setdefault(mutant, []).append(catch)
-    return catches
+        result = SearchResult(**{name: fields[name] for name in SearchResult.__slots__})
+        newest[result.mutant, result.first] = result
+    results: dict[str, list[SearchResult]] = {}
+    for (mutant, _), result in newest.items():
+        results.setdefault(mutant, []).append(result)
+    return results
 
 
-def render(catches: dict[str, list[Catch]]) -> str:
+def render(results: dict[str, list[SearchResult]]) -> str:
     """Summarise the search results as a Markdown table."""
     lines = ["| planted bug | caught | seeds, median | worst | by |", "|---|--:|--:|--:|---|"]
-    for one in (row(name, of_one) for name, of_one in catches.items()):
+    for one in (summarise(name, mutant_results) for name, mutant_results in results.items()):
         seeds = f"{one.seeds_median:g} | {one.seeds_worst}"
         lines.append(f"| {one.mutant} | {one.caught} of {one.starts} | {seeds} | {', '.join(one.rules)} |")
     return "\n".join(lines)
