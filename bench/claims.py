@@ -40,7 +40,7 @@ LEASE_MS: Final = 600_000
 
 
 @dataclass(slots=True)
-class Pending:
+class FilledQueue:
     """A state machine with ``count`` pending items, and the CPU time of each claim by GPU model."""
 
     count: int
@@ -100,7 +100,7 @@ def _us(ordered: Sequence[float], share: float) -> float:
 
 def measure(pending: int, claims: int, seed: int = 1) -> dict[str, dict[str, float]]:
     """Return the claim times of the shallow queue (``few``) and the deep queue (``many``), and their ``ratio``."""
-    few, many = Pending(min(FEW, pending)), Pending(pending)
+    few, many = FilledQueue(min(FEW, pending)), FilledQueue(pending)
     for queue in (few, many):
         queue.fill(random.Random(seed))
     rng = random.Random(seed)
@@ -135,8 +135,8 @@ def main() -> int:
     print(f"| µs per claim | {min(FEW, options.pending):,} pending | {options.pending:,} pending | ratio |")
     print("|---|---|---|---|")
     for name, ratio in found["ratio"].items():
-        told = name if name in ("p50", "p99") else f"p50 on {name}"
-        print(f"| {told} | {found['few'][name]} | {found['many'][name]} | {ratio} |")
+        label = name if name in ("p50", "p99") else f"p50 on {name}"
+        print(f"| {label} | {found['few'][name]} | {found['many'][name]} | {ratio} |")
     return 0
 
 

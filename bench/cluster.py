@@ -97,11 +97,11 @@ class Cluster:
         """Send a voter's process a signal."""
         os.kill(self._local.nodes[node_id].pid, number)
 
-    async def strike(self, node_id: str, fault: str) -> None:
+    async def inject(self, node_id: str, fault: str) -> None:
         """Inject one of ``FAULTS``."""
         self.signal(node_id, FAULTS[fault])
 
-    async def mend(self, node_id: str, fault: str) -> None:
+    async def heal(self, node_id: str, fault: str) -> None:
         """Undo a fault: resume a stopped process, or restart one that has exited."""
         if fault == "stop":
             self.signal(node_id, signal.SIGCONT)

@@ -33,7 +33,7 @@ from rich.progress import track
 from bench.failover import REQUEST_TIMEOUT_S, Contender, Writer, add, unknown
 from bench.hosts import Hosts
 from bench.membership import quantile
-from chaos.live.environment import CannotDo
+from chaos.live.environment import Unsupported
 from chaos.live.switch import LinkConditions
 from chaos.machine import machine_line
 from ringraft.consensus.config import RaftConfig
@@ -120,7 +120,7 @@ def main() -> int:
     try:
         distances = track(options.rtt, "Measuring", console=Console(stderr=True), transient=True)
         rows = [asyncio.run(measure(rtt_ms, options)) for rtt_ms in distances]
-    except CannotDo as error:
+    except Unsupported as error:
         sys.exit(f"cannot create the network: {error}")
     if options.json:
         print(json.dumps(rows, indent=2))

@@ -20,11 +20,11 @@ import aiohttp
 from bench.cluster import FAULTS, POLL_S, SETTLE_S
 from chaos.live.namespaces import own_namespace, set_namespace
 from chaos.live.network import CLIENT, Network
-from chaos.nemesis.partitions import both
+from chaos.nemesis.partitions import links_between
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
-ASK_S = 1.0
+REQUEST_TIMEOUT_S = 1.0
 NO_LEADER = "0"
 
 
@@ -35,8 +35,8 @@ def missing() -> str:
 
 def version() -> str:
     """Return the version of the installed server."""
-    told = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True).stdout
-    return told.splitlines()[0].rpartition(" ")[2]
+    response = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True).stdout
+    return response.splitlines()[0].rpartition(" ")[2]
 
 
 @dataclass(slots=True)
@@ -87,7 +87,7 @@ class Etcd:
             self.enter()
             self._session = await self._stack.enter_async_context(
                 aiohttp.ClientSession(
-                    timeout=aiohttp.ClientTimeout(ASK_S), connector=aiohttp.TCPConnector(force_close=True)
+                    timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S), connector=aiohttp.TCPConnector(force_close=True)
                 )
             )
             await asyncio.gather(*(member.start() for member in self._members.values()))
@@ -142,7 +142,7 @@ class Etcd:
     def url(self, node_id: str) -> str:
         return self._members[node_id].url
 
-    async def strike(self, node_id: str, fault: str) -> None:
+    async def inject(self, node_id: str, fault: str) -> None:
         """Inject one of ``FAULTS``, or ``isolate``."""
         if fault in FAULTS:
             self._members[node_id].signal(FAULTS[fault])
@@ -152,7 +152,7 @@ class Etcd:
         self._cut_packets = sum((await self._network.dropped()).values())
         await self._network.cut(self._ways(node_id))
 
-    async def mend(self, node_id: str, fault: str) -> None:
+    async def heal(self, node_id: str, fault: str) -> None:
         """Undo a fault. Raises RuntimeError if a partition dropped no packets."""
         member = self._members[node_id]
         if fault == "stop":
@@ -168,19 +168,19 @@ class Etcd:
                 raise RuntimeError(f"{fault} of {node_id} had no effect")
 
     def _ways(self, node_id: str) -> list[tuple[str, str]]:
-        return both([node_id], [name for name in self._members if name != node_id])
+        return links_between([node_id], [name for name in self._members if name != node_id])
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
         """Return the status of each member that responds."""
-        answers = await asyncio.gather(*(self._ask(member) for member in self._members.values()))
+        answers = await asyncio.gather(*(self._status(member) for member in self._members.values()))
         return {name: answer for name, answer in zip(self._members, answers, strict=True) if answer is not None}
 
-    async def _ask(self, member: Member) -> dict[str, Any] | None:
+    async def _status(self, member: Member) -> dict[str, Any] | None:
         with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
             async with self._session.post(f"{member.url}/v3/maintenance/status", json={}) as answer:
                 if answer.status == 200:
-                    told: dict[str, Any] = await answer.json(content_type=None)
-                    return told
+                    response: dict[str, Any] = await answer.json(content_type=None)
+                    return response
         return None
 
     async def term(self) -> int:
@@ -222,8 +222,8 @@ async def unknown(session: aiohttp.ClientSession, url: str, names: Iterable[str]
     """Return the number of these keys that a linearizable read does not find."""
     body = {"key": _encoded("\0"), "range_end": _encoded("\0"), "keys_only": True}
     async with session.post(f"{url}/v3/kv/range", json=body) as answer:
-        kept = {base64.b64decode(pair["key"]).decode() for pair in (await answer.json()).get("kvs", ())}
-    return sum(name not in kept for name in names)
+        stored = {base64.b64decode(pair["key"]).decode() for pair in (await answer.json()).get("kvs", ())}
+    return sum(name not in stored for name in names)
 
 
 def _encoded(text: str) -> str:

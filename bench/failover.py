@@ -81,8 +81,8 @@ class System(Protocol):
     def voters(self) -> list[str]: ...
     def url(self, node_id: str) -> str: ...
     def enter(self) -> None: ...
-    async def strike(self, node_id: str, fault: str) -> None: ...
-    async def mend(self, node_id: str, fault: str) -> None: ...
+    async def inject(self, node_id: str, fault: str) -> None: ...
+    async def heal(self, node_id: str, fault: str) -> None: ...
     async def term(self) -> int: ...
     async def wait_leader(self) -> str: ...
     async def wait_caught_up(self) -> None: ...
@@ -129,15 +129,15 @@ class Writer:
     async def run(self, is_over: asyncio.Event) -> None:
         """Send writes until ``is_over`` is set, then wait briefly for the last responses."""
         began, step = time.monotonic(), 0
-        open_ones: set[asyncio.Task[None]] = set()
+        in_flight: set[asyncio.Task[None]] = set()
         while not is_over.is_set():
             await asyncio.sleep(max(0.0, began + step / WRITES_PER_S - time.monotonic()))
             step += 1
             writing = asyncio.create_task(self._write())
-            open_ones.add(writing)
-            writing.add_done_callback(open_ones.discard)
-        if open_ones:
-            _, late = await asyncio.wait(open_ones, timeout=LATE_S)
+            in_flight.add(writing)
+            writing.add_done_callback(in_flight.discard)
+        if in_flight:
+            _, late = await asyncio.wait(in_flight, timeout=LATE_S)
             self.unknown += len(late)
             for writing in late:
                 writing.cancel()
@@ -195,14 +195,14 @@ class Contender:
         load = asyncio.create_task(writer.run(is_over))
         try:
             await asyncio.sleep(BEFORE_S)
-            gone_at = time.monotonic()
-            await system.strike(leader, fault)
-            await writer.resumed(gone_at)
+            failed_at = time.monotonic()
+            await system.inject(leader, fault)
+            await writer.resumed(failed_at)
         finally:
             is_over.set()
             await load
-        self.gaps_s.append(longest_gap_s(list(writer.acknowledged.values()), gone_at))
-        await system.mend(leader, fault)
+        self.gaps_s.append(longest_gap_s(list(writer.acknowledged.values()), failed_at))
+        await system.heal(leader, fault)
 
     async def figures(self) -> dict[str, object]:
         """Return the figures, after reading every acknowledged write back from the leader."""
@@ -229,7 +229,7 @@ async def run(
 ) -> list[dict[str, object]]:
     """Inject the fault ``times`` times into each system in turn, and return each system's figures."""
     settings, options = TIMERS[timers]
-    told = {"consensus.mode": mode, **settings}
+    assignments = {"consensus.mode": mode, **settings}
     async with AsyncExitStack() as stack:
         contenders: list[Contender] = []
 
@@ -241,7 +241,11 @@ async def run(
             contenders.append(Contender(name, system, writer, unknown))
 
         has_hosts = fault in HOST_FAULTS
-        ours = Hosts(voters=3, settings=told) if has_hosts else Cluster(voters=3, settings=told, has_tls=has_tls)
+        ours = (
+            Hosts(voters=3, settings=assignments)
+            if has_hosts
+            else Cluster(voters=3, settings=assignments, has_tls=has_tls)
+        )
         await enter("ringraft with TLS" if has_tls else "ringraft", await stack.enter_async_context(ours), add, unknown)
         if vs is not None:
             theirs = etcd.Etcd(has_hosts=fault in HOST_FAULTS, options=options)
@@ -280,16 +284,16 @@ def main() -> int:
     if options.tls and options.fault in HOST_FAULTS:
         parser.error(f"--tls does not support --fault {options.fault}; use one of {', '.join(FAULTS)}")
     load = os.getloadavg()[0]
-    asked = (options.fault, options.times, options.mode, options.timers, options.vs)
-    found = asyncio.run(run(*asked, has_tls=options.tls))
-    told = {
+    arguments = (options.fault, options.times, options.mode, options.timers, options.vs)
+    found = asyncio.run(run(*arguments, has_tls=options.tls))
+    metadata = {
         "load_before": round(load, 1),
         "machine": machine_line(),
         "commit": commit(),
         "command": " ".join(["python -m bench.failover", *sys.argv[1:]]),
         "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
-    rows = [{**figures, **told} for figures in found]
+    rows = [{**figures, **metadata} for figures in found]
     RESULTS.parent.mkdir(exist_ok=True)
     with RESULTS.open("a", encoding="utf-8") as file:
         file.writelines(json.dumps(row) + "\n" for row in rows)

@@ -78,15 +78,15 @@ async def flood(url: str, token: str, items: int, in_flight: int, is_stream: boo
 @contextlib.asynccontextmanager
 async def flooded(rates: list[float], **how: Any) -> Any:
     """Run ``flood`` with the arguments ``how`` in another process, for the duration of the block."""
-    asked = json.dumps(how)
+    arguments = json.dumps(how)
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "bench.flood", "--flood", asked, stdin=pipe, stdout=pipe
+        sys.executable, "-m", "bench.flood", "--flood", arguments, stdin=pipe, stdout=pipe
     )
     try:
         yield
-        said, _ = await process.communicate(b"\n")
-        rates.append(float(said))
+        output, _ = await process.communicate(b"\n")
+        rates.append(float(output))
     finally:
         if process.returncode is None:
             process.kill()
@@ -97,7 +97,7 @@ async def measure(items: int, in_flight: int, spans: int, seconds: float, *, is_
     """Measure one kind of flood on a fresh cluster."""
     secret = secrets.token_hex(16)
     alone: list[list[float]] = []
-    beside: list[list[float]] = []
+    under_flood: list[list[float]] = []
     rates: list[float] = []
     async with Cluster(voters=3, settings={"http.requests_per_s": "100000"}, secret=secret) as cluster:
         url = cluster.url(await cluster.wait_leader())
@@ -110,8 +110,8 @@ async def measure(items: int, in_flight: int, spans: int, seconds: float, *, is_
                 alone.append(await quiet(client, seconds))
                 async with flooded(rates, url=url, token=other, items=items, in_flight=in_flight, is_stream=is_stream):
                     await quiet(client, START_S)
-                    beside.append(await quiet(client, seconds))
-    p99 = [statistics.median(quantile(took, 0.99) for took in each) * 1000 for each in (alone, beside)]
+                    under_flood.append(await quiet(client, seconds))
+    p99 = [statistics.median(quantile(took, 0.99) for took in each) * 1000 for each in (alone, under_flood)]
     return {
         "items": items,
         "in_flight": in_flight,

@@ -41,17 +41,17 @@ SETTLE_S = 3.0
 COST_S = 120.0
 """The time over which bytes are counted: two gossip intervals of a cluster with 10 or more nodes."""
 DEADLINE_S = 30.0
-LOOK_S = 0.005
+POLL_S = 0.005
 
 
-class Place:
+class GossipNode:
     """One node's gossip service on its own port."""
 
     def __init__(self, node_id: str) -> None:
         self.node_id = node_id
         self.address = ""
         self.gossip: Gossiper
-        self.said: dict[str, Any] = {}
+        self.published: dict[str, Any] = {}
         self._rng = random.Random(node_id)
         self._runner: web.AppRunner | None = None
         self._client: aiohttp.ClientSession | None = None
@@ -96,7 +96,7 @@ class Place:
         await self._runner.cleanup()
 
     def _own_state(self) -> dict[str, Any]:
-        return {"resources": _load(self._rng), "addresses": [self.address], **self.said}
+        return {"resources": _load(self._rng), "addresses": [self.address], **self.published}
 
     async def _serve(self, request: web.Request) -> web.Response:
         return web.json_response(self.gossip.receive(parse(await request.json()), relays=True))
@@ -112,36 +112,36 @@ def _load(rng: random.Random) -> dict[str, float]:
 
 async def over_http(count: int, times: int, cost_s: float) -> dict[str, Any]:
     """Measure ``count`` nodes that gossip over HTTP."""
-    places = [Place(f"n{number}") for number in range(count)]
-    for place in places:
-        await place.listen()
-    members = {p.node_id: Member(p.node_id, MemberState.ALIVE, 1, (p.address,), ("worker",), 0.0) for p in places}
-    for place in places:
-        place.begin(members)
+    nodes = [GossipNode(f"n{number}") for number in range(count)]
+    for node in nodes:
+        await node.listen()
+    members = {p.node_id: Member(p.node_id, MemberState.ALIVE, 1, (p.address,), ("worker",), 0.0) for p in nodes}
+    for node in nodes:
+        node.begin(members)
     try:
         await asyncio.sleep(SETTLE_S)
-        spreads_s = [await _spread(places, random.Random(number), str(number)) for number in range(times)]
+        spreads_s = [await _spread(nodes, random.Random(number), str(number)) for number in range(times)]
         await asyncio.sleep(SETTLE_S)
-        before = sum(place.gossip.figures()["bytes_sent"] for place in places)
+        before = sum(node.gossip.figures()["bytes_sent"] for node in nodes)
         await asyncio.sleep(cost_s)
-        sent = sum(place.gossip.figures()["bytes_sent"] for place in places) - before
-        failed = sum(place.gossip.figures()["messages_failed"] for place in places)
+        sent = sum(node.gossip.figures()["bytes_sent"] for node in nodes) - before
+        failed = sum(node.gossip.figures()["messages_failed"] for node in nodes)
     finally:
-        for place in places:
-            await place.close()
+        for node in nodes:
+            await node.close()
     return _figures(f"{count} over HTTP", spreads_s, sent / count / cost_s, messages_failed=failed)
 
 
-async def _spread(places: list[Place], rng: random.Random, value: str) -> float:
+async def _spread(nodes: list[GossipNode], rng: random.Random, value: str) -> float:
     """Return the seconds until a change has reached all nodes. Raises TimeoutError after ``DEADLINE_S``."""
-    loop, source = asyncio.get_running_loop(), rng.choice(places)
+    loop, source = asyncio.get_running_loop(), rng.choice(nodes)
     await asyncio.sleep(rng.uniform(0.5, 1.5))
-    source.said = {"models": {"bench": value}}
+    source.published = {"models": {"bench": value}}
     source.gossip.refresh(SystemClock().monotonic_s())
     begun_s = loop.time()
     async with asyncio.timeout(DEADLINE_S):
-        while any(p.gossip.content(source.node_id).get("models") != source.said["models"] for p in places):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+        while any(p.gossip.content(source.node_id).get("models") != source.published["models"] for p in nodes):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
     return loop.time() - begun_s
 
 
@@ -151,12 +151,12 @@ def simulated(count: int, times: int, cost_s: float) -> dict[str, Any]:
     network = Network(count, 1)
     network.run(SETTLE_S)
     for number in range(times):
-        source, said = f"n{rng.randrange(count)}", {"models": {"bench": str(number)}}
+        source, change = f"n{rng.randrange(count)}", {"models": {"bench": str(number)}}
         network.run(rng.uniform(0.5, 1.5))
-        network.nodes[source].publish({"resources": _load(rng), **said}, network.now_s)
+        network.nodes[source].publish({"resources": _load(rng), **change}, network.now_s)
         begun_s = network.now_s
-        while any(content.get("models") != said["models"] for content in network.contents(source).values()):
-            network.run(LOOK_S)
+        while any(content.get("models") != change["models"] for content in network.contents(source).values()):
+            network.run(POLL_S)
             assert network.now_s < begun_s + DEADLINE_S, "the change did not spread"
         spreads_s.append(network.now_s - begun_s)
     network.run(SETTLE_S)

@@ -15,7 +15,7 @@ from chaos.live.environment import Ability, Setup
 from chaos.live.netns import Netns
 from chaos.live.network import CLIENT
 from chaos.live.switch import LinkConditions
-from chaos.nemesis.base import Arena, Nemesis
+from chaos.nemesis.base import ClusterUnderTest, Nemesis
 from chaos.nemesis.disks import SlowSync
 from chaos.nemesis.partitions import Isolate
 from chaos.nemesis.resources import SlowCpu
@@ -44,15 +44,15 @@ class Hosts:
         self._setup = Setup(voters=voters, settings=settings or {}, prepare=prepare, first_build=build)
         self._link = link
         self._environment = Netns("ringraft-bench")
-        self._arena = Arena(self._environment, random.Random(0))
+        self._cluster = ClusterUnderTest(self._environment, random.Random(0))
         self._nemesis: Nemesis | None = None
 
     async def __aenter__(self) -> Hosts:
         try:
             await self._environment.start(self._setup)
             if self._link is not None:
-                await self._environment.network.worsen(permutations(self._setup.voter_names, 2), self._link)
-            await self._arena.__aenter__()
+                await self._environment.network.degrade(permutations(self._setup.voter_names, 2), self._link)
+            await self._cluster.__aenter__()
         except BaseException:
             await self._environment.stop()
             raise
@@ -61,7 +61,7 @@ class Hosts:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._arena.__aexit__()
+        await self._cluster.__aexit__()
         await self._environment.stop()
 
     @property
@@ -71,7 +71,7 @@ class Hosts:
 
     @property
     def voters(self) -> list[str]:
-        return self._arena.voters
+        return self._cluster.voters
 
     def url(self, node_id: str) -> str:
         return self._environment.nodes[node_id].url
@@ -80,7 +80,7 @@ class Hosts:
         """Move this thread into the clients' network namespace."""
         self._environment.network.hosts[CLIENT].enter()
 
-    async def strike(self, node_id: str, fault: str) -> None:
+    async def inject(self, node_id: str, fault: str) -> None:
         """Inject one of ``HOST_FAULTS``."""
         match fault:
             case "isolate":
@@ -89,18 +89,18 @@ class Hosts:
                 self._nemesis = SlowCpu((node_id,), CPU_SHARE)
             case _:
                 self._nemesis = SlowSync((node_id,), SYNC_LONGER_MS)
-        await self._nemesis.start(self._arena)
+        await self._nemesis.start(self._cluster)
 
-    async def mend(self, node_id: str, fault: str) -> None:
+    async def heal(self, node_id: str, fault: str) -> None:
         """Undo the fault. Raises RuntimeError if it had no effect, which would make the measurement invalid."""
         assert self._nemesis is not None
-        await self._nemesis.heal(self._arena)
+        await self._nemesis.heal(self._cluster)
         if self._nemesis.effect().is_missing:
             raise RuntimeError(f"{fault} of {node_id} had no effect")
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
         """Return ``/raft/status`` of each voter that responds."""
-        answers = await asyncio.gather(*(self._arena.get(name, "/raft/status") for name in self.voters))
+        answers = await asyncio.gather(*(self._cluster.get(name, "/raft/status") for name in self.voters))
         return {name: answer for name, answer in zip(self.voters, answers, strict=True) if answer is not None}
 
     async def term(self) -> int:

@@ -1,6 +1,6 @@
 """Runs a node's real membership and SWIM code without the rest of the node.
 
-Start it as ``python -m bench.member '{"node_id": "n1", …}'`` with the fields of ``Asked``. It prints ``ready``, then
+Start it as ``python -m bench.member '{"node_id": "n1", …}'`` with the fields of ``Options``. It prints ``ready``, then
 one JSON line per membership change, stamped with the machine's monotonic clock. It serves POST /nodes/heartbeat and GET
 /state. Twenty of these fit on a machine that is too small for twenty full nodes.
 """
@@ -34,7 +34,7 @@ from ringraft.settings.choices import MembershipMode
 
 
 @dataclass
-class Asked:
+class Options:
     """The options from the command line."""
 
     node_id: str
@@ -50,47 +50,47 @@ class Asked:
     heartbeat_s: float = 1.0
 
 
-class Bare:
+class BareMember:
     """The membership service with minimal stand-ins for its dependencies."""
 
-    def __init__(self, asked: Asked, client: aiohttp.ClientSession) -> None:
+    def __init__(self, options: Options, client: aiohttp.ClientSession) -> None:
         values = {
-            "node.node_id": asked.node_id,
-            "node.bind": asked.rest,
-            "node.roles": "voter" if asked.voters else "worker",
-            "membership.mode": asked.mode,
-            "membership.swim_bind": asked.swim,
-            "membership.heartbeat_s": str(asked.heartbeat_s),
+            "node.node_id": options.node_id,
+            "node.bind": options.rest,
+            "node.roles": "voter" if options.voters else "worker",
+            "membership.mode": options.mode,
+            "membership.swim_bind": options.swim,
+            "membership.heartbeat_s": str(options.heartbeat_s),
             "auth.insecure_transport": "true",
-            **({"auth.secret": asked.secret} if asked.secret else {}),
-            **({"cluster.voters": ",".join(f"{k}={v}" for k, v in asked.voters.items())} if asked.voters else {}),
-            **({"cluster.join": ",".join(asked.join)} if asked.join else {}),
+            **({"auth.secret": options.secret} if options.secret else {}),
+            **({"cluster.voters": ",".join(f"{k}={v}" for k, v in options.voters.items())} if options.voters else {}),
+            **({"cluster.join": ",".join(options.join)} if options.join else {}),
         }
-        self.incarnation = asked.incarnation
-        first = next(iter(asked.voters.items()), (None, ""))
+        self.incarnation = options.incarnation
+        first = next(iter(options.voters.items()), (None, ""))
         status = SimpleNamespace(status=lambda: SimpleNamespace(applied_index=0))
         at = MembershipContext(
             settings=load_settings(values, env={}),
             own=Report(
-                asked.node_id,
-                asked.data_id or f"d-{asked.node_id}",
-                asked.incarnation,
-                ("voter" if asked.voters else "worker",),
-                (asked.rest,),
+                options.node_id,
+                options.data_id or f"d-{options.node_id}",
+                options.incarnation,
+                ("voter" if options.voters else "worker",),
+                (options.rest,),
                 "0",
             ),
-            identity=Identity("c-bench", asked.node_id, "", asked.incarnation),
-            voters=asked.voters,
+            identity=Identity("c-bench", options.node_id, "", options.incarnation),
+            voters=options.voters,
             client=client,
             book=AddressBook(time.monotonic),
-            join=asked.join,
+            join=options.join,
             clock=SystemClock(),
             resources=dict,
             leader=lambda: Leader(first[0], f"http://{first[1]}", 1),
             raise_incarnation=self._raise,
             learn_cluster=self._ignore,
             learn_mode=self._learn_mode,
-            consensus=cast(Consensus, status) if asked.voters else None,
+            consensus=cast(Consensus, status) if options.voters else None,
         )
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=sys.exit)
@@ -108,55 +108,55 @@ class Bare:
     async def heartbeat(self, request: web.Request) -> web.Response:
         try:
             return web.json_response(self.membership.heartbeat(await request.json()))
-        except BadHeartbeat as fault:
-            return web.json_response({"fault": str(fault)}, status=422)
+        except BadHeartbeat as error:
+            return web.json_response({"fault": str(error)}, status=422)
 
     async def state(self, _: web.Request) -> web.Response:
         swim = self.detection.swim
         members = {m.node_id: m.view() for m in self.membership.members().values()}
         return web.json_response({"members": members, "swim": swim.status() if swim is not None else None})
 
-    async def tell(self) -> None:
+    async def print_changes(self) -> None:
         async for change in self.membership.watch():
             member = change.member
-            say(node=member.node_id, state=member.state.value, incarnation=member.incarnation, before=change.before)
+            emit(node=member.node_id, state=member.state.value, incarnation=member.incarnation, before=change.before)
 
 
-def say(**fields: Any) -> None:
+def emit(**fields: Any) -> None:
     print(json.dumps({"at_s": time.monotonic(), **fields}), flush=True)
 
 
-async def run(asked: Asked) -> bool:
+async def run(options: Options) -> bool:
     """Run until SIGTERM, and return whether SWIM was used."""
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
-    host, port = asked.rest.rsplit(":", 1)
+    host, port = options.rest.rsplit(":", 1)
     # Connect from the node's own address, so that a test can identify the sender.
     connector = aiohttp.TCPConnector(limit=64, local_addr=(host, 0))
     async with aiohttp.ClientSession(connector=connector) as client:
-        bare = Bare(asked, client)
+        node = BareMember(options, client)
         app = web.Application()
-        app.router.add_post("/nodes/heartbeat", bare.heartbeat)
-        app.router.add_get("/state", bare.state)
+        app.router.add_post("/nodes/heartbeat", node.heartbeat)
+        app.router.add_get("/state", node.state)
         runner = web.AppRunner(app, access_log=None)
         await runner.setup()
         await web.TCPSite(runner, host, int(port)).start()
-        telling = asyncio.create_task(bare.tell())
-        if asked.voters:
-            await bare.detection.follow(MembershipMode(asked.mode))
-        await bare.membership.start()
-        say(ready=asked.node_id)
+        printing = asyncio.create_task(node.print_changes())
+        if options.voters:
+            await node.detection.follow(MembershipMode(options.mode))
+        await node.membership.start()
+        emit(ready=options.node_id)
         await ended.wait()
-        telling.cancel()
-        await bare.membership.stop()
-        await bare.detection.stop(graceful=True)
+        printing.cancel()
+        await node.membership.stop()
+        await node.detection.stop(graceful=True)
         await runner.cleanup()
-        return bare.detection.has_run_swim
+        return node.detection.has_run_swim
 
 
 def main() -> None:
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr)
-    if asyncio.run(run(Asked(**json.loads(sys.argv[1])))):
+    if asyncio.run(run(Options(**json.loads(sys.argv[1])))):
         leave(0)
 
 

@@ -40,8 +40,8 @@ VOTERS = 5
 FIRST_PORT = 21_000
 """Below the kernel's range of ephemeral ports."""
 SETTLE_S = 60.0
-DEATH_S = 60.0
-MEET_S = 5.0
+DETECTION_TIMEOUT_S = 60.0
+SWIM_DISCOVERY_S = 5.0
 """SWIM discovers a node later than heartbeats do, and silently. An earlier kill would measure only heartbeats."""
 QUOTA_US, PERIOD_US = 10_000, 100_000
 
@@ -56,20 +56,20 @@ class Fleet:
         self.voters = dict(list(self.rest.items())[:VOTERS])
         self.incarnations = dict.fromkeys(self.names, 0)
         self.processes: dict[str, subprocess.Popen[str]] = {}
-        self.said: list[dict[str, Any]] = []
+        self.reports: list[dict[str, Any]] = []
         self.views: dict[str, dict[str, tuple[str, int]]] = {name: {} for name in self.names}
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
 
     def start(self, name: str) -> None:
         self.incarnations[name] += 1
         host, _, port = self.rest[name].rpartition(":")
-        asked = {
+        options = {
             "node_id": name, "rest": self.rest[name], "swim": f"{host}:{int(port) + 1}", "mode": self.mode,
             "incarnation": self.incarnations[name], "voters": self.voters if name in self.voters else {},
             "join": [] if name in self.voters else list(self.voters.values()),
         }  # fmt: skip
         process = subprocess.Popen(
-            [sys.executable, "-m", "bench.member", json.dumps(asked)],
+            [sys.executable, "-m", "bench.member", json.dumps(options)],
             cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
         )  # fmt: skip
         self.processes[name] = process
@@ -80,15 +80,15 @@ class Fleet:
     def _listen(self, name: str, lines: IO[str]) -> None:
         for line in lines:
             fields = json.loads(line)
-            with self._news:
+            with self._changed:
                 if "state" in fields:
-                    self.said.append({"by": name, **fields})
+                    self.reports.append({"by": name, **fields})
                     self.views[name][fields["node"]] = (fields["state"], fields["incarnation"])
-                self._news.notify_all()
+                self._changed.notify_all()
 
     def wait(self, holds: Callable[[], bool], within_s: float) -> bool:
-        with self._news:
-            return self._news.wait_for(holds, within_s)
+        with self._changed:
+            return self._changed.wait_for(holds, within_s)
 
     def settle(self) -> None:
         """Wait until each voter reports the newest incarnation of every other node as alive."""
@@ -103,19 +103,21 @@ class Fleet:
 
         if not self.wait(settled, SETTLE_S):
             raise SystemExit(f"the voters did not see all {len(self.names)} nodes alive within {SETTLE_S:g} s")
-        time.sleep(MEET_S)
+        time.sleep(SWIM_DISCOVERY_S)
 
     def kill(self, name: str) -> list[float]:
         """Kill a node, and return the seconds until each other voter reported it dead."""
         others = [by for by in self.voters if by != name]
         dead = ("dead", self.incarnations[name])
-        from_line, begun_s = len(self.said), time.monotonic()
+        from_line, begun_s = len(self.reports), time.monotonic()
         self.processes[name].send_signal(signal.SIGKILL)
         self.processes[name].wait()
-        if not self.wait(lambda: all(self.views[by].get(name) == dead for by in others), DEATH_S):
-            raise SystemExit(f"{name} was killed, but not every voter reported it dead within {DEATH_S:g} s")
-        told = [one for one in self.said[from_line:] if one["node"] == name and one["state"] == "dead"]
-        return [next(one["at_s"] for one in told if one["by"] == by) - begun_s for by in others]
+        if not self.wait(lambda: all(self.views[by].get(name) == dead for by in others), DETECTION_TIMEOUT_S):
+            raise SystemExit(
+                f"{name} was killed, but not every voter reported it dead within {DETECTION_TIMEOUT_S:g} s"
+            )
+        deaths = [one for one in self.reports[from_line:] if one["node"] == name and one["state"] == "dead"]
+        return [next(one["at_s"] for one in deaths if one["by"] == by) - begun_s for by in others]
 
     def close(self) -> None:
         for process in self.processes.values():
@@ -144,19 +146,19 @@ def quantile(values: list[float], share: float) -> float:
 
 def detect(mode: str, count: int, kills: int) -> dict[str, Any]:
     """Measure the detection time of SIGKILL, one node at a time."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     first_s: list[float] = []
     each_s: list[float] = []
     with running(mode, count) as fleet:
         for _ in range(kills):
-            time.sleep(chance.uniform(1, 2))  # Kill at a random moment between two probes.
-            name = chance.choice(fleet.names)
+            time.sleep(rng.uniform(1, 2))  # Kill at a random moment between two probes.
+            name = rng.choice(fleet.names)
             took_s = fleet.kill(name)
             first_s.append(min(took_s))
             each_s += took_s
             fleet.start(name)
             fleet.settle()
-        killed = Counter(one["state"] for one in fleet.said)["dead"]
+        killed = Counter(one["state"] for one in fleet.reports)["dead"]
     return {
         "kills": kills,
         "first_p50_s": round(statistics.median(first_s), 2),
@@ -196,18 +198,18 @@ def throttle(mode: str, count: int, minutes: float) -> dict[str, Any]:
         slowed = [fleet.names[1], fleet.names[-1]]
         for name in slowed:
             stack.enter_context(throttled(fleet.processes[name], name))
-        begun = len(fleet.said)
+        begun = len(fleet.reports)
         time.sleep(minutes * 60)  # The measured interval; threads collect the reports.
         for name, process in fleet.processes.items():
             if process.poll() is not None:
                 raise SystemExit(f"{name} exited with code {process.returncode}")
-        said = [one for one in fleet.said[begun:] if one["by"] in fleet.voters]
+        reports = [one for one in fleet.reports[begun:] if one["by"] in fleet.voters]
     return {
         "minutes": minutes,
         "slowed": slowed,
-        "false_dead": sum(one["state"] == "dead" for one in said),
-        "false_dead_of_unslowed": sum(one["state"] == "dead" and one["node"] not in slowed for one in said),
-        "suspicions": sum(one["state"] == "suspect" for one in said),
+        "false_dead": sum(one["state"] == "dead" for one in reports),
+        "false_dead_of_unslowed": sum(one["state"] == "dead" and one["node"] not in slowed for one in reports),
+        "suspicions": sum(one["state"] == "suspect" for one in reports),
     }
 
 
@@ -239,17 +241,17 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--minutes", type=float, default=10)
-    asked = parser.parse_args()
-    if asked.kind != "table":
+    options = parser.parse_args()
+    if options.kind != "table":
         load = os.getloadavg()[0]
         measured = (
-            detect(asked.mode, asked.nodes, asked.kills)
-            if asked.kind == "detect"
-            else throttle(asked.mode, asked.nodes, asked.minutes)
+            detect(options.mode, options.nodes, options.kills)
+            if options.kind == "detect"
+            else throttle(options.mode, options.nodes, options.minutes)
         )
         row = {
-            "kind": asked.kind, "mode": asked.mode, "nodes": asked.nodes, **measured, "load_before": round(load, 1),
-            "machine": machine_line(), "commit": commit(),
+            "kind": options.kind, "mode": options.mode, "nodes": options.nodes, **measured,
+            "load_before": round(load, 1), "machine": machine_line(), "commit": commit(),
             "command": " ".join(["python -m bench.membership", *sys.argv[1:]]),
             "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         }  # fmt: skip

@@ -36,7 +36,7 @@ BURST = 4096
 TRAFFIC_IN_FLIGHT = 8
 READY_S = 600.0
 POLL_S = 0.05
-ASK_S = 1.0
+REQUEST_TIMEOUT_S = 1.0
 WAIT_S = 900.0
 
 
@@ -59,7 +59,7 @@ class Voter:
         found: dict[str, Any] = json.loads(path.read_text("utf-8"))
         return found
 
-    def image_bytes(self) -> int:
+    def snapshot_bytes(self) -> int:
         """Return the size of the newest snapshot."""
         return max((self.directory / "snapshot").glob("*.snap")).stat().st_size
 
@@ -83,15 +83,15 @@ class Bench:
         await asyncio.gather(*(voter.node.start() for voter in self.voters.values()))
         try:
             leader = await self.leader()
-            away = next(name for name in self.voters if name != leader)
-            self.voters[away].node.kill()
+            lagging = next(name for name in self.voters if name != leader)
+            self.voters[lagging].node.kill()
             async with Client([self.voters[leader].node.url], timeout_s=WAIT_S) as client, client.stream() as stream:
-                await self.drive(client, stream, leader, away)
+                await self.drive(client, stream, leader, lagging)
         finally:
             await asyncio.gather(*(voter.node.stop() for voter in self.voters.values()))
         return self.figures
 
-    async def drive(self, client: Client, stream: Stream, leader: str, away: str) -> None:
+    async def drive(self, client: Client, stream: Stream, leader: str, lagging: str) -> None:
         lead, figures = self.voters[leader], self.figures
         base_bytes = (await lead.measured())["rss_bytes"]
         await self.fill(stream, 1000)
@@ -105,17 +105,17 @@ class Bench:
         await stream.call("add", {"work_type": "bench", "config": CONFIG})
         figures["claim_ms"] = await claims(stream)
         await lead.measured()
-        figures["made"] = await self.beside_traffic(stream, snapshot(client))
+        figures["made"] = await self.under_load(stream, snapshot(client))
         self.note("making", await lead.measured())
         await asyncio.gather(*(stream.call("add", {"work_type": "bench", "config": CONFIG}) for _ in range(BURST)))
         self.note("burst_of_adds", await lead.measured())
         await asyncio.gather(*(stream.call("claim", {"node_id": f"b{n % 500}"}) for n in range(BURST)))
         self.note("burst_of_claims", await lead.measured())
-        await self.install(client, stream, lead, self.voters[away])
+        await self.install(client, stream, lead, self.voters[lagging])
         await snapshot(client)
         # Read this before the full collection, which blocks the leader for longer than an election time-out.
         figures["term_changes"] = (await client.get("/status"))["term"] - figures.pop("term")
-        figures["live_bytes"] = live = lead.image_bytes()
+        figures["live_bytes"] = live = lead.snapshot_bytes()
         figures["disk_bytes"] = lead.disk_bytes()
         figures["disk_per_live"] = round(figures["disk_bytes"] / live, 2)
         measured = await lead.measured()
@@ -123,7 +123,7 @@ class Bench:
         figures["rss_bytes_per_item"] = round((measured["rss_bytes"] - base_bytes) / self.items)
         os.kill(lead.node.pid, signal.SIGUSR2)
         figures["full_gc_ms"] = (await lead.measured())["full_gc_ms"]
-        back = self.voters[away]
+        back = self.voters[lagging]
         await back.node.stop()
         began_s = time.monotonic()
         await back.node.start()
@@ -141,7 +141,7 @@ class Bench:
 
         await asyncio.gather(*(add() for _ in range(BATCHES_IN_FLIGHT)))
 
-    async def beside_traffic(self, stream: Stream, act: Awaitable[Any]) -> dict[str, Any]:
+    async def under_load(self, stream: Stream, act: Awaitable[Any]) -> dict[str, Any]:
         """Run lifecycles until ``act`` finishes, and return its duration and their rate and latency."""
         times_s: list[float] = []
         task = asyncio.ensure_future(act)
@@ -155,37 +155,37 @@ class Bench:
         began_s = time.monotonic()
         await asyncio.gather(task, *(lifecycles(number) for number in range(TRAFFIC_IN_FLIGHT)))
         took_s = time.monotonic() - began_s
-        return {"took_s": round(took_s, 1), "lifecycles_per_s": round(len(times_s) / took_s), **spread(times_s)}
+        return {"took_s": round(took_s, 1), "lifecycles_per_s": round(len(times_s) / took_s), **percentiles(times_s)}
 
-    async def install(self, client: Client, stream: Stream, lead: Voter, away: Voter) -> None:
+    async def install(self, client: Client, stream: Stream, lead: Voter, lagging: Voter) -> None:
         """Start the empty voter and wait until it has caught up."""
         self.figures["term"] = (await client.get("/status"))["term"]
         goal = (await client.get("/status"))["commit_index"]
-        await away.node.stop()
+        await lagging.node.stop()
 
         async def caught_up() -> None:
-            await away.node.start()
+            await lagging.node.start()
             # Reset the probe: the cost of start-up is measured separately.
-            await away.measured()
-            async with Client([away.node.url]) as other:
+            await lagging.measured()
+            async with Client([lagging.node.url]) as other:
                 reached = 0
                 while reached < goal:
                     await asyncio.sleep(POLL_S)
-                    reached = (await other.get("/status", address=away.node.url))["applied_index"]
+                    reached = (await other.get("/status", address=lagging.node.url))["applied_index"]
 
         await lead.measured()
-        self.figures["installed"] = await self.beside_traffic(stream, caught_up())
+        self.figures["installed"] = await self.under_load(stream, caught_up())
         self.note("sending", await lead.measured())
-        measured = await away.measured()
+        measured = await lagging.measured()
         self.note("installing", measured)
         self.figures["installed"]["cpu_s"] = measured["cpu_s"]
 
     async def leader(self) -> str:
         async with Client([voter.node.url for voter in self.voters.values()]) as client, asyncio.timeout(WAIT_S):
             while True:
-                told = {(await client.get("/status", address=v.node.url))["leader_id"] for v in self.voters.values()}
-                if len(told) == 1 and None not in told:
-                    return str(told.pop())
+                leaders = {(await client.get("/status", address=v.node.url))["leader_id"] for v in self.voters.values()}
+                if len(leaders) == 1 and None not in leaders:
+                    return str(leaders.pop())
                 await asyncio.sleep(POLL_S)
 
     def note(self, name: str, measured: dict[str, Any]) -> None:
@@ -199,7 +199,7 @@ async def snapshot(client: Client) -> None:
     goal = (await client.get("/status"))["applied_index"]
     with suppress(ClientError):
         # The request may time out, but the snapshot is still made.
-        await client.post("/raft/snapshot", {}, deadline_s=ASK_S)
+        await client.post("/raft/snapshot", {}, deadline_s=REQUEST_TIMEOUT_S)
     reached = 0
     while reached < goal:
         await asyncio.sleep(POLL_S)
@@ -221,7 +221,7 @@ async def claims(stream: Stream) -> dict[str, float]:
         times_s.append(time.monotonic() - began_s)
         item = claimed["work"]
         await stream.call("release", {"work_id": item["work_id"], "token": item["lease"]["token"]})
-    return spread(times_s)
+    return percentiles(times_s)
 
 
 async def lifecycle(stream: Stream, node_id: str) -> None:
@@ -231,7 +231,7 @@ async def lifecycle(stream: Stream, node_id: str) -> None:
     await stream.call("complete", {"work_id": item["work_id"], "token": item["lease"]["token"], "result": {"ok": 1}})
 
 
-def spread(times_s: list[float]) -> dict[str, float]:
+def percentiles(times_s: list[float]) -> dict[str, float]:
     """Return the median, 99th percentile and maximum, in milliseconds."""
     ordered = sorted(times_s)
     if not ordered:

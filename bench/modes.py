@@ -69,10 +69,10 @@ def newest() -> dict[Cell, Row]:
 def run(part: str | None, again: bool) -> int:
     """Run the measurements and return the worst exit code."""
     worst, known = 0, {} if again else newest()
-    asked = {cell: told for cell, told in cells().items() if cell not in known and part in (None, cell[0])}
-    for number, (cell, told) in enumerate(asked.items(), 1):
-        print(f"[{number}/{len(asked)}] {' '.join(cell)}", file=sys.stderr, flush=True)
-        done = subprocess.run([sys.executable, "-m", f"bench.{cell[0]}", *told], check=False)
+    selected = {cell: arguments for cell, arguments in cells().items() if cell not in known and part in (None, cell[0])}
+    for number, (cell, arguments) in enumerate(selected.items(), 1):
+        print(f"[{number}/{len(selected)}] {' '.join(cell)}", file=sys.stderr, flush=True)
+        done = subprocess.run([sys.executable, "-m", f"bench.{cell[0]}", *arguments], check=False)
         worst = max(worst, abs(done.returncode))
     return worst
 
@@ -83,8 +83,8 @@ def table(found: dict[Cell, Row]) -> str:
     for mode in CONSENSUS:
         of_mode = {fault: found[cell] for fault in FAULTS if (cell := ("failover", fault, mode)) in found}
         gaps = [_pair(of_mode.get(fault), "gap_p50_s", "gap_p99_s") for fault in FAULTS]
-        kept = sum(row["acknowledged"] for row in of_mode.values())
-        lost = f"{sum(row['lost'] for row in of_mode.values())} of {kept:,}"
+        acknowledged = sum(row["acknowledged"] for row in of_mode.values())
+        lost = f"{sum(row['lost'] for row in of_mode.values())} of {acknowledged:,}"
         lines.append(f"| `consensus.mode` {mode} | {' | '.join(gaps)} | {lost} |")
     heads = " | ".join(f"{nodes} nodes" for nodes in SIZES)
     lines += [

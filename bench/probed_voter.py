@@ -30,12 +30,12 @@ from ringraft.telemetry.process_log import begin_logging
 
 PERIOD_S = 0.001
 STALL_MS = 50
-LOOK_S = 0.01
+SAMPLE_EVERY_S = 0.01
 """How often a thread checks for a stall, since a blocked loop cannot report it."""
-LOOK_AFTER_S = 0.04
+SAMPLE_AFTER_S = 0.04
 LONGEST_KEPT = 6
 """The number of stalls that are reported, each as (CPU ms, wall ms, sampled stacks)."""
-PLACES_KEPT = 3
+STACKS_KEPT = 3
 FRAMES_KEPT = 8
 """The number of outermost frames kept per stack sample."""
 
@@ -55,7 +55,7 @@ class Probe:
         self._stall_s = self._stall_cpu_s = 0.0
         self._stalls = 0
         self._longest: list[tuple[int, int, dict[str, int]]] = []
-        self._seen: list[str] = []
+        self._stacks: list[str] = []
         """The stack samples of the current stall, which another thread appends."""
         self._pauses_s = [0.0, 0.0, 0.0]
         self._full_s = 0.0
@@ -65,14 +65,14 @@ class Probe:
     def watch(self) -> None:
         """Sample the loop's stack during stalls. Runs in its own thread."""
         while True:
-            time.sleep(LOOK_S)
-            if time.monotonic() - self._at_s > LOOK_AFTER_S:
+            time.sleep(SAMPLE_EVERY_S)
+            if time.monotonic() - self._at_s > SAMPLE_AFTER_S:
                 frame = sys._current_frames().get(self._thread)
                 where: list[str] = []
                 while frame is not None and frame.f_code.co_name != "_run":
                     where.append(f"{Path(frame.f_code.co_filename).stem}.{frame.f_code.co_name}")
                     frame = frame.f_back
-                self._seen.append(" < ".join(where[-FRAMES_KEPT:]))
+                self._stacks.append(" < ".join(where[-FRAMES_KEPT:]))
 
     async def run(self) -> None:
         """Measure until cancelled."""
@@ -82,10 +82,10 @@ class Probe:
             await asyncio.sleep(PERIOD_S)
             late_s, used_s = time.monotonic() - at_s - PERIOD_S, time.thread_time() - cpu_s
             self._stall_s, self._stall_cpu_s = max(self._stall_s, late_s), max(self._stall_cpu_s, used_s)
-            seen, self._seen = self._seen, []
+            stacks, self._stacks = self._stacks, []
             if late_s * 1000 > STALL_MS:
                 self._stalls += 1
-                found = (round(used_s * 1000), round(late_s * 1000), dict(Counter(seen).most_common(PLACES_KEPT)))
+                found = (round(used_s * 1000), round(late_s * 1000), dict(Counter(stacks).most_common(STACKS_KEPT)))
                 self._longest = sorted([*self._longest, found], key=lambda one: -one[0])[:LONGEST_KEPT]
 
     def report(self) -> None:

@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from bench.claims import BATCH_ITEMS, LEASE_MS, Pending
+from bench.claims import BATCH_ITEMS, LEASE_MS, FilledQueue
 from chaos.machine import machine_line
 from ringraft.archive import derived
 from ringraft.archive.failures import failure_groups
@@ -33,7 +33,7 @@ from ringraft.state.model import NewItem
 PAGE: Final = 50
 
 
-async def fill(queue: Pending, archive: Archive) -> None:
+async def fill(queue: FilledQueue, archive: Archive) -> None:
     """Add twice ``queue.count`` items, and finish half of them."""
     queue.do(ops.Begin("n1"))
     for first in range(0, 2 * queue.count, BATCH_ITEMS):
@@ -58,7 +58,7 @@ async def archive_ms(archive: Archive, read: Callable[[sqlite3.Connection], Any]
 
 
 async def measure(count: int, directory: Path) -> None:
-    queue, archive = Pending(count), Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
+    queue, archive = FilledQueue(count), Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
     await archive.open()
     await fill(queue, archive)
     gc.freeze()  # A node does the same with its state.

@@ -25,7 +25,7 @@ from chaos.machine import machine_line
 from ringraft.client import Client
 
 RESULTS = Path(__file__).parent / "results" / "steady.jsonl"
-WATCH_S = 1.0
+POLL_S = 1.0
 PEAK = Scenario("stream-16", "stream", 16, 1)
 PEAK_S = 10.0
 SHARE = 0.9
@@ -36,7 +36,7 @@ SNAPSHOT_ENTRIES = 2000
 """A tenth of the default, so that a snapshot is made every few seconds."""
 
 
-class Watch:
+class Monitor:
     """Polls the voters' status once a second until cancelled."""
 
     def __init__(self, cluster: Cluster, term: int) -> None:
@@ -65,10 +65,10 @@ class Watch:
                 if self._snapshots.get(node_id, 0) != status["snapshot_index"]:
                     self._snapshots[node_id] = status["snapshot_index"]
                     self.snapshots += 1
-            self._look_for_waits()
-            await asyncio.sleep(WATCH_S)
+            self._sample_cpu_waits()
+            await asyncio.sleep(POLL_S)
 
-    def _look_for_waits(self) -> None:
+    def _sample_cpu_waits(self) -> None:
         for pid in self._cluster.pids():
             waited_s = core_wait_s(pid)
             self.core_wait_s = max(self.core_wait_s, waited_s - self._waited_s.get(pid, waited_s))
@@ -80,7 +80,7 @@ def core_wait_s(pid: int) -> float:
     return int(Path(f"/proc/{pid}/schedstat").read_text("ascii").split()[1]) / 1e9
 
 
-class Steady:
+class SteadyLoad:
     """Starts lifecycles at a fixed rate and records the worst request latency."""
 
     def __init__(self, client: Any, rate_per_s: float) -> None:
@@ -114,7 +114,7 @@ async def idle(minutes: float) -> dict[str, Any]:
     """Measure an idle cluster."""
     async with Cluster(voters=3) as cluster:
         await cluster.wait_leader()
-        return await watched(cluster, asyncio.sleep(minutes * 60))
+        return await monitored(cluster, asyncio.sleep(minutes * 60))
 
 
 async def load(minutes: float) -> dict[str, Any]:
@@ -124,9 +124,9 @@ async def load(minutes: float) -> dict[str, Any]:
         async with Client([cluster.url(leader)], timeout_s=30) as client, client.stream() as stream:
             await measure(PEAK, stream.call, cluster, 2.0)
             peak = (await measure(PEAK, stream.call, cluster, PEAK_S)).lifecycles_per_s
-            steady = Steady(stream, SHARE * peak)
+            steady = SteadyLoad(stream, SHARE * peak)
             began_s = time.monotonic()
-            row = await watched(cluster, steady.run(minutes * 60))
+            row = await monitored(cluster, steady.run(minutes * 60))
             took_s = time.monotonic() - began_s
     return row | {
         "peak_per_s": round(peak),
@@ -135,26 +135,26 @@ async def load(minutes: float) -> dict[str, Any]:
     }
 
 
-async def watched(cluster: Cluster, run: Any) -> dict[str, Any]:
+async def monitored(cluster: Cluster, run: Any) -> dict[str, Any]:
     """Measure elections and lag until ``run`` finishes."""
-    watch = Watch(cluster, await cluster.term())
-    watching = asyncio.create_task(watch.run())
+    monitor = Monitor(cluster, await cluster.term())
+    monitoring = asyncio.create_task(monitor.run())
     working = asyncio.ensure_future(run)
     try:
-        await asyncio.wait((watching, working), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((monitoring, working), return_when=asyncio.FIRST_COMPLETED)
         if not working.done():
-            watching.result()
+            monitoring.result()
         working.result()
     finally:
-        for task in (watching, working):
+        for task in (monitoring, working):
             task.cancel()
-        await asyncio.gather(watching, working, return_exceptions=True)
+        await asyncio.gather(monitoring, working, return_exceptions=True)
     return {
-        "elections": watch.elections,
-        "worst_loop_lag_s": round(watch.loop_lag_s, 3),
-        "worst_core_wait_s_in_1_s": round(watch.core_wait_s, 3),
-        "silent_looks": watch.silent,
-        "snapshots": watch.snapshots,
+        "elections": monitor.elections,
+        "worst_loop_lag_s": round(monitor.loop_lag_s, 3),
+        "worst_core_wait_s_in_1_s": round(monitor.core_wait_s, 3),
+        "silent_looks": monitor.silent,
+        "snapshots": monitor.snapshots,
     }
 
 
@@ -162,11 +162,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kind", choices=("idle", "load"))
     parser.add_argument("--minutes", type=float, required=True)
-    asked = parser.parse_args()
+    options = parser.parse_args()
     before = os.getloadavg()[0]
-    row = asyncio.run(idle(asked.minutes) if asked.kind == "idle" else load(asked.minutes))
+    row = asyncio.run(idle(options.minutes) if options.kind == "idle" else load(options.minutes))
     loads = {"before": round(before, 1), "after": round(os.getloadavg()[2], 1)}
-    row = {"kind": asked.kind, "minutes": asked.minutes, **row, "load_average": loads, "machine": machine_line()}
+    row = {"kind": options.kind, "minutes": options.minutes, **row, "load_average": loads, "machine": machine_line()}
     RESULTS.parent.mkdir(exist_ok=True)
     with RESULTS.open("a") as file:
         file.write(json.dumps(row) + "\n")

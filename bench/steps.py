@@ -34,8 +34,8 @@ T = TypeVar("T")
 LIFECYCLES = 500
 """The lifecycles per run. They are enough to make one-time costs, such as indexing the first item, negligible."""
 DEPTH_MAX = 32
-WHO = Principal("bench", Role.ADMIN, None)
-NOT_THE_LEADER = ("decode (follower)",)
+PRINCIPAL = Principal("bench", Role.ADMIN, None)
+FOLLOWER_ONLY = ("decode (follower)",)
 
 
 class Run:
@@ -62,8 +62,8 @@ class Run:
         key = body.pop("idempotency_key", None)
         verb = self._submission.verbs[name]
         timed("validate", lambda: verb.check(body))
-        op = timed("build", lambda: verb.build(body, WHO))
-        command = Command(op, timed("idempotency key", lambda: verb.key(WHO, key, body)))
+        op = timed("build", lambda: verb.build(body, PRINCIPAL))
+        command = Command(op, timed("idempotency key", lambda: verb.key(PRINCIPAL, key, body)))
         index = machine.index + 1
         entry = Entry(index, index, Epoch(0, 1), (command,))
         encoded = timed("encode", lambda: encode_entry(entry))
@@ -86,7 +86,7 @@ class Run:
         final = [self._machine.tables.items[one["work_id"]] for one in done]
         self.timed("build archive rows", lambda: [to_row(item, self._machine.pack(item)) for item in final])
 
-    def hash_the_rest(self) -> None:
+    def update_digest(self) -> None:
         self.timed("digest", self._machine.digest)
 
 
@@ -101,7 +101,7 @@ def best_us(items: int, repeat: int) -> dict[str, float]:
         rounds = max(1, LIFECYCLES // items)
         for _ in range(rounds):
             run.lifecycles(items)
-        run.hash_the_rest()
+        run.update_digest()
         gc.collect()
         for step, seconds in run.seconds.items():
             best[step] = min(best.get(step, float("inf")), seconds / rounds / items * 1e6)
@@ -118,7 +118,7 @@ def main() -> None:
     print("| step | µs per lifecycle |\n|---|---|")
     for step, us in sorted(best.items(), key=lambda row: -row[1]):
         print(f"| {step} | {us:.2f} |")
-    print(f"| total on the leader | {sum(us for step, us in best.items() if step not in NOT_THE_LEADER):.2f} |")
+    print(f"| total on the leader | {sum(us for step, us in best.items() if step not in FOLLOWER_ONLY):.2f} |")
 
 
 if __name__ == "__main__":

@@ -70,14 +70,14 @@ class Fleet:
         await asyncio.sleep(self.rng.uniform(0, self.lease_s / RENEWALS_PER_LEASE))
         wanted = {"node_id": node_id, "lease_s": self.lease_s, "wait_s": WAIT_S}
         while True:
-            asked_s = time.monotonic()
+            sent_s = time.monotonic()
             answer = await self.timed("claim", client.post("/work/claim", wanted, wait_s=WAIT_S))
             if answer is None or answer["work"] is None:
                 await asyncio.sleep(1.0)
                 continue
             item = answer["work"]
             token = {"work_id": item["work_id"], "token": item["lease"]["token"]}
-            if await self.hold(client, node_id, token, asked_s):
+            if await self.hold(client, node_id, token, sent_s):
                 await self.timed("complete", client.post("/work/complete", {**token, "result": {"ok": 1}}))
 
     async def hold(self, client: Client, node_id: str, token: dict[str, Any], since_s: float) -> bool:
@@ -86,7 +86,7 @@ class Fleet:
         done_s = time.monotonic() + self.run_s * self.rng.uniform(0.5, 1.5)
         while (left_s := done_s - time.monotonic()) > every_s:
             await asyncio.sleep(every_s)
-            asked_s = time.monotonic()
+            sent_s = time.monotonic()
             answer = await self.timed("renew", client.post("/work/renew", {"node_id": node_id, "leases": [token]}))
             if answer is None:
                 continue
@@ -94,7 +94,7 @@ class Fleet:
             if not answer["leases"][0]["ok"]:
                 self.counts["lost"] += 1
                 return False
-            since_s = asked_s
+            since_s = sent_s
         await asyncio.sleep(left_s)
         return True
 
@@ -125,14 +125,14 @@ async def measure(workers: int, seconds: float, lease_s: float, run_s: float) ->
             "seconds": round(took_s, 1),
             "expired": int(float(found[1])),
             **{name: fleet.counts[name] for name in ("lost", "refused", "unanswered")},
-            "lease_used": _spread(fleet.used, 1, 3),
-            **{f"{name}_ms": _spread(times_s, 1000, 1) for name, times_s in fleet.times_s.items()},
+            "lease_used": _percentiles(fleet.used, 1, 3),
+            **{f"{name}_ms": _percentiles(times_s, 1000, 1) for name, times_s in fleet.times_s.items()},
             "calls": {name: len(times_s) for name, times_s in fleet.times_s.items()},
             "servers_cores": round(cpu_s / took_s, 2),
         }
 
 
-def _spread(values: list[float], factor: float, digits: int) -> dict[str, float]:
+def _percentiles(values: list[float], factor: float, digits: int) -> dict[str, float]:
     """Return the median, 99th percentile and maximum, multiplied by ``factor``, or {} if there are no values."""
     if not values:
         return {}
@@ -157,8 +157,8 @@ def main() -> int:
         print(f"| {options.workers:,} workers for {options.minutes:g} minutes | p50 | p99 | max |\n|---|---|---|---|")
         for name in ("lease_used", "claim_ms", "renew_ms", "complete_ms"):
             print(f"| {name.replace('_', ' ')} | {' | '.join(str(value) for value in found[name].values())} |")
-        told = [f"{found[name]} {name}" for name in ("expired", "lost", "refused", "unanswered")]
-        print(f"\nLeases and calls: {', '.join(told)}. The servers used {found['servers_cores']} cores.")
+        counts = [f"{found[name]} {name}" for name in ("expired", "lost", "refused", "unanswered")]
+        print(f"\nLeases and calls: {', '.join(counts)}. The servers used {found['servers_cores']} cores.")
     return 1 if found["expired"] or found["lost"] else 0
 
 

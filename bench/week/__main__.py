@@ -20,26 +20,26 @@ from pathlib import Path
 
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
-from bench.week.formula import Formula
-from bench.week.ours import Ours
+from bench.week.formula import FormulaScheduler
+from bench.week.ours import RingraftScheduler
 from bench.week.page import html
-from bench.week.plan import DAY_S, HOUR_S, Week, draw
+from bench.week.plan import DAY_S, HOUR_S, Week, generate_week
 from bench.week.summary import KINDS, Report
-from bench.week.world import World
+from bench.week.world import Simulation
 from chaos.machine import machine_line
 from ringraft.cli.support.output import stderr_console
 
 
-def play(week: Week, weights: dict[str, int]) -> Report:
+def simulate(week: Week, weights: dict[str, int]) -> Report:
     """Simulate the week under both schedulers. ``weights`` are ringraft's fair-share weights by work type."""
     columns = (TextColumn("{task.description}"), BarColumn(40), TimeRemainingColumn())
     console = stderr_console()
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
-        courses, ours = [], Ours(week, weights)
-        for scheduler in (ours, Formula(week)):
+        results, ours = [], RingraftScheduler(week, weights)
+        for scheduler in (ours, FormulaScheduler(week)):
             bar = progress.add_task(scheduler.name, total=week.length_s)
-            courses.append(World(week, scheduler, partial(_advance, progress, bar)).run())
-    return Report(week, (courses[0], courses[1]), ours.bound, machine_line())
+            results.append(Simulation(week, scheduler, partial(_advance, progress, bar)).run())
+    return Report(week, (results[0], results[1]), ours.bound, machine_line())
 
 
 def _advance(progress: Progress, bar: TaskID, at_s: float) -> None:
@@ -70,8 +70,8 @@ def main() -> int:
     )
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    week = draw(options.seed, length_s=options.hours * HOUR_S, share=options.share)
-    report = play(week, dict(options.weight))
+    week = generate_week(options.seed, length_s=options.hours * HOUR_S, share=options.share)
+    report = simulate(week, dict(options.weight))
     if options.html is not None:
         options.html.write_text(html(report, shlex.join(["python", "-m", "bench.week", *sys.argv[1:]])), "utf-8")
     if options.json:
@@ -79,11 +79,11 @@ def main() -> int:
         return 0
     for name, value in report.facts():
         print(f"{name}: {value}")
-    print("\n| minutes waited, p50 / p99 / max | " + " | ".join(course.scheduler for course in report.courses) + " |")
+    print("\n| minutes waited, p50 / p99 / max | " + " | ".join(result.scheduler for result in report.results) + " |")
     print("|---|---|---|")
-    for kind, told in KINDS.items():
-        waits = (" / ".join(f"{s / 60:,.1f}" for s in course.wait(kind).values()) for course in report.courses)
-        print(f"| {told} | " + " | ".join(waits) + " |")
+    for kind, text in KINDS.items():
+        waits = (" / ".join(f"{s / 60:,.1f}" for s in result.wait(kind).values()) for result in report.results)
+        print(f"| {text} | " + " | ".join(waits) + " |")
     print("\n" + "\n".join(f"- {found}" for found in report.findings()))
     return 0
 

@@ -14,21 +14,21 @@ from ringraft.state.records import ClassKey, ShapeKey, class_of_shape
 from ringraft.state.scheduling.policy import cost_of, cost_of_submitter
 from ringraft.state.tables import Tables
 
-Who = str | ClassKey
+Party = str | ClassKey
 """A party to fair-share scheduling: a submitter or a class of work."""
 
 
-class Bound:
+class StarvationBound:
     """Counts the grants that pass over each waiting class or submitter, and those that exceed the bound."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._vram_gb: dict[bytes, int] = {}
-        self._passed: dict[Who, dict[Who, tuple[int, int]]] = {}
+        self._passed: dict[Party, dict[Party, tuple[int, int]]] = {}
         """For each waiting party, the parties served since its last grant: (number of grants, lowest cost of one)."""
         self.grants = 0
-        self.broken = 0
-        self.worst = ""
+        self.violations = 0
+        self.first_violation = ""
         """A description of the first violation."""
 
     def waiting(self, vram_gb: int) -> list[ClassKey]:
@@ -54,25 +54,27 @@ class Bound:
         key, tables = class_of_shape(shape), self._tables
         submitter, cost, others = key[2], cost_of(tables, key), set[str]()
         self.grants += 1
-        before = self.broken
+        before = self.violations
         for other in waiting:
             if other[2] != submitter:
                 others.add(other[2])
             elif other != key:
-                self._pass(other, key, cost_of(tables, other), cost)
+                self._count_skip(other, key, cost_of(tables, other), cost)
         for name in others:
-            self._pass(name, submitter, cost_of_submitter(tables, name), cost_of_submitter(tables, submitter))
+            self._count_skip(name, submitter, cost_of_submitter(tables, name), cost_of_submitter(tables, submitter))
         self._passed.pop(key, None)
         self._passed.pop(submitter, None)
         # A grant that exceeds the bound for several parties counts once.
-        self.broken = min(self.broken, before + 1)
+        self.violations = min(self.violations, before + 1)
 
-    def _pass(self, who: Who, by: Who, cost: int, cost_by: int) -> None:
-        passed = self._passed.setdefault(who, {})
+    def _count_skip(self, party: Party, by: Party, cost: int, cost_by: int) -> None:
+        passed = self._passed.setdefault(party, {})
         count, least = passed.get(by, (0, cost_by))
         count, least = count + 1, min(least, cost_by)
         passed[by] = (count, least)
         allowed = cost // least + 1
         if count > allowed:
-            self.broken += 1
-            self.worst = self.worst or f"{by} got {count} grants while {who} waited; the bound is {allowed}"
+            self.violations += 1
+            self.first_violation = (
+                self.first_violation or f"{by} got {count} grants while {party} waited; the bound is {allowed}"
+            )

@@ -39,7 +39,7 @@ FLOOR_SHARE: Final = 0.4
 
 
 @dataclass(slots=True)
-class Known:
+class ConfigState:
     """The formula's inputs for one config."""
 
     config: Config
@@ -51,21 +51,21 @@ class Known:
     running: int = 0
 
 
-def score(known: Known, at_s: float) -> float:
+def score(state: ConfigState, at_s: float) -> float:
     """Return a config's priority score, which has no upper bound."""
-    config, games, age_s = known.config, known.games, at_s - known.newest_s
+    config, games, age_s = state.config, state.games, at_s - state.newest_s
     gap = max(0.0, ELO_WANTED - config.elo)
     factors = {
         "staleness": min(1.0, max(0.0, (age_s / HOUR_S - 1) / 3)),
-        "velocity": 1 - math.exp(-config.elo_a_day / 33.3),
-        "training": 1.0 if known.trains else 0.0,
+        "velocity": 1 - math.exp(-config.elo_per_day / 33.3),
+        "training": 1.0 if state.trains else 0.0,
         "deficit": max(0.0, 1 - games / (GAMES_WANTED * (BIG_BOARD if config.is_big else 1))),
         "information": 0.4 * UNCERTAINTY_ELO / 300
         + 0.3 * gap / 500
         + 0.03 * UNCERTAINTY_ELO / math.sqrt(max(1, games)),
         "cluster": _step(CLUSTER_BOOST, games) - 1,
     }
-    rate = config.elo_a_day
+    rate = config.elo_per_day
     boost = 0.85 if rate == 0 else 0.6 + 0.4 * (1 - math.exp(-rate / 2)) + 0.2 * min(rate / 10, 1)
     boost *= min(3.0, 1 + gap / 500) if gap else 0.3
     boost *= 1.0 if config.players == 2 else 1.2
@@ -74,45 +74,45 @@ def score(known: Known, at_s: float) -> float:
     return boost * sum(WEIGHTS[name] * value for name, value in factors.items())
 
 
-def choose(configs: Sequence[Known], at_s: float, rng: random.Random) -> Known:
+def choose(configs: Sequence[ConfigState], at_s: float, rng: random.Random) -> ConfigState:
     """Choose the config of the next self-play item."""
-    few = [known for known in configs if known.games < FLOOR_GAMES]
-    new = [known for known in few if known.games < FEW_GAMES[0][0]]
-    running = sum(known.running for known in configs)
-    if few and sum(known.running for known in few) < FLOOR_SHARE * running:
+    few = [state for state in configs if state.games < FLOOR_GAMES]
+    new = [state for state in few if state.games < FEW_GAMES[0][0]]
+    running = sum(state.running for state in configs)
+    if few and sum(state.running for state in few) < FLOOR_SHARE * running:
         configs = few
-    return rng.choices(new or configs, [score(known, at_s) for known in new or configs])[0]
+    return rng.choices(new or configs, [score(state, at_s) for state in new or configs])[0]
 
 
 def _step(steps: Iterable[tuple[int, float]], games: int) -> float:
     return next((times for below, times in steps if games < below), 1.0)
 
 
-class Formula:
+class FormulaScheduler:
     """A scheduler that runs queued jobs by priority, and uses the formula to choose self-play when none is queued."""
 
     name = "formula"
 
     def __init__(self, week: Week) -> None:
         self._rng = random.Random(week.seed)
-        self._known = {config.name: Known(config, config.games) for config in week.configs}
+        self._states = {config.name: ConfigState(config, config.games) for config in week.configs}
         self._queues: dict[int, dict[int, deque[Job]]] = {}
         """The queued jobs by priority, highest first, and then by required GPU memory."""
         self._order: dict[str, int] = {}
         """Each job's arrival number."""
         self._jobs: dict[str, Job] = {}
-        self._back: deque[tuple[float, Job]] = deque()
+        self._requeued: deque[tuple[float, Job]] = deque()
         """The jobs of machines that have left, with the time at which each is requeued."""
         self._token = 0
 
-    def come(self, machine: Machine, at_s: float) -> None:
+    def join(self, machine: Machine, at_s: float) -> None:
         """Do nothing: this scheduler does not track machines."""
 
-    def go(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_told: bool) -> None:
+    def leave(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_graceful: bool) -> None:
         for grant in held:
-            self._known[grant.config].running -= grant.kind == "selfplay"
+            self._states[grant.config].running -= grant.kind == "selfplay"
             if grant.item in self._jobs:
-                self._back.append((at_s if is_told else at_s + LEASE_MS / 1000, self._jobs[grant.item]))
+                self._requeued.append((at_s if is_graceful else at_s + LEASE_MS / 1000, self._jobs[grant.item]))
 
     def add(self, jobs: Sequence[Job], at_s: float) -> None:
         for job in jobs:
@@ -125,22 +125,22 @@ class Formula:
             self._queues[job.priority] = {}
             self._queues = dict(sorted(self._queues.items(), reverse=True))
         self._queues[job.priority].setdefault(job.vram_gb, deque()).append(job)
-        self._known[job.config].trains += job.work_type == "training"
+        self._states[job.config].trains += job.work_type == "training"
 
     def claim(self, machine: Machine, at_s: float) -> Grant | None:
-        while self._back and self._back[0][0] <= at_s:
-            self._put(self._back.popleft()[1])
+        while self._requeued and self._requeued[0][0] <= at_s:
+            self._put(self._requeued.popleft()[1])
         self._token += 1
         job = self._next(machine.model.vram_gb)
         if job is not None:
-            self._known[job.config].trains -= job.work_type == "training"
+            self._states[job.config].trains -= job.work_type == "training"
             return Grant(job.name, self._token, job.kind, job.work_type, job.config, job.work_s)
-        fitting = [known for known in self._known.values() if known.config.selfplay_gb <= machine.model.vram_gb]
-        known = choose(fitting, at_s, self._rng)
-        known.running += 1
+        fitting = [state for state in self._states.values() if state.config.selfplay_gb <= machine.model.vram_gb]
+        state = choose(fitting, at_s, self._rng)
+        state.running += 1
         # As many games as the machine plays in the time that an item should take.
-        games = max(1, round(ITEM_S * machine.model.speed / known.config.game_s))
-        name, config = f"play-{self._token}", known.config
+        games = max(1, round(ITEM_S * machine.model.speed / state.config.game_s))
+        name, config = f"play-{self._token}", state.config
         return Grant(name, self._token, "selfplay", "selfplay", config.name, games * config.game_s, games)
 
     def _next(self, vram_gb: int) -> Job | None:
@@ -151,12 +151,12 @@ class Formula:
         return None
 
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None:
-        known = self._known[grant.config]
+        state = self._states[grant.config]
         if grant.kind == "selfplay":
-            known.running -= 1
-            known.games, known.newest_s = known.games + grant.games, at_s
+            state.running -= 1
+            state.games, state.newest_s = state.games + grant.games, at_s
         else:
             del self._jobs[grant.item]
 
-    def tend(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
+    def tick(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
         """Do nothing: this scheduler has no leases to renew, and computes scores on demand."""

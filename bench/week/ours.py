@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 
 import msgpack
 
-from bench.week.bound import Bound
+from bench.week.bound import StarvationBound
 from bench.week.plan import DAY_S, Config, Job, Machine, Week
 from bench.week.scheduler import Grant
 from ringraft.archive.results import Results
@@ -27,12 +27,12 @@ LEASE_MS: Final = 600_000
 """Leases are renewed twice in this time. Shorter leases would only slow the simulation."""
 ATTEMPTS_MAX: Final = 100
 """High, because only machine losses use up attempts here."""
-WEIGHED_EVERY: Final = 6
-"""The number of ``tend`` calls between weight updates: half an hour."""
+REWEIGHT_EVERY_TICKS: Final = 6
+"""The number of ``tick`` calls between weight updates: half an hour."""
 BATCH_ITEMS: Final = 1000
 
 
-class Ours:
+class RingraftScheduler:
     """One voter's state machine, which applies each command at once."""
 
     name = "ringraft"
@@ -41,16 +41,16 @@ class Ours:
         """``weights`` are the operator's weights of work types."""
         settings = load_settings(env={})
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
-        self.bound = Bound(self.machine.tables)
+        self.bound = StarvationBound(self.machine.tables)
         self._clock = ManualClock()
         self._kinds: dict[str, Job] = {}
         self._game_s = {config.name: config.game_s for config in week.configs}
         self._incarnations: dict[str, int] = {}
-        self._tended = 0
+        self._ticks = 0
         self._populator = Populator(
             replica=self,
             consensus=cast(Consensus, self),
-            results=cast(Results, _Rated(week.configs, self._clock)),
+            results=cast(Results, _FakeRatings(week.configs, self._clock)),
             settings=settings.campaign,
             clock=self._clock,
             leads=lambda: True,
@@ -65,29 +65,29 @@ class Ours:
 
     # The Scheduler interface
 
-    def come(self, machine: Machine, at_s: float) -> None:
-        self._turn(at_s)
+    def join(self, machine: Machine, at_s: float) -> None:
+        self._advance_clock(at_s)
         number = self._incarnations[machine.name] = self._incarnations.get(machine.name, 0) + 1
         gpus = [{"name": machine.model.name, "vram_gb": machine.model.vram_gb}] * machine.gpus
         offered = msgpack.packb({"gpus": gpus})
         self._do(ops.RegisterNode(machine.name, number, ("worker",), None, offered, (), "1"))
         self._do(ops.NodeStatus(machine.name, number, True))
 
-    def go(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_told: bool) -> None:
-        self._turn(at_s)
-        for grant in held if is_told else ():
+    def leave(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_graceful: bool) -> None:
+        self._advance_clock(at_s)
+        for grant in held if is_graceful else ():
             self._do(ops.Release(grant.item, grant.token))
         self._do(ops.NodeStatus(machine.name, self._incarnations[machine.name], False))
 
     def add(self, jobs: Sequence[Job], at_s: float) -> None:
-        self._turn(at_s)
+        self._advance_clock(at_s)
         self._kinds.update((job.name, job) for job in jobs)
         for at in range(0, len(jobs), BATCH_ITEMS):
             batch = jobs[at : at + BATCH_ITEMS]
             self._do(ops.AddBatch(tuple(_item(job) for job in batch), by=batch[0].submitter))
 
     def claim(self, machine: Machine, at_s: float) -> Grant | None:
-        self._turn(at_s)
+        self._advance_clock(at_s)
         waiting = self.bound.waiting(machine.model.vram_gb)
         answer = self._do(ops.Claim(machine.name, None, 1, LEASE_MS, None))
         if not answer["claimed"]:
@@ -103,26 +103,26 @@ class Ours:
         return Grant(name, token, "selfplay", "selfplay", config, games * self._game_s[config], games)
 
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None:
-        self._turn(at_s)
+        self._advance_clock(at_s)
         self._do(ops.Complete(grant.item, grant.token))
         self._kinds.pop(grant.item, None)
 
-    def tend(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
-        self._turn(at_s)
+    def tick(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
+        self._advance_clock(at_s)
         for machine, grants in held:
             leases = tuple(ops.LeaseRef(grant.item, grant.token) for grant in grants)
             if leases and not all(lease["ok"] for lease in self._do(ops.Renew(machine.name, leases))["leases"]):
                 raise AssertionError(f"{machine.name} lost a lease that it renewed in time")
-        if self._tended % WEIGHED_EVERY == 0:
+        if self._ticks % REWEIGHT_EVERY_TICKS == 0:
             _finish(self._populator.run())
-        self._tended += 1
+        self._ticks += 1
 
     # The consensus interface that the populator uses
 
     async def propose(self, command: Command, *, deadline_s: float) -> Outcome:
         return self._apply(command)
 
-    def _turn(self, at_s: float) -> None:
+    def _advance_clock(self, at_s: float) -> None:
         self._clock.advance_ms(max(0.0, at_s * 1000 - self._clock.monotonic_s() * 1000))
 
     def _do(self, op: Any) -> dict[str, Any]:
@@ -135,7 +135,7 @@ class Ours:
         return self.machine.apply(self.machine.index + 1, entry).outcomes[0]
 
 
-class _Rated:
+class _FakeRatings:
     """Stands in for the Elo results. Each config has two models, which differ by the config's daily Elo gain."""
 
     def __init__(self, configs: Sequence[Config], clock: ManualClock) -> None:
@@ -144,7 +144,7 @@ class _Rated:
 
     async def leaderboard(self, config: str) -> list[Rating]:
         known = self._configs[config]
-        first, best = known.elo, known.elo + known.elo_a_day
+        first, best = known.elo, known.elo + known.elo_per_day
         return [Rating(config, name, elo, 10.0, 100, 0, 0, 0, False) for name, elo in (("a", first), ("b", best))]
 
     async def first_seen(self, config: str) -> dict[str, int]:

@@ -17,7 +17,7 @@ ITEM_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Model:
+class GpuModel:
     """A GPU model. ``speed`` is relative to the slowest."""
 
     name: str
@@ -26,12 +26,12 @@ class Model:
 
 
 @dataclass(frozen=True, slots=True)
-class Stay:
+class Uptime:
     """An interval in which a machine is available."""
 
     begin_s: float
     end_s: float
-    is_told: bool
+    is_graceful: bool
     """True if the machine releases its items before it leaves; otherwise it goes silent."""
 
 
@@ -40,9 +40,9 @@ class Machine:
     """One node with GPUs of one model."""
 
     name: str
-    model: Model
+    model: GpuModel
     gpus: int
-    stays: tuple[Stay, ...]
+    uptimes: tuple[Uptime, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class Config:
     games: int
     """The number of games played before the week."""
     elo: float
-    elo_a_day: float
+    elo_per_day: float
 
     @property
     def selfplay_gb(self) -> int:
@@ -101,22 +101,22 @@ class Week:
 
 
 FLEET: Final = (
-    (Model("RTX 3090", 24, 1.0), 10, 2),
-    (Model("RTX 4090", 24, 1.9), 12, 2),
-    (Model("RTX 5090", 32, 2.6), 6, 2),
-    (Model("L40S", 48, 1.9), 6, 2),
-    (Model("A100", 80, 2.3), 8, 2),
-    (Model("H100", 80, 4.0), 4, 2),
-    (Model("GH200", 96, 4.2), 2, 1),
-    (Model("H200", 141, 4.6), 2, 2),
+    (GpuModel("RTX 3090", 24, 1.0), 10, 2),
+    (GpuModel("RTX 4090", 24, 1.9), 12, 2),
+    (GpuModel("RTX 5090", 32, 2.6), 6, 2),
+    (GpuModel("L40S", 48, 1.9), 6, 2),
+    (GpuModel("A100", 80, 2.3), 8, 2),
+    (GpuModel("H100", 80, 4.0), 4, 2),
+    (GpuModel("GH200", 96, 4.2), 2, 1),
+    (GpuModel("H200", 141, 4.6), 2, 2),
 )
 """The 50 machines, as (GPU model, number of machines, GPUs per machine)."""
 OWNED_SHARE: Final = 0.3
 """The share of machines that never leave."""
-STAY_S: Final = 36 * HOUR_S
-AWAY_S: Final = 4 * HOUR_S
+UPTIME_S: Final = 36 * HOUR_S
+DOWNTIME_S: Final = 4 * HOUR_S
 """The mean absence of the other machines."""
-TOLD_SHARE: Final = 0.5
+GRACEFUL_SHARE: Final = 0.5
 
 BOARDS: Final = (("hex8", False, 20.0), ("square8", False, 25.0), ("square19", True, 90.0), ("hexagonal", True, 110.0))
 """(name, whether it needs a large GPU, seconds per two-player game)."""
@@ -140,7 +140,7 @@ WORK_S: Final = ITEM_S * 2
 """An evaluation's run time on a GPU of speed 1, which is ten minutes on a typical GPU."""
 
 
-def draw(seed: int, *, length_s: float = 7 * DAY_S, share: float = 1.0) -> Week:
+def generate_week(seed: int, *, length_s: float = 7 * DAY_S, share: float = 1.0) -> Week:
     """Generate a seed's week. ``share`` scales the cluster and the work."""
     rng = random.Random(seed)
     configs = tuple(_configs(rng))
@@ -165,17 +165,17 @@ def _machines(rng: random.Random, length_s: float, share: float) -> Iterator[Mac
     for model, count, gpus in FLEET:
         for _ in range(max(1, round(count * share))):
             number += 1
-            stays = tuple(_stays(rng, length_s)) if rng.random() >= OWNED_SHARE else (Stay(0.0, length_s, True),)
-            yield Machine(f"w{number:02}", model, gpus, stays)
+            uptimes = tuple(_uptimes(rng, length_s)) if rng.random() >= OWNED_SHARE else (Uptime(0.0, length_s, True),)
+            yield Machine(f"w{number:02}", model, gpus, uptimes)
 
 
-def _stays(rng: random.Random, length_s: float) -> Iterator[Stay]:
+def _uptimes(rng: random.Random, length_s: float) -> Iterator[Uptime]:
     # Some are away when the week begins.
-    at_s = max(0.0, rng.uniform(-4 * AWAY_S, AWAY_S))
+    at_s = max(0.0, rng.uniform(-4 * DOWNTIME_S, DOWNTIME_S))
     while at_s < length_s:
-        end_s = at_s + rng.expovariate(1 / STAY_S)
-        yield Stay(at_s, min(end_s, length_s), rng.random() < TOLD_SHARE)
-        at_s = end_s + rng.expovariate(1 / AWAY_S)
+        end_s = at_s + rng.expovariate(1 / UPTIME_S)
+        yield Uptime(at_s, min(end_s, length_s), rng.random() < GRACEFUL_SHARE)
+        at_s = end_s + rng.expovariate(1 / DOWNTIME_S)
 
 
 def _batches(rng: random.Random, configs: tuple[Config, ...], length_s: float, share: float) -> Iterator[Batch]:
@@ -185,12 +185,12 @@ def _batches(rng: random.Random, configs: tuple[Config, ...], length_s: float, s
     for name in PEOPLE:
         yield from _requests(rng, name, configs, length_s, share)
     flood = [
-        _evaluation(rng, f"flood-{n}", "flood", rng.choice(configs), FLOODER) for n in range(_of(FLOOD_JOBS, share))
+        _evaluation(rng, f"flood-{n}", "flood", rng.choice(configs), FLOODER) for n in range(_scaled(FLOOD_JOBS, share))
     ]
     yield Batch(FLOOD_AT * length_s, tuple(flood))
 
 
-def _of(count: int, share: float) -> int:
+def _scaled(count: int, share: float) -> int:
     return max(1, round(count * share))
 
 
@@ -214,7 +214,7 @@ def _tournaments(rng: random.Random, config: Config, length_s: float, share: flo
     while at_s < length_s:
         jobs = [
             _evaluation(rng, f"tournament-{config.name}-{day}-{n}", "tournament", config)
-            for n in range(_of(TOURNAMENT_JOBS, share))
+            for n in range(_scaled(TOURNAMENT_JOBS, share))
         ]
         yield Batch(at_s, tuple(jobs))
         at_s, day = at_s + DAY_S, day + 1
@@ -230,7 +230,8 @@ def _requests(
             at_s, number = day * DAY_S + rng.uniform(9, 17) * HOUR_S, number + 1
             config = rng.choice(configs)
             jobs = [
-                _evaluation(rng, f"{name}-{number}-{n}", "people", config, name) for n in range(_of(PEOPLE_JOBS, share))
+                _evaluation(rng, f"{name}-{number}-{n}", "people", config, name)
+                for n in range(_scaled(PEOPLE_JOBS, share))
             ]
             if at_s < length_s:
                 yield Batch(at_s, tuple(jobs))

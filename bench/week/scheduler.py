@@ -29,12 +29,12 @@ class Scheduler(Protocol):
 
     name: str
 
-    def come(self, machine: Machine, at_s: float) -> None:
+    def join(self, machine: Machine, at_s: float) -> None:
         """Register a machine that has joined without any items."""
         ...
 
-    def go(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_told: bool) -> None:
-        """Remove a machine. ``is_told`` means that it released its items first."""
+    def leave(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_graceful: bool) -> None:
+        """Remove a machine. ``is_graceful`` means that it released its items first."""
         ...
 
     def add(self, jobs: Sequence[Job], at_s: float) -> None: ...
@@ -45,6 +45,6 @@ class Scheduler(Protocol):
 
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None: ...
 
-    def tend(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
-        """Renew leases and recompute weights. Called every ``world.TEND_S``."""
+    def tick(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
+        """Renew leases and recompute weights. Called every ``world.TICK_S``."""
         ...

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from bench.week.plan import HOUR_S, Job, Machine, Stay, Week
+from bench.week.plan import HOUR_S, Job, Machine, Uptime, Week
 from bench.week.scheduler import Grant, Scheduler
 
-TEND_S: Final = 300.0
+TICK_S: Final = 300.0
 """The interval at which leases are renewed, idle machines claim again, and the oldest wait is sampled."""
 SELFPLAY: Final = "selfplay"
 
@@ -22,7 +22,7 @@ def _floats() -> dict[int, float]:
 
 
 @dataclass(slots=True)
-class Course:
+class WeekResult:
     """The measurements of one week under one scheduler."""
 
     scheduler: str
@@ -56,7 +56,7 @@ class Course:
 
 
 @dataclass(slots=True, eq=False)
-class _Place:
+class _ActiveMachine:
     """A machine that is currently available."""
 
     machine: Machine
@@ -65,141 +65,143 @@ class _Place:
     """The start time of each running item."""
 
 
-class World:
+class Simulation:
     """The discrete-event simulation of one week under one scheduler."""
 
-    def __init__(self, week: Week, scheduler: Scheduler, told: Callable[[float], None] = lambda at_s: None) -> None:
-        """``told`` is called periodically with the simulated time."""
+    def __init__(
+        self, week: Week, scheduler: Scheduler, on_progress: Callable[[float], None] = lambda at_s: None
+    ) -> None:
+        """``on_progress`` is called periodically with the simulated time."""
         self._week = week
         self._scheduler = scheduler
-        self._told = told
+        self._on_progress = on_progress
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._now_s = 0.0
-        self._places: dict[str, _Place] = {}
+        self._active: dict[str, _ActiveMachine] = {}
         self._idle: dict[str, None] = {}
         """Machines whose last claim was empty."""
         self._waiting: dict[str, dict[str, float]] = defaultdict(dict)
         """By kind, the submission time of each item that has not started."""
         self._played_s = {config.name: 0.0 for config in week.configs}
         """The time of each config's last self-play grant."""
-        self.course = Course(scheduler.name, week.length_s)
+        self.result = WeekResult(scheduler.name, week.length_s)
 
-    def run(self) -> Course:
+    def run(self) -> WeekResult:
         """Simulate the whole week."""
         for machine in self._week.machines:
-            for stay in machine.stays:
-                self._at(stay.begin_s, partial(self._come, machine, stay))
+            for uptime in machine.uptimes:
+                self._at(uptime.begin_s, partial(self._join, machine, uptime))
         for batch in self._week.batches:
             self._at(batch.at_s, partial(self._add, batch.jobs))
-        self._at(0.0, self._tend)
+        self._at(0.0, self._tick)
         while self._events and self._events[0][0] < self._week.length_s:
             self._now_s, _, act = heapq.heappop(self._events)
             act()
         self._now_s = self._week.length_s
         self._end()
-        return self.course
+        return self.result
 
     def _at(self, at_s: float, act: Callable[[], None]) -> None:
         self._count += 1
         heapq.heappush(self._events, (at_s, self._count, act))
 
-    def _come(self, machine: Machine, stay: Stay) -> None:
-        place = self._places[machine.name] = _Place(machine, self._now_s)
-        self._scheduler.come(machine, self._now_s)
-        self._at(stay.end_s, partial(self._go, place, stay))
-        self._ask(place)
+    def _join(self, machine: Machine, uptime: Uptime) -> None:
+        active = self._active[machine.name] = _ActiveMachine(machine, self._now_s)
+        self._scheduler.join(machine, self._now_s)
+        self._at(uptime.end_s, partial(self._depart, active, uptime))
+        self._claim(active)
 
-    def _go(self, place: _Place, stay: Stay) -> None:
-        held = tuple(place.running)
+    def _depart(self, active: _ActiveMachine, uptime: Uptime) -> None:
+        held = tuple(active.running)
         for grant in held:
-            self.course.lost_s += self._ran(place, grant)
-        self._leave(place)
-        self._scheduler.go(place.machine, held, self._now_s, is_told=stay.is_told)
-        self._ask_again()
+            self.result.lost_s += self._record_run(active, grant)
+        self._leave(active)
+        self._scheduler.leave(active.machine, held, self._now_s, is_graceful=uptime.is_graceful)
+        self._retry_idle_machines()
 
-    def _leave(self, place: _Place) -> None:
-        del self._places[place.machine.name]
-        self._idle.pop(place.machine.name, None)
-        gpus = place.machine.gpus
-        self.course.up_s += gpus * (self._now_s - place.begun_s)
-        _spread(self.course.up_by_hour_s, place.begun_s, self._now_s, gpus)
+    def _leave(self, active: _ActiveMachine) -> None:
+        del self._active[active.machine.name]
+        self._idle.pop(active.machine.name, None)
+        gpus = active.machine.gpus
+        self.result.up_s += gpus * (self._now_s - active.begun_s)
+        _add_to_buckets(self.result.up_by_hour_s, active.begun_s, self._now_s, gpus)
 
     def _add(self, jobs: Sequence[Job]) -> None:
         for job in jobs:
             self._waiting[job.kind][job.name] = self._now_s
         self._scheduler.add(jobs, self._now_s)
-        self._ask_again()
+        self._retry_idle_machines()
 
-    def _ask_again(self) -> None:
+    def _retry_idle_machines(self) -> None:
         for name in list(self._idle):
-            self._ask(self._places[name])
+            self._claim(self._active[name])
 
-    def _ask(self, place: _Place) -> None:
+    def _claim(self, active: _ActiveMachine) -> None:
         """Have a machine claim until all its GPUs are busy."""
-        while len(place.running) < place.machine.gpus:
-            grant = self._scheduler.claim(place.machine, self._now_s)
+        while len(active.running) < active.machine.gpus:
+            grant = self._scheduler.claim(active.machine, self._now_s)
             if grant is None:
-                self._idle[place.machine.name] = None
+                self._idle[active.machine.name] = None
                 return
-            self._begin(place, grant)
-        self._idle.pop(place.machine.name, None)
+            self._begin(active, grant)
+        self._idle.pop(active.machine.name, None)
 
-    def _begin(self, place: _Place, grant: Grant) -> None:
-        course = self.course
-        course.leases += 1
-        place.running[grant] = self._now_s
+    def _begin(self, active: _ActiveMachine, grant: Grant) -> None:
+        result = self.result
+        result.leases += 1
+        active.running[grant] = self._now_s
         if grant.kind == SELFPLAY:
-            course.waits_s[SELFPLAY].append(self._now_s - self._played_s[grant.config])
+            result.waits_s[SELFPLAY].append(self._now_s - self._played_s[grant.config])
             self._played_s[grant.config] = self._now_s
         else:
             since_s = self._waiting[grant.kind].pop(grant.item, None)
             if since_s is not None:
-                course.waits_s[grant.kind].append(self._now_s - since_s)
-        self._at(self._now_s + grant.work_s / place.machine.model.speed, partial(self._finish, place, grant))
+                result.waits_s[grant.kind].append(self._now_s - since_s)
+        self._at(self._now_s + grant.work_s / active.machine.model.speed, partial(self._finish, active, grant))
 
-    def _finish(self, place: _Place, grant: Grant) -> None:
-        if self._places.get(place.machine.name) is not place:
+    def _finish(self, active: _ActiveMachine, grant: Grant) -> None:
+        if self._active.get(active.machine.name) is not active:
             return  # The machine has left.
-        self._ran(place, grant)
-        self.course.done += 1
-        self._scheduler.done(place.machine, grant, self._now_s)
-        self._ask(place)
+        self._record_run(active, grant)
+        self.result.done += 1
+        self._scheduler.done(active.machine, grant, self._now_s)
+        self._claim(active)
 
-    def _ran(self, place: _Place, grant: Grant) -> float:
+    def _record_run(self, active: _ActiveMachine, grant: Grant) -> float:
         """Account for an item that has stopped running, and return its run time."""
-        begun_s = place.running.pop(grant)
+        begun_s = active.running.pop(grant)
         took_s = self._now_s - begun_s
-        self.course.busy_s += took_s
-        _spread(self.course.busy_by_hour_s[grant.work_type], begun_s, self._now_s, 1)
+        self.result.busy_s += took_s
+        _add_to_buckets(self.result.busy_by_hour_s[grant.work_type], begun_s, self._now_s, 1)
         if grant.kind == SELFPLAY:
-            self.course.selfplay_s[grant.config] += took_s
+            self.result.selfplay_s[grant.config] += took_s
         return took_s
 
-    def _tend(self) -> None:
-        self._told(self._now_s)
-        held = [(place.machine, tuple(place.running)) for place in self._places.values()]
-        self._scheduler.tend(held, self._now_s)
-        self._ask_again()
+    def _tick(self) -> None:
+        self._on_progress(self._now_s)
+        held = [(active.machine, tuple(active.running)) for active in self._active.values()]
+        self._scheduler.tick(held, self._now_s)
+        self._retry_idle_machines()
         for kind, waiting in self._waiting.items():
             since_s = next(iter(waiting.values()), self._now_s)
-            self.course.oldest_s[kind].append((self._now_s, self._now_s - since_s))
-        self.course.oldest_s[SELFPLAY].append((self._now_s, self._now_s - min(self._played_s.values())))
-        self._at(self._now_s + TEND_S, self._tend)
+            self.result.oldest_s[kind].append((self._now_s, self._now_s - since_s))
+        self.result.oldest_s[SELFPLAY].append((self._now_s, self._now_s - min(self._played_s.values())))
+        self._at(self._now_s + TICK_S, self._tick)
 
     def _end(self) -> None:
-        for place in list(self._places.values()):
-            for grant in tuple(place.running):
-                self._ran(place, grant)
-            self._leave(place)
+        for active in list(self._active.values()):
+            for grant in tuple(active.running):
+                self._record_run(active, grant)
+            self._leave(active)
         for kind, waiting in self._waiting.items():
-            self.course.left[kind] = len(waiting)
-            self.course.waits_s[kind] += [self._now_s - since_s for since_s in waiting.values()]
-        self.course.waits_s[SELFPLAY] += [self._now_s - at_s for at_s in self._played_s.values()]
-        self._told(self._now_s)
+            self.result.left[kind] = len(waiting)
+            self.result.waits_s[kind] += [self._now_s - since_s for since_s in waiting.values()]
+        self.result.waits_s[SELFPLAY] += [self._now_s - at_s for at_s in self._played_s.values()]
+        self._on_progress(self._now_s)
 
 
-def _spread(hours: dict[int, float], begin_s: float, end_s: float, weight: float) -> None:
+def _add_to_buckets(hours: dict[int, float], begin_s: float, end_s: float, weight: float) -> None:
     """Add the interval from ``begin_s`` to ``end_s``, times ``weight``, to the hourly buckets that it overlaps."""
     for hour in range(int(begin_s // HOUR_S), int(end_s // HOUR_S) + 1):
         within_s = min(end_s, (hour + 1) * HOUR_S) - max(begin_s, hour * HOUR_S)

@@ -1,4 +1,4 @@
-"""Tracks which writes of a ``Walk`` were durable, and checks its directory after a crash."""
+"""Tracks which writes of a ``WalWorkload`` were durable, and checks its directory after a crash."""
 
 from __future__ import annotations
 
@@ -14,134 +14,138 @@ from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 
 Terms = dict[int, int]
 """The term of each log entry, by index."""
-KeptVote = tuple[int, str | None]
+StoredVote = tuple[int, str | None]
 """(term, voted for)"""
 
 
-class Lost(Exception):
+class DataLoss(Exception):
     """Durable data is missing, or the directory holds data that was never written."""
 
 
 @dataclass(slots=True)
-class Account:
-    """A model of a WAL directory, built from the operations that a ``Walk`` reports.
+class WalModel:
+    """A model of a WAL directory, built from the operations that a ``WalWorkload`` reports.
 
     When an fsync returns, all writes before its start are durable. Any prefix of the later writes may be present, and a
-    vote may be ahead of earlier entries. ``judge`` compares the model with the real directory.
+    vote may be ahead of earlier entries. ``check`` compares the model with the real directory.
     """
 
     terms: Terms = field(default_factory=dict)
     """The log as of ``steps[0]``."""
-    vote: KeptVote = (0, None)
+    vote: StoredVote = (0, None)
     """The vote as of ``steps[0]``."""
     steps: list[list[Any]] = field(default_factory=list)
     """The later operations: appends, truncations, snapshots and votes."""
-    covered: int = 0
+    durable_steps: int = 0
     """The number of steps that are durable."""
     snapshot: tuple[int, int] = (0, 0)
     """(index, term) of the newest durable snapshot."""
-    asked_snapshot: tuple[int, int] = (0, 0)
+    pending_snapshot: tuple[int, int] = (0, 0)
     acknowledged: int = 0
     """The number of entries and votes known to be durable, over all restarts."""
-    asked: list[Any] | None = None
+    in_progress: list[Any] | None = None
     _sync_from: int = 0
 
     def read(self, lines: bytes) -> None:
         """Apply the operations that one WAL process reported. An incomplete last line is ignored."""
         for line in lines.split(b"\n")[:-1]:
-            self._take(json.loads(line))
+            self._apply_event(json.loads(line))
 
-    def _take(self, words: list[Any]) -> None:
-        match words:
-            case ["ask", *asked]:
-                self.asked = asked
-                if asked[0] in ("snapshot", "install"):
-                    self.asked_snapshot = (asked[1], asked[2])
+    def _apply_event(self, event: list[Any]) -> None:
+        match event:
+            case ["ask", *in_progress]:
+                self.in_progress = in_progress
+                if in_progress[0] in ("snapshot", "install"):
+                    self.pending_snapshot = (in_progress[1], in_progress[2])
             case ["did"]:
-                assert self.asked is not None
-                self.steps.append(self.asked)
-                if self.asked[0] in ("snapshot", "install"):
-                    self.snapshot = self.asked_snapshot
-                self.asked = None
+                assert self.in_progress is not None
+                self.steps.append(self.in_progress)
+                if self.in_progress[0] in ("snapshot", "install"):
+                    self.snapshot = self.pending_snapshot
+                self.in_progress = None
             case ["sync"]:
                 self._sync_from = len(self.steps)
             case ["synced"]:
-                kept = self.steps[self.covered : self._sync_from]
-                self.acknowledged += sum(step[0] in ("add", "vote") for step in kept)
-                self.covered = max(self.covered, self._sync_from)
+                durable = self.steps[self.durable_steps : self._sync_from]
+                self.acknowledged += sum(step[0] in ("add", "vote") for step in durable)
+                self.durable_steps = max(self.durable_steps, self._sync_from)
             case _:
-                raise AssertionError(f"unknown line in the WAL process's output: {words}")
+                raise AssertionError(f"unknown line in the WAL process's output: {event}")
 
     @classmethod
-    def of(cls, directory: Path) -> Account:
+    def of(cls, directory: Path) -> WalModel:
         """Return a model that starts from the directory's current content."""
-        account = cls()
-        journal, snapshot = open_log(directory)
-        account._go_on_from(journal, snapshot)
-        journal.close()
-        return account
+        model = cls()
+        wal, snapshot = open_log(directory)
+        model._reset_from(wal, snapshot)
+        wal.close()
+        return model
 
-    def judge(self, directory: Path, *, disk: Disk = LOCAL_DISK) -> None:
-        """Check the directory, and continue from its content. Raises Lost, or the errors of opening the log."""
-        journal, snapshot = open_log(directory, disk)
+    def check(self, directory: Path, *, disk: Disk = LOCAL_DISK) -> None:
+        """Check the directory, and continue from its content. Raises DataLoss, or the errors of opening the log."""
+        wal, snapshot = open_log(directory, disk)
         try:
-            self._judge_vote(journal)
-            self._judge_snapshot(snapshot)
-            self._judge_log(journal, snapshot)
-            self._go_on_from(journal, snapshot)
+            self._check_vote(wal)
+            self._check_snapshot(snapshot)
+            self._check_log(wal, snapshot)
+            self._reset_from(wal, snapshot)
         finally:
-            journal.close()
+            wal.close()
 
-    def _judge_vote(self, journal: WriteAheadLog) -> None:
-        found = (journal.getCurrentTerm(), journal.getVotedForNodeId())
+    def _check_vote(self, wal: WriteAheadLog) -> None:
+        found = (wal.getCurrentTerm(), wal.getVotedForNodeId())
         votes = [self.vote]
         for number, step in enumerate(self._all_steps()):
             if step[0] == "vote":
-                votes = [*(votes if number >= self.covered else []), (step[1], step[2])]
+                votes = [*(votes if number >= self.durable_steps else []), (step[1], step[2])]
         if found not in votes:
-            raise Lost(f"the vote on disk is {found}; expected the durable {votes[0]} or one of the later {votes[1:]}")
+            raise DataLoss(
+                f"the vote on disk is {found}; expected the durable {votes[0]} or one of the later {votes[1:]}"
+            )
 
-    def _judge_snapshot(self, snapshot: Snapshot | None) -> None:
+    def _check_snapshot(self, snapshot: Snapshot | None) -> None:
         found = (snapshot.index, snapshot.term) if snapshot is not None else (0, 0)
-        if found not in (self.snapshot, self.asked_snapshot):
-            raise Lost(f"the snapshot on disk is {found}; expected {self.snapshot} (durable) or {self.asked_snapshot}")
+        if found not in (self.snapshot, self.pending_snapshot):
+            raise DataLoss(
+                f"the snapshot on disk is {found}; expected {self.snapshot} (durable) or {self.pending_snapshot}"
+            )
         if snapshot is not None and list(snapshot.chunks()) != state_chunks(*found):
-            raise Lost(f"the snapshot at {found} differs from what was written")
+            raise DataLoss(f"the snapshot at {found} differs from what was written")
 
-    def _judge_log(self, journal: WriteAheadLog, snapshot: Snapshot | None) -> None:
+    def _check_log(self, wal: WriteAheadLog, snapshot: Snapshot | None) -> None:
         index = snapshot.index if snapshot is not None else 0
-        if journal.first_index > max(1, index - 1):
-            raise Lost(f"entries are missing between the snapshot at {index} and the log at {journal.first_index}")
-        for command, at, term in journal[:]:
+        if wal.first_index > max(1, index - 1):
+            raise DataLoss(f"entries are missing between the snapshot at {index} and the log at {wal.first_index}")
+        for command, at, term in wal[:]:
             is_stand_in = at == index - 1 and command == PLACEHOLDER
             if command != payload(at, term) and not is_stand_in:
-                raise Lost(f"entry {at} of term {term} differs from what was written")
-        found = {at: term for _command, at, term in journal[:]}
+                raise DataLoss(f"entry {at} of term {term} differs from what was written")
+        found = {at: term for _command, at, term in wal[:]}
         possible = self.possible()
         if not any(agrees(found, terms, index) for terms in possible):
-            raise Lost(
+            raise DataLoss(
                 f"the log {_summary(found)} matches no state that was written: durable {_summary(possible[0])}, "
-                f"written {_summary(possible[-1])}, snapshot {index}, in progress {self.asked}"
+                f"written {_summary(possible[-1])}, snapshot {index}, in progress {self.in_progress}"
             )
 
     def possible(self) -> list[Terms]:
         """Return every log that a crash may leave: one for each operation since the last durable one."""
         terms = dict(self.terms)
-        found = [dict(terms)] if self.covered == 0 else []
+        found = [dict(terms)] if self.durable_steps == 0 else []
         for number, step in enumerate(self._all_steps(), 1):
             _apply(terms, step)
-            if number >= self.covered:
+            if number >= self.durable_steps:
                 found.append(dict(terms))
         return found
 
     def _all_steps(self) -> list[list[Any]]:
-        return self.steps if self.asked is None else [*self.steps, self.asked]
+        return self.steps if self.in_progress is None else [*self.steps, self.in_progress]
 
-    def _go_on_from(self, journal: WriteAheadLog, snapshot: Snapshot | None) -> None:
-        self.terms = {index: term for _command, index, term in journal[:]}
-        self.steps, self.covered, self.asked, self._sync_from = [], 0, None, 0
-        self.vote = (journal.getCurrentTerm(), journal.getVotedForNodeId())
-        self.snapshot = self.asked_snapshot = (snapshot.index, snapshot.term) if snapshot is not None else (0, 0)
+    def _reset_from(self, wal: WriteAheadLog, snapshot: Snapshot | None) -> None:
+        self.terms = {index: term for _command, index, term in wal[:]}
+        self.steps, self.durable_steps, self.in_progress, self._sync_from = [], 0, None, 0
+        self.vote = (wal.getCurrentTerm(), wal.getVotedForNodeId())
+        self.snapshot = self.pending_snapshot = (snapshot.index, snapshot.term) if snapshot is not None else (0, 0)
 
 
 def agrees(found: Terms, terms: Terms, snapshot: int) -> bool:

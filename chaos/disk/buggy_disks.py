@@ -38,17 +38,17 @@ class BufferedDisk(LocalDisk):
         return _BufferedFile(descriptor(path, create))
 
 
-class _DeafFile(LocalFile):
+class _SyncErrorIgnoringFile(LocalFile):
     def sync(self) -> None:
         with contextlib.suppress(OSError):
             super().sync()
 
 
-class DeafDisk(LocalDisk):
+class SyncErrorIgnoringDisk(LocalDisk):
     """Ignores a failed fsync. An injected fsync error exposes the bug."""
 
     def open(self, path: Path, *, create: bool = False) -> LocalFile:
-        return _DeafFile(descriptor(path, create))
+        return _SyncErrorIgnoringFile(descriptor(path, create))
 
 
 def descriptor(path: Path, create: bool) -> int:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from chaos.disk.load import Ledger, Load
-from chaos.disk.record import Figures
+from chaos.disk.record import Results
 from chaos.disk.votes import Votes
 from chaos.live.processes import ForkServer, Nodes, NotReady
 from chaos.live.volume import Volume
@@ -26,21 +26,21 @@ from ringraft.consensus.storage.segment import Unreadable
 
 SETTINGS = {"raft.snapshot_entries": "60", "raft.segment_bytes": "65536"}
 """Small values, so that most faults hit during a snapshot, a compaction or a segment rollover."""
-STRIKES_PER_CLUSTER = 25
+FAULTS_PER_CLUSTER = 25
 """After this many faults, a new cluster starts with empty disks."""
 LOAD_S_MAX = 1.0
 SETTLE_S = 30.0
 POLL_S = 0.02
 VIEW = ("node_id", "role", "leader_id", "term", "commit_index", "applied_index", "last_index")
-STANDING = ("leader_id", "applied_index", "commit_index", "last_index")
+AGREEMENT_FIELDS = ("leader_id", "applied_index", "commit_index", "last_index")
 PAGE_ITEMS = 1000
-Show = Callable[[Figures], None]
+Show = Callable[[Results], None]
 
 
 class ClusterFault(Protocol):
     """A fault that is injected into a cluster."""
 
-    async def strike(self, cluster: Cluster) -> None:
+    async def inject(self, cluster: Cluster) -> None:
         """Inject the fault under load, then restart the affected voters."""
         ...
 
@@ -48,9 +48,9 @@ class ClusterFault(Protocol):
 class Cluster:
     """One cluster from its first start to its last check."""
 
-    def __init__(self, folder: Path, fork_server: ForkServer, count: int, rng: random.Random, figures: Figures) -> None:
+    def __init__(self, folder: Path, fork_server: ForkServer, count: int, rng: random.Random, results: Results) -> None:
         self.rng = rng
-        self.figures = figures
+        self.results = results
         self.voters = Nodes.plan(folder, count, fork_server, SETTINGS)
         self.volumes = {name: Volume(folder, name) for name in self.voters.nodes}
         self.votes = Votes()
@@ -60,8 +60,8 @@ class Cluster:
     def names(self) -> list[str]:
         return list(self.voters.nodes)
 
-    async def run(self, disaster: ClusterFault, strikes: int, show: Show) -> None:
-        """Inject ``strikes`` faults, stopping at the first violation."""
+    async def run(self, nemesis: ClusterFault, faults: int, show: Show) -> None:
+        """Inject ``faults`` faults, stopping at the first violation."""
         for volume in self.volumes.values():
             volume.make()
         try:
@@ -69,31 +69,31 @@ class Cluster:
             async with Client(self.voters.urls, rng=self.rng) as client:
                 load = Load(client, self.ledger, self.rng)
                 try:
-                    await self._run(client, load, disaster, strikes, show)
+                    await self._run(client, load, nemesis, faults, show)
                 finally:
                     await load.stop()
-        except (NotReady, TimeoutError, ClientError, Unreadable) as fault:
-            self.report([f"{type(fault).__name__}: {fault}"])
+        except (NotReady, TimeoutError, ClientError, Unreadable) as error:
+            self.report([f"{type(error).__name__}: {error}"])
         finally:
             await self.voters.kill()
             for volume in self.volumes.values():
                 volume.unmount()
-            self.figures.acknowledged += self.ledger.acknowledged
+            self.results.acknowledged += self.ledger.acknowledged
 
-    def report(self, faults: list[str]) -> None:
+    def report(self, violations: list[str]) -> None:
         """Record these violations, if there are any."""
-        self.figures.violations += [f"fault {self.figures.strikes}: {fault}" for fault in faults]
+        self.results.violations += [f"fault {self.results.faults}: {violation}" for violation in violations]
 
-    async def _run(self, client: Client, load: Load, disaster: ClusterFault, strikes: int, show: Show) -> None:
+    async def _run(self, client: Client, load: Load, nemesis: ClusterFault, faults: int, show: Show) -> None:
         await self.voters.ready()
         load.go()
-        for _ in range(strikes):
+        for _ in range(faults):
             await asyncio.sleep(self.rng.uniform(0, LOAD_S_MAX))
-            await disaster.strike(self)
+            await nemesis.inject(self)
             await self.voters.ready()
             await self._check(client, load)
-            show(self.figures)
-            if self.figures.violations:
+            show(self.results)
+            if self.results.violations:
                 return
             load.go()
 
@@ -108,15 +108,15 @@ class Cluster:
             ) from None
         statuses = await self._settled(client)
         for status in statuses:
-            self.report(self.votes.hear(status["node_id"], status["term"]))
+            self.report(self.votes.check_reported_term(status["node_id"], status["term"]))
         digests = await self._digests(client)
         if len({digest["sha256"] for digest in digests}) != 1:
             self.report([f"digests differ: {digests}"])
         url = self.rng.choice(self.voters.urls)
         held = await self._held(client, url)
-        faults = self.ledger.faults(held)
-        self.figures.lost += sum("is lost" in fault or "not_found" in fault for fault in faults)
-        self.report(faults)
+        violations = self.ledger.violations(held)
+        self.results.lost += sum("is lost" in violation or "not_found" in violation for violation in violations)
+        self.report(violations)
         completed = sum(item["state"] == "COMPLETED" for item in held)
         counted = (await client.get("/work/status", address=url))["by_status"].get("COMPLETED", 0)
         if counted != completed:
@@ -128,7 +128,7 @@ class Cluster:
             async with asyncio.timeout(SETTLE_S):
                 while True:
                     statuses = await self._views(client)
-                    standing = {tuple(status[key] for key in STANDING) for status in statuses}
+                    standing = {tuple(status[key] for key in AGREEMENT_FIELDS) for status in statuses}
                     if len(statuses) == len(self.names) and len(standing) == 1:
                         leader, applied, commit, last = standing.pop()
                         if leader is not None and applied == commit == last:
@@ -167,23 +167,23 @@ class Cluster:
                 return found
 
 
-async def strike_clusters(
+async def run_clusters(
     folder: Path,
-    disaster: ClusterFault,
+    nemesis: ClusterFault,
     *,
     nodes: int,
-    strikes: int,
+    faults: int,
     seed: int,
     show: Show,
     mutant: str | None = None,
-) -> Figures:
-    """Inject at least ``strikes`` faults, over as many clusters as needed. Stops at the first violation."""
-    figures = Figures()
+) -> Results:
+    """Inject at least ``faults`` faults, over as many clusters as needed. Stops at the first violation."""
+    results = Results()
     rng = random.Random(seed)
     async with ForkServer(mutant) as fork_server:
-        while figures.strikes < strikes and not figures.violations:
-            place = folder / f"cluster-{figures.strikes}"
+        while results.faults < faults and not results.violations:
+            place = folder / f"cluster-{results.faults}"
             place.mkdir()
-            cluster = Cluster(place, fork_server, nodes, rng, figures)
-            await cluster.run(disaster, min(STRIKES_PER_CLUSTER, strikes - figures.strikes), show)
-    return figures
+            cluster = Cluster(place, fork_server, nodes, rng, results)
+            await cluster.run(nemesis, min(FAULTS_PER_CLUSTER, faults - results.faults), show)
+    return results

@@ -22,7 +22,7 @@ class PowerCut:
     def __init__(self, all_share: float) -> None:
         self._all_share = all_share
 
-    async def strike(self, cluster: Cluster) -> None:
+    async def inject(self, cluster: Cluster) -> None:
         """Cut the power and restart. Sometimes cut it again before the voters are ready."""
         await self._cut(cluster)
         while cluster.rng.random() < EARLY_SHARE:
@@ -35,8 +35,8 @@ class PowerCut:
         if len(names) > 1 and cluster.rng.random() >= self._all_share:
             names = cluster.rng.sample(names, cluster.rng.randint(1, len(names) - 1))
         is_all = len(names) == len(cluster.names)
-        cluster.figures.strikes += 1
-        cluster.figures.count("cuts_of_all" if is_all else "cuts_of_some")
+        cluster.results.faults += 1
+        cluster.results.count("cuts_of_all" if is_all else "cuts_of_some")
         for name in names:
             cluster.voters.nodes[name].kill()
         for name in names:
@@ -45,16 +45,16 @@ class PowerCut:
         for name in names:
             cluster.volumes[name].unmount()
             cluster.volumes[name].mount()
-            cluster.report(cluster.votes.found(name, kept_vote(cluster, name)))
+            cluster.report(cluster.votes.check_stored_vote(name, stored_vote(cluster, name)))
         for name, node in cluster.voters.nodes.items():
             cluster.report(cluster.votes.read_log(name, node.log))
         if is_all and len(names) > 1:
             # A single voter elects itself before its vote is durable, which nobody can observe until then.
-            cluster.report(cluster.votes.unelected(names))
+            cluster.report(cluster.votes.leaders_without_majority(names))
         await cluster.voters.start(names)
 
 
-def kept_vote(cluster: Cluster, name: str) -> Vote:
+def stored_vote(cluster: Cluster, name: str) -> Vote:
     """Read the vote on a voter's disk. Raises Unreadable."""
     path = cluster.voters.nodes[name].directory / "log" / VOTE_NAME
     return decode_vote(path.read_bytes()) if path.exists() else Vote(0, None)

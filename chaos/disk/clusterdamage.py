@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from chaos.disk.cluster import POLL_S, SETTLE_S, Cluster
-from chaos.disk.trials import copied, seen
+from chaos.disk.trials import copied, recover_state
 from chaos.live.datadir import wipe
 from chaos.live.processes import NodeProcess, NotReady
 from ringraft.client import Client, ClientError
@@ -29,11 +29,11 @@ from ringraft.consensus.storage.hard_state import MARK_NAME, VOTE_NAME
 from ringraft.consensus.storage.recovery import Recovered, recover
 from ringraft.consensus.storage.voter_status import VOTER_STATUS_NAME
 
-HOW = ("flip", "flip", "cut", "cut", "older copy", "gone")
+DAMAGE_KINDS = ("flip", "flip", "cut", "cut", "older copy", "gone")
 OLDER_S = (1.2, 2.5)
 """The range of a stale copy's age. The mark file is written every second, so it has advanced by then."""
-REFUSED = 2
-TURNS = 10
+EXIT_REFUSED = 2
+TRIES_MAX = 10
 """The number of files to try before falling back to a bit flip."""
 READMITTED_S = 30.0
 
@@ -44,9 +44,9 @@ class Target:
 
     path: Path
     kind: str
-    flips_below: int
-    cuts_below: int
-    may_go: bool = True
+    flip_limit: int
+    truncate_limit: int
+    may_delete: bool = True
     """True if the file's existence is known to be durable, so that its deletion must be detected."""
 
 
@@ -58,7 +58,7 @@ def targets(directory: Path) -> list[Target]:
         if (log / name).exists():
             found.append(_whole(log / name, kind))
     found += [_whole(path, "snapshot") for path in sorted(directory.glob("snapshot*/snapshot-*"))]
-    return [target for target in found if target.flips_below > 0]
+    return [target for target in found if target.flip_limit > 0]
 
 
 def _whole(path: Path, kind: str) -> Target:
@@ -81,17 +81,17 @@ def damage(target: Target, how: str, rng: random.Random, older: dict[Path, bytes
     """Corrupt the file and return a description, or "" if this kind of damage does not apply to it."""
     data = target.path.read_bytes()
     if how == "flip":
-        place = rng.randrange(target.flips_below)
+        place = rng.randrange(target.flip_limit)
         target.path.write_bytes(data[:place] + bytes([data[place] ^ 1 << rng.randrange(8)]) + data[place + 1 :])
         return f"flip at {place} of {len(data)}"
-    if how == "cut" and target.cuts_below:
-        place = rng.randrange(target.cuts_below)
+    if how == "cut" and target.truncate_limit:
+        place = rng.randrange(target.truncate_limit)
         target.path.write_bytes(data[:place])
         return f"cut at {place} of {len(data)}"
     if how == "older copy" and older.get(target.path, data) != data:
         target.path.write_bytes(older[target.path])
         return "older copy"
-    if how == "gone" and target.may_go:
+    if how == "gone" and target.may_delete:
         target.path.unlink()
         return "gone"
     return ""
@@ -103,64 +103,66 @@ class Damage:
     def __init__(self, tries: int) -> None:
         self._tries = tries
 
-    async def strike(self, cluster: Cluster) -> None:
+    async def inject(self, cluster: Cluster) -> None:
         """Kill a voter, corrupt its directory, restart it and check the result."""
         rng = cluster.rng
-        await self._others_go_on(cluster)  # First check that the intact cluster accepts writes.
+        await self._wait_for_write(cluster)  # First check that the intact cluster accepts writes.
         name = rng.choice(cluster.names)
         node = cluster.voters.nodes[name]
-        how = rng.choice(HOW)
+        how = rng.choice(DAMAGE_KINDS)
         older: dict[Path, bytes] = {}
         if how == "older copy":
             older = copies(node.directory)
             await asyncio.sleep(rng.uniform(*OLDER_S))
         await cluster.voters.kill([name])
-        await asyncio.to_thread(self._try, cluster, node, older)
-        target, done = strike_one(node.directory, node.directory, how, rng, older)
-        cluster.figures.strikes += 1
-        await self._others_go_on(cluster)
-        said = f"{target.path.name}: {done}"
+        await asyncio.to_thread(self._check_copies, cluster, node, older)
+        target, done = corrupt_one(node.directory, node.directory, how, rng, older)
+        cluster.results.faults += 1
+        await self._wait_for_write(cluster)
+        description = f"{target.path.name}: {done}"
         await node.start()
-        if await self._refuses(cluster, node, said):
-            cluster.figures.count(f"{target.kind} {done.split(' at ')[0]}: refused")
+        if await self._refuses(cluster, node, description):
+            cluster.results.count(f"{target.kind} {done.split(' at ')[0]}: refused")
             wipe(node.directory)
             await node.start()
             await node.ready()
         else:
-            cluster.figures.count(f"{target.kind} {done.split(' at ')[0]}: went on")
+            cluster.results.count(f"{target.kind} {done.split(' at ')[0]}: went on")
         async with Client([node.url], rng=rng) as client:
-            await self._readmitted(cluster, client, name, said)
+            await self._readmitted(cluster, client, name, description)
 
-    def _try(self, cluster: Cluster, node: NodeProcess, older: dict[Path, bytes]) -> None:
-        place = node.aside / "tried"
-        whole = seen(copied(node.directory, place))
-        if whole is None:
+    def _check_copies(self, cluster: Cluster, node: NodeProcess, older: dict[Path, bytes]) -> None:
+        place = node.output_dir / "tried"
+        intact = recover_state(copied(node.directory, place))
+        if intact is None:
             cluster.report([f"{node.node_id} would refuse to start from an undamaged copy of its data directory"])
             return
         for _ in range(self._tries):
             copied(node.directory, place)
-            target, done = strike_one(node.directory, place, cluster.rng.choice(HOW), cluster.rng, older)
-            found = seen(place)
-            cluster.figures.count(f"tried: {'read' if found is not None else 'refused'}")
-            if found is not None and (faults := whole.faults(found)):
-                cluster.report([f"{node.node_id} would start with wrong data ({target.path.name}: {done}): {faults}"])
+            target, done = corrupt_one(node.directory, place, cluster.rng.choice(DAMAGE_KINDS), cluster.rng, older)
+            found = recover_state(place)
+            cluster.results.count(f"tried: {'read' if found is not None else 'refused'}")
+            if found is not None and (violations := intact.violations(found)):
+                cluster.report(
+                    [f"{node.node_id} would start with wrong data ({target.path.name}: {done}): {violations}"]
+                )
 
-    async def _refuses(self, cluster: Cluster, node: NodeProcess, said: str) -> bool:
+    async def _refuses(self, cluster: Cluster, node: NodeProcess, description: str) -> bool:
         """Return whether the node refused to start. An unexpected exit code is a violation."""
         try:
             await node.ready()
-        except NotReady as fault:
+        except NotReady as error:
             if node.is_running:
                 raise
             code = await node.wait()
-            if code != REFUSED:
+            if code != EXIT_REFUSED:
                 cluster.report(
-                    [f"{node.node_id} exited with code {code}, not {REFUSED}, after damage ({said}): {fault}"]
+                    [f"{node.node_id} exited with unexpected code {code} after damage ({description}): {error}"]
                 )
             return True
         return False
 
-    async def _others_go_on(self, cluster: Cluster) -> None:
+    async def _wait_for_write(self, cluster: Cluster) -> None:
         before = cluster.ledger.acknowledged
         end_s = time.monotonic() + SETTLE_S
         while cluster.ledger.acknowledged == before:
@@ -168,7 +170,7 @@ class Damage:
                 raise NotReady(f"the running voters acknowledged no write within {SETTLE_S:g} s")
             await asyncio.sleep(POLL_S)
 
-    async def _readmitted(self, cluster: Cluster, client: Client, name: str, said: str) -> None:
+    async def _readmitted(self, cluster: Cluster, client: Client, name: str, description: str) -> None:
         """Wait until the node votes again, so that the next fault also affects only a minority."""
         url = cluster.voters.nodes[name].url
         try:
@@ -180,18 +182,20 @@ class Damage:
                             return
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
-            raise NotReady(f"{name} was not a voter again within {READMITTED_S:g} s of damage ({said})") from None
+            raise NotReady(
+                f"{name} was not a voter again within {READMITTED_S:g} s of damage ({description})"
+            ) from None
 
 
-def strike_one(
+def corrupt_one(
     directory: Path, place: Path, how: str, rng: random.Random, older: dict[Path, bytes]
 ) -> tuple[Target, str]:
     """Corrupt one file in ``place``, which is ``directory`` or a copy. Returns the file and a description."""
     for turn in itertools.count():
         target = rng.choice(targets(directory))
         there = replace(target, path=place / target.path.relative_to(directory))
-        elder = {there.path: older[target.path]} if target.path in older else {}
-        if done := damage(there, how if turn < TURNS else "flip", rng, elder):
+        stale = {there.path: older[target.path]} if target.path in older else {}
+        if done := damage(there, how if turn < TRIES_MAX else "flip", rng, stale):
             return there, done
     raise AssertionError("unreachable: a bit flip applies to every file")
 

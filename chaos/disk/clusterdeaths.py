@@ -16,8 +16,8 @@ from chaos.disk.cluster import POLL_S, SETTLE_S, Cluster
 from chaos.live import tracer
 from chaos.live.processes import NodeProcess
 
-KILLED = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate")
-REFUSED = ("pwrite64", "fdatasync", "fsync", "rename", "unlink")
+KILLABLE_CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate")
+FAILABLE_CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink")
 ERRORS = ("EIO", "ENOSPC")
 WHEN_MEAN = {
     "pwrite64": 20.0, "fdatasync": 8.0, "openat": 4.0, "fsync": 3.0, "rename": 2.0, "unlink": 2.0, "ftruncate": 0.5,
@@ -28,9 +28,9 @@ REACH_S = 1.0
 END_S = 10.0
 """The time that a voter has to exit after a WAL call has failed."""
 FULL_SHARE = 0.1
-STOPS = ("action=consensus_failed", "this node is stopping: free up space or repair the disk")
+DISK_FAILURE_MESSAGES = ("action=consensus_failed", "this node is stopping: free up space or repair the disk")
 """The messages that a voter logs when its disk fails: while running, and during start-up."""
-LOG_PLACES = ("/data/log", "/data/snapshot")
+LOG_DIRECTORIES = ("/data/log", "/data/snapshot")
 
 
 class Injection(NamedTuple):
@@ -45,7 +45,7 @@ class Injection(NamedTuple):
         return f"{self.call}:{self.fault}:when={self.when}"
 
     @property
-    def is_death(self) -> bool:
+    def is_kill(self) -> bool:
         return self.fault.startswith("signal")
 
 
@@ -55,10 +55,10 @@ class SystemCalls:
     def __init__(self) -> None:
         self._numbers = itertools.count()
 
-    async def strike(self, cluster: Cluster) -> None:
+    async def inject(self, cluster: Cluster) -> None:
         """Inject the fault or fill the disk, wait for the voter to exit, and restart it."""
         rng = cluster.rng
-        cluster.figures.strikes += 1
+        cluster.results.faults += 1
         names = cluster.names if rng.random() < 0.25 else [rng.choice(cluster.names)]
         if rng.random() < FULL_SHARE:
             # Only one voter: without a majority nothing would be written, so the fault would have no effect.
@@ -67,7 +67,7 @@ class SystemCalls:
         else:
             await self._trace(cluster, names)
         if len(names) * 2 < len(cluster.names):
-            await self._others_go_on(cluster)
+            await self._wait_for_write(cluster)
         await cluster.voters.kill(names)
         for name in names:
             cluster.volumes[name].free()
@@ -77,26 +77,26 @@ class SystemCalls:
     async def _fill(self, cluster: Cluster, name: str) -> None:
         """Fill a voter's disk and check that the voter stops."""
         node = cluster.voters.nodes[name]
-        said_before = len(node.log.read_text("utf-8", "replace"))
+        log_offset = len(node.log.read_text("utf-8", "replace"))
         cluster.volumes[name].fill()
-        await self._must_stop(cluster, node, "a full disk", [], said_before)
-        cluster.figures.count("disk full")
+        await self._must_stop(cluster, node, "a full disk", [], log_offset)
+        cluster.results.count("disk full")
 
     async def _trace(self, cluster: Cluster, names: list[str]) -> None:
         rng = cluster.rng
-        is_death = rng.random() < 0.6
-        call = rng.choice(KILLED if is_death else REFUSED)
-        fault = "signal=KILL" if is_death else f"error={rng.choice(ERRORS)}"
+        is_kill = rng.random() < 0.6
+        call = rng.choice(KILLABLE_CALLS if is_kill else FAILABLE_CALLS)
+        fault = "signal=KILL" if is_kill else f"error={rng.choice(ERRORS)}"
         injection = Injection(call, fault, 1 + int(rng.expovariate(1 / WHEN_MEAN[call])))
         at_start = rng.random() < 0.4
         if at_start:
             await cluster.voters.kill(names)
-        await asyncio.gather(*(self._end(cluster, name, injection, at_start=at_start) for name in names))
+        await asyncio.gather(*(self._inject_into(cluster, name, injection, at_start=at_start) for name in names))
 
-    async def _end(self, cluster: Cluster, name: str, injection: Injection, *, at_start: bool) -> None:
+    async def _inject_into(self, cluster: Cluster, name: str, injection: Injection, *, at_start: bool) -> None:
         node = cluster.voters.nodes[name]
-        out = node.aside / f"{name}.{next(self._numbers)}.trace"
-        said_before = len(node.log.read_text("utf-8", "replace"))
+        out = node.output_dir / f"{name}.{next(self._numbers)}.trace"
+        log_offset = len(node.log.read_text("utf-8", "replace"))
         if at_start:
             await node.start(is_held=True)
             await stopped(node.pid)
@@ -105,17 +105,17 @@ class SystemCalls:
             if at_start:
                 os.kill(node.pid, signal.SIGCONT)
             await ended(node, REACH_S)
-            calls = tracer.tampered(out)
-            if not injection.is_death and any(place in call for call in calls for place in LOG_PLACES):
-                await self._must_stop(cluster, node, str(injection), calls, said_before)
-            reached = bool(calls) or (injection.is_death and not node.is_running)
+            calls = tracer.injected_calls(out)
+            if not injection.is_kill and any(place in call for call in calls for place in LOG_DIRECTORIES):
+                await self._must_stop(cluster, node, str(injection), calls, log_offset)
+            reached = bool(calls) or (injection.is_kill and not node.is_running)
         finally:
             await asyncio.to_thread(tracer.detach, tracing)
-        what = ("killed at" if injection.is_death else "refused") if reached else "never came to"
-        cluster.figures.count(f"{what} {injection.call}")
+        what = ("killed at" if injection.is_kill else "refused") if reached else "never came to"
+        cluster.results.count(f"{what} {injection.call}")
 
     async def _must_stop(
-        self, cluster: Cluster, node: NodeProcess, what: str, calls: list[str], said_before: int
+        self, cluster: Cluster, node: NodeProcess, what: str, calls: list[str], log_offset: int
     ) -> None:
         """Check that a voter logs its failed write and exits."""
         await ended(node, END_S)
@@ -123,8 +123,8 @@ class SystemCalls:
             cluster.report([f"{node.node_id} is still running after {what}: {calls}"])
             return
         code = await node.wait()
-        logged = node.log.read_text("utf-8", "replace")[said_before:]
-        if code not in (1, 2) or not any(message in logged for message in STOPS):
+        logged = node.log.read_text("utf-8", "replace")[log_offset:]
+        if code not in (1, 2) or not any(message in logged for message in DISK_FAILURE_MESSAGES):
             cluster.report(
                 [
                     f"{node.node_id} did not log a disk failure and exit with 1 or 2 after {what} "
@@ -132,7 +132,7 @@ class SystemCalls:
                 ]
             )
 
-    async def _others_go_on(self, cluster: Cluster) -> None:
+    async def _wait_for_write(self, cluster: Cluster) -> None:
         before = cluster.ledger.acknowledged
         end_s = asyncio.get_running_loop().time() + SETTLE_S
         while cluster.ledger.acknowledged == before:

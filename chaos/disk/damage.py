@@ -13,13 +13,13 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.cluster import strike_clusters
+from chaos.disk.cluster import run_clusters
 from chaos.disk.clusterdamage import Damage
-from chaos.disk.record import Figures
-from chaos.disk.run import watched
-from chaos.live.volume import CannotCutPower, enter_own_mounts
+from chaos.disk.record import Results
+from chaos.disk.run import run_with_progress
+from chaos.live.volume import VolumeError, enter_mount_namespace
 
-EXIT_CANNOT = 2
+EXIT_UNSUPPORTED = 2
 
 
 def arguments() -> argparse.Namespace:
@@ -42,19 +42,17 @@ def main() -> int:
     # SIGTERM must also clean up mounts and processes.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
-        enter_own_mounts()
-    except CannotCutPower as fault:
-        print(fault, file=sys.stderr)
-        return EXIT_CANNOT
+        enter_mount_namespace()
+    except VolumeError as error:
+        print(error, file=sys.stderr)
+        return EXIT_UNSUPPORTED
 
-    def run(path: Path, show: Callable[[Figures], None]) -> Figures:
+    def run(path: Path, show: Callable[[Results], None]) -> Results:
         return asyncio.run(
-            strike_clusters(
-                path, Damage(options.tries), nodes=options.nodes, strikes=options.strikes, seed=seed, show=show
-            )
+            run_clusters(path, Damage(options.tries), nodes=options.nodes, faults=options.strikes, seed=seed, show=show)
         )
 
-    return watched(
+    return run_with_progress(
         "chaos.disk.damage", run, total=options.strikes, record=options.record, nodes=options.nodes, seed=seed
     )
 

@@ -14,15 +14,15 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.cluster import strike_clusters
+from chaos.disk.cluster import run_clusters
 from chaos.disk.clusterdeaths import SystemCalls
-from chaos.disk.logdeaths import die_everywhere
-from chaos.disk.record import Figures
-from chaos.disk.run import watched
+from chaos.disk.logdeaths import fail_each_syscall
+from chaos.disk.record import Results
+from chaos.disk.run import run_with_progress
 from chaos.live import tracer
-from chaos.live.volume import CannotCutPower, enter_own_mounts
+from chaos.live.volume import VolumeError, enter_mount_namespace
 
-EXIT_CANNOT = 2
+EXIT_UNSUPPORTED = 2
 
 
 def arguments() -> argparse.Namespace:
@@ -46,24 +46,26 @@ def main() -> int:
     reason = tracer.missing()
     if reason is not None:
         print(reason, file=sys.stderr)
-        return EXIT_CANNOT
+        return EXIT_UNSUPPORTED
     if options.nodes:
         try:
-            enter_own_mounts()
-        except CannotCutPower as fault:
-            print(fault, file=sys.stderr)
-            return EXIT_CANNOT
+            enter_mount_namespace()
+        except VolumeError as error:
+            print(error, file=sys.stderr)
+            return EXIT_UNSUPPORTED
 
-    def run(path: Path, show: Callable[[Figures], None]) -> Figures:
+    def run(path: Path, show: Callable[[Results], None]) -> Results:
         if options.nodes == 0:
-            return die_everywhere(path, seed=seed, every=options.every, show=show)
+            return fail_each_syscall(path, seed=seed, every=options.every, show=show)
         return asyncio.run(
-            strike_clusters(path, SystemCalls(), nodes=options.nodes, strikes=options.strikes, seed=seed,
+            run_clusters(path, SystemCalls(), nodes=options.nodes, faults=options.strikes, seed=seed,
                             show=show)
         )  # fmt: skip
 
     total = options.strikes if options.nodes else None
-    return watched("chaos.disk.deaths", run, total=total, record=options.record, nodes=options.nodes, seed=seed)
+    return run_with_progress(
+        "chaos.disk.deaths", run, total=total, record=options.record, nodes=options.nodes, seed=seed
+    )
 
 
 if __name__ == "__main__":

@@ -7,57 +7,59 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.account import Account, Lost
-from chaos.disk.life import EXIT_BROKEN, Life
-from chaos.disk.record import Figures
+from chaos.disk.account import DataLoss, WalModel
+from chaos.disk.life import EXIT_EXCEPTION, WalProcess
+from chaos.disk.record import Results
 from chaos.live.volume import Volume
 from ringraft.consensus.storage.disk import DiskFailed
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
-LIFE_S_MAX = 0.2
+RUN_S_MAX = 0.2
 CUTS_PER_VOLUME = 50
 """After this many cuts the file system is recreated, so that first starts are tested repeatedly."""
 
 
-def cut_log(folder: Path, *, cuts: int, seed: int, show: Callable[[Figures], None]) -> Figures:
+def cut_wal_power(folder: Path, *, cuts: int, seed: int, show: Callable[[Results], None]) -> Results:
     """Cut the power ``cuts`` times during random WAL operations. A directory with a violation is discarded."""
-    done = Figures()
+    results = Results()
     rng = random.Random(seed)
     volume = Volume(folder, "log")
     try:
-        while done.strikes < cuts:
+        while results.faults < cuts:
             volume.make()
-            account = Account()
-            for _ in range(min(CUTS_PER_VOLUME, cuts - done.strikes)):
-                life_seed = rng.getrandbits(48)
-                done.strikes += 1
-                done.count("cuts")
+            model = WalModel()
+            for _ in range(min(CUTS_PER_VOLUME, cuts - results.faults)):
+                process_seed = rng.getrandbits(48)
+                results.faults += 1
+                results.count("cuts")
                 try:
-                    _cut_once(volume, account, life_seed, rng.random() ** 2 * LIFE_S_MAX)
-                except (Lost, WalDamaged, SnapshotDamaged, DiskFailed) as fault:
-                    done.violations.append(f"cut {done.strikes} seed {life_seed}: {type(fault).__name__}: {fault}")
-                    done.lost += isinstance(fault, Lost)
+                    _cut_once(volume, model, process_seed, rng.random() ** 2 * RUN_S_MAX)
+                except (DataLoss, WalDamaged, SnapshotDamaged, DiskFailed) as error:
+                    results.violations.append(
+                        f"cut {results.faults} seed {process_seed}: {type(error).__name__}: {error}"
+                    )
+                    results.lost += isinstance(error, DataLoss)
                     break
                 finally:
-                    show(done)
-            done.acknowledged += account.acknowledged
+                    show(results)
+            results.acknowledged += model.acknowledged
     finally:
         volume.unmount()
-    return done
+    return results
 
 
-def _cut_once(volume: Volume, account: Account, seed: int, life_s: float) -> None:
-    life = Life(volume.path / "data", seed)
+def _cut_once(volume: Volume, model: WalModel, seed: int, run_s: float) -> None:
+    process = WalProcess(volume.path / "data", seed)
     try:
-        life.listen(time.monotonic() + life_s)
+        process.read_output(time.monotonic() + run_s)
     finally:
-        life.kill()
+        process.kill()
         volume.cut()
-        code = life.wait()
-    account.read(bytes(life.said))
+        code = process.wait()
+    model.read(bytes(process.output))
     volume.unmount()
     volume.mount()
-    if code == EXIT_BROKEN:
-        raise Lost("the WAL process raised an exception; its traceback is on stderr")
-    account.judge(volume.path / "data")
+    if code == EXIT_EXCEPTION:
+        raise DataLoss("the WAL process raised an exception; its traceback is on stderr")
+    model.check(volume.path / "data")

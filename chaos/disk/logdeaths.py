@@ -1,4 +1,4 @@
-"""Injects a crash or an I/O error at each system call of a ``Walk`` in turn."""
+"""Injects a crash or an I/O error at each system call of a ``WalWorkload`` in turn."""
 
 from __future__ import annotations
 
@@ -12,94 +12,98 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.account import Account, Lost
-from chaos.disk.life import EXIT_BROKEN, EXIT_DISK_FAILED, Life
-from chaos.disk.record import Figures
-from chaos.live.tracer import attach, detach, tampered
+from chaos.disk.account import DataLoss, WalModel
+from chaos.disk.life import EXIT_DISK_FAILED, EXIT_EXCEPTION, WalProcess
+from chaos.disk.record import Results
+from chaos.live.tracer import attach, detach, injected_calls
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate", "mkdir", "close")
 """The WAL's system calls that change the disk or determine the next change."""
-REFUSED = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat")
+FAILABLE_CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat")
 ERRORS = ("EIO", "ENOSPC")
-LIFE_S_MAX = 60.0
+RUN_S_MAX = 60.0
 STEPS = 30
 KILLED = -9
 
 
-def origin(path: Path, seed: int, lives: int) -> Path:
-    """Prepare a starting directory by running ``lives`` WAL processes without faults, one after the other."""
+def origin(path: Path, seed: int, runs: int) -> Path:
+    """Prepare a starting directory by running ``runs`` WAL processes without faults, one after the other."""
     path.mkdir()
-    account = Account()
-    for number in range(lives):
-        life = Life(path / "data", seed + number, steps=STEPS)
-        life.listen(time.monotonic() + LIFE_S_MAX)
-        assert life.wait() == 0, "the WAL process failed although no fault was injected"
-        account.read(bytes(life.said))
-        account.judge(path / "data")
+    model = WalModel()
+    for number in range(runs):
+        process = WalProcess(path / "data", seed + number, steps=STEPS)
+        process.read_output(time.monotonic() + RUN_S_MAX)
+        assert process.wait() == 0, "the WAL process failed although no fault was injected"
+        model.read(bytes(process.output))
+        model.check(path / "data")
     return path
 
 
-def copy(origin: Path, target: Path) -> Account:
+def copy(origin: Path, target: Path) -> WalModel:
     """Copy the starting directory, and return a model of its content."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(origin, target)
-    return Account.of(target / "data") if (target / "data").exists() else Account()
+    return WalModel.of(target / "data") if (target / "data").exists() else WalModel()
 
 
-def die_everywhere(
-    folder: Path, *, seed: int, every: int, show: Callable[[Figures], None], disk: Disk = LOCAL_DISK
-) -> Figures:
+def fail_each_syscall(
+    folder: Path, *, seed: int, every: int, show: Callable[[Results], None], disk: Disk = LOCAL_DISK
+) -> Results:
     """Inject a fault at every ``every``-th system call, in a new directory and in a used one.
 
     The WAL writes through ``disk``. Pass a disk with a planted bug to prove that the test can fail.
     """
-    done = Figures()
+    results = Results()
     rng = random.Random(seed)
-    for lives in (0, 2):
-        begins = origin(folder / f"origin-{lives}", rng.getrandbits(32), lives)
-        life_seed = rng.getrandbits(32)
+    for runs in (0, 2):
+        start_dir = origin(folder / f"origin-{runs}", rng.getrandbits(32), runs)
+        process_seed = rng.getrandbits(32)
         for call in CALLS:
             for when in itertools.count(1, every):
-                if not _end(folder, begins, disk, life_seed, f"{call}:signal=KILL:when={when}", KILLED, done):
+                if not _run_with_fault(
+                    folder, start_dir, disk, process_seed, f"{call}:signal=KILL:when={when}", KILLED, results
+                ):
                     break
-                done.count(f"killed at {call}")
-                show(done)
-        for call in REFUSED:
+                results.count(f"killed at {call}")
+                show(results)
+        for call in FAILABLE_CALLS:
             for when in itertools.count(1, every):
                 fault = rng.choice(ERRORS)
                 injection = f"{call}:error={fault}:when={when}"
-                if not _end(folder, begins, disk, life_seed, injection, EXIT_DISK_FAILED, done):
+                if not _run_with_fault(folder, start_dir, disk, process_seed, injection, EXIT_DISK_FAILED, results):
                     break
-                done.count(f"refused {call}")
-                show(done)
+                results.count(f"refused {call}")
+                show(results)
         for limit in range(100, 8192, 97 * every):
-            if _cut_short(folder, begins, disk, life_seed, limit, done):
-                done.count("short write")
-            show(done)
-    return done
+            if _run_with_size_limit(folder, start_dir, disk, process_seed, limit, results):
+                results.count("short write")
+            show(results)
+    return results
 
 
-def _end(folder: Path, begins: Path, disk: Disk, seed: int, injection: str, expected: int, done: Figures) -> bool:
+def _run_with_fault(
+    folder: Path, start_dir: Path, disk: Disk, seed: int, injection: str, expected: int, results: Results
+) -> bool:
     """Run one WAL process with an injected fault. Returns False if the process finished before the fault."""
-    place = folder / "life"
-    account = copy(begins, place)
+    directory = folder / "run"
+    model = copy(start_dir, directory)
     held, go = os.pipe()
-    life = Life(place / "data", seed, steps=STEPS, disk=disk, prepare=lambda: _wait_for(held, go))
+    process = WalProcess(directory / "data", seed, steps=STEPS, disk=disk, prepare=lambda: _wait_for(held, go))
     os.close(held)
     try:
-        tracer = attach(life.pid, injection, folder / "trace")
+        tracer = attach(process.pid, injection, folder / "trace")
         os.close(go)
-        life.listen(time.monotonic() + LIFE_S_MAX)
+        process.read_output(time.monotonic() + RUN_S_MAX)
     finally:
-        life.kill()
-        code = life.wait()
+        process.kill()
+        code = process.wait()
     detach(tracer)
-    if code == 0 and not tampered(folder / "trace"):
+    if code == 0 and not injected_calls(folder / "trace"):
         return False
-    _judge(account, life, place, code, expected, injection, done)
+    _check(model, process, directory, code, expected, injection, results)
     return True
 
 
@@ -110,35 +114,43 @@ def _wait_for(held: int, go: int) -> None:
     os.close(held)
 
 
-def _cut_short(folder: Path, begins: Path, disk: Disk, seed: int, limit: int, done: Figures) -> bool:
+def _run_with_size_limit(folder: Path, start_dir: Path, disk: Disk, seed: int, limit: int, results: Results) -> bool:
     """Run one WAL process with a file size limit, which causes a short write and then an error."""
-    place = folder / "life"
-    account = copy(begins, place)
-    life = Life(
-        place / "data",
+    directory = folder / "run"
+    model = copy(start_dir, directory)
+    process = WalProcess(
+        directory / "data",
         seed,
         steps=STEPS,
         disk=disk,
         prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (limit, limit)),
     )
-    life.listen(time.monotonic() + LIFE_S_MAX)
-    code = life.wait()
+    process.read_output(time.monotonic() + RUN_S_MAX)
+    code = process.wait()
     if code == 0:
         return False
-    _judge(
-        account, life, place, code, EXIT_DISK_FAILED, f"file size limit {limit} ({errno.errorcode[errno.EFBIG]})", done
+    _check(
+        model,
+        process,
+        directory,
+        code,
+        EXIT_DISK_FAILED,
+        f"file size limit {limit} ({errno.errorcode[errno.EFBIG]})",
+        results,
     )
     return True
 
 
-def _judge(account: Account, life: Life, place: Path, code: int, expected: int, what: str, done: Figures) -> None:
-    done.strikes += 1
-    account.read(bytes(life.said))
+def _check(
+    model: WalModel, process: WalProcess, directory: Path, code: int, expected: int, what: str, results: Results
+) -> None:
+    results.faults += 1
+    model.read(bytes(process.output))
     try:
-        if code == EXIT_BROKEN or code != expected:
-            raise Lost(f"the WAL process exited with code {code}, expected {expected}")
-        account.judge(place / "data")
-    except (Lost, WalDamaged, SnapshotDamaged, DiskFailed) as fault:
-        done.violations.append(f"{what}: {type(fault).__name__}: {fault}")
-        done.lost += isinstance(fault, Lost)
-    done.acknowledged += account.acknowledged
+        if code == EXIT_EXCEPTION or code != expected:
+            raise DataLoss(f"the WAL process exited with code {code}, expected {expected}")
+        model.check(directory / "data")
+    except (DataLoss, WalDamaged, SnapshotDamaged, DiskFailed) as error:
+        results.violations.append(f"{what}: {type(error).__name__}: {error}")
+        results.lost += isinstance(error, DataLoss)
+    results.acknowledged += model.acknowledged

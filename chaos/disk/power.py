@@ -15,15 +15,15 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.cluster import strike_clusters
+from chaos.disk.cluster import run_clusters
 from chaos.disk.clustercuts import PowerCut
-from chaos.disk.logcuts import cut_log
-from chaos.disk.record import Figures
-from chaos.disk.run import watched
-from chaos.live.volume import CannotCutPower, enter_own_mounts
+from chaos.disk.logcuts import cut_wal_power
+from chaos.disk.record import Results
+from chaos.disk.run import run_with_progress
+from chaos.live.volume import VolumeError, enter_mount_namespace
 from chaos.mutants.catalogue import MUTANTS
 
-EXIT_CANNOT = 2
+EXIT_UNSUPPORTED = 2
 
 
 def arguments() -> argparse.Namespace:
@@ -47,21 +47,21 @@ def main() -> int:
     # SIGTERM must also clean up mounts and processes.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
-        enter_own_mounts()
-    except CannotCutPower as fault:
-        print(fault, file=sys.stderr)
-        return EXIT_CANNOT
+        enter_mount_namespace()
+    except VolumeError as error:
+        print(error, file=sys.stderr)
+        return EXIT_UNSUPPORTED
 
-    def run(path: Path, show: Callable[[Figures], None]) -> Figures:
+    def run(path: Path, show: Callable[[Results], None]) -> Results:
         if options.nodes == 0:
             with MUTANTS[options.mutant].planted() if options.mutant else contextlib.nullcontext():
-                return cut_log(path, cuts=options.cuts, seed=seed, show=show)
+                return cut_wal_power(path, cuts=options.cuts, seed=seed, show=show)
         return asyncio.run(
-            strike_clusters(path, PowerCut(options.all_share), nodes=options.nodes, strikes=options.cuts, seed=seed,
+            run_clusters(path, PowerCut(options.all_share), nodes=options.nodes, faults=options.cuts, seed=seed,
                             mutant=options.mutant, show=show)
         )  # fmt: skip
 
-    return watched(
+    return run_with_progress(
         "chaos.disk.power", run, total=options.cuts, record=options.record,
         nodes=options.nodes, seed=seed, mutant=options.mutant,
     )  # fmt: skip

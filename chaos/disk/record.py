@@ -15,10 +15,10 @@ VIOLATIONS_KEPT = 3
 
 
 @dataclass(slots=True)
-class Figures:
+class Results:
     """The counters and violations of one disk test."""
 
-    strikes: int = 0
+    faults: int = 0
     """The number of injected faults."""
     kinds: dict[str, int] = field(default_factory=dict)
     acknowledged: int = 0
@@ -34,12 +34,12 @@ class Figures:
         """Return a one-line summary."""
         kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(self.kinds.items()))
         return (
-            f"{'FAILED' if self.violations else 'passed'}: {self.strikes} faults ({kinds}), acknowledged "
+            f"{'FAILED' if self.violations else 'passed'}: {self.faults} faults ({kinds}), acknowledged "
             f"{self.acknowledged}, lost {self.lost}, violations {len(self.violations)}, took {took_s:.0f} s"
         )
 
 
-def append(path: Path | None, what: str, figures: Figures, **more: Any) -> None:
+def append_results(path: Path | None, what: str, results: Results, **more: Any) -> None:
     """Append a run's name, time, commit, command and figures to the results file."""
     if path is None:
         return
@@ -49,12 +49,12 @@ def append(path: Path | None, what: str, figures: Figures, **more: Any) -> None:
         "commit": commit(),
         "command": " ".join(["python -m", what, *sys.argv[1:]]),
         **more,
-        "strikes": figures.strikes,
-        "kinds": figures.kinds,
-        "acknowledged": figures.acknowledged,
-        "lost": figures.lost,
-        "violations": len(figures.violations),
-        "first_violations": figures.violations[:VIOLATIONS_KEPT],
+        "strikes": results.faults,
+        "kinds": results.kinds,
+        "acknowledged": results.acknowledged,
+        "lost": results.lost,
+        "violations": len(results.violations),
+        "first_violations": results.violations[:VIOLATIONS_KEPT],
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a", encoding="utf-8") as file:

@@ -11,15 +11,14 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from chaos.disk import record as results
-from chaos.disk.record import Figures
+from chaos.disk.record import Results, append_results
 from chaos.live.volume import folder
 
-Run = Callable[[Path, Callable[[Figures], None]], Figures]
+Run = Callable[[Path, Callable[[Results], None]], Results]
 """A test that takes a working directory and a progress callback."""
 
 
-def watched(what: str, run: Run, *, total: int | None, record: Path | None, **told: Any) -> int:
+def run_with_progress(what: str, run: Run, *, total: int | None, record: Path | None, **fields: Any) -> int:
     """Run the test and return its exit code. ``total`` is the expected number of faults, if known."""
     # The WAL would log thousands of expected warnings about torn writes.
     logging.disable(logging.CRITICAL)
@@ -28,13 +27,13 @@ def watched(what: str, run: Run, *, total: int | None, record: Path | None, **to
     with folder() as path, Progress(*columns, TimeElapsedColumn(), console=Console(stderr=True)) as bar:
         task = bar.add_task("", total=total)
 
-        def show(figures: Figures) -> None:
-            bar.update(task, completed=figures.strikes, description=f"{len(figures.violations)} violations")
+        def show(results: Results) -> None:
+            bar.update(task, completed=results.faults, description=f"{len(results.violations)} violations")
 
-        figures = run(path, show)
+        results = run(path, show)
     took_s = time.monotonic() - began_s
-    for violation in figures.violations:
+    for violation in results.violations:
         print(violation)
-    print(figures.verdict(took_s))
-    results.append(record, what, figures, **told, took_s=round(took_s, 1))
-    return 1 if figures.violations else 0
+    print(results.verdict(took_s))
+    append_results(record, what, results, **fields, took_s=round(took_s, 1))
+    return 1 if results.violations else 0

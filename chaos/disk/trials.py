@@ -17,33 +17,35 @@ PARTS = ("log", "snapshot")
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class RecoveredState:
     """The state that a voter would start from."""
 
-    seat: PersistedStatus
+    voter_status: PersistedStatus
     vote: Vote
     entries: dict[int, tuple[int, bytes]]
     """The term and command of each log entry, by index."""
     snapshot_index: int
 
-    def faults(self, damaged: Seen) -> list[str]:
+    def violations(self, damaged: RecoveredState) -> list[str]:
         """Return what ``damaged``, which opened without an error, has lost or gained compared with this state."""
-        wrong = []
+        problems = []
         if damaged.vote != self.vote:
-            wrong.append(f"the vote is {damaged.vote} but was {self.vote}")
+            problems.append(f"the vote is {damaged.vote} but was {self.vote}")
         # The log corrects a stale voter status, but the status must not grant voting rights that the node lacked.
-        if damaged.seat.state is VoterState.MEMBER and self.seat.state is not VoterState.MEMBER:
-            wrong.append(f"the voter status is {damaged.seat} but was {self.seat}")
-        if damaged.seat.formation_id not in ("", self.seat.formation_id):
-            wrong.append(f"the bootstrap id is {damaged.seat.formation_id} but was {self.seat.formation_id}")
+        if damaged.voter_status.state is VoterState.MEMBER and self.voter_status.state is not VoterState.MEMBER:
+            problems.append(f"the voter status is {damaged.voter_status} but was {self.voter_status}")
+        if damaged.voter_status.formation_id not in ("", self.voter_status.formation_id):
+            problems.append(
+                f"the bootstrap id is {damaged.voter_status.formation_id} but was {self.voter_status.formation_id}"
+            )
         last, was_last = max(damaged.entries, default=0), max(self.entries, default=0)
         if last != was_last:
-            wrong.append(f"the log ends at {last} but ended at {was_last}")
+            problems.append(f"the log ends at {last} but ended at {was_last}")
         differ = [index for index in self.entries.keys() & damaged.entries.keys()
                   if self.entries[index] != damaged.entries[index]]  # fmt: skip
         if differ:
-            wrong.append(f"entries {differ[:5]} have changed")
-        return wrong
+            problems.append(f"entries {differ[:5]} have changed")
+        return problems
 
 
 def copied(directory: Path, place: Path) -> Path:
@@ -55,19 +57,19 @@ def copied(directory: Path, place: Path) -> Path:
     return place
 
 
-def seen(directory: Path) -> Seen | None:
+def recover_state(directory: Path) -> RecoveredState | None:
     """Open the directory as a voter does, including crash recovery. Returns None if it is rejected as damaged."""
     try:
-        seat = read_voter_status(LOCAL_DISK, directory / "log")
+        voter_status = read_voter_status(LOCAL_DISK, directory / "log")
         store = SnapshotStore(directory / "snapshot")
         snapshot = store.latest(reach=oldest_index(directory / "log", disk=LOCAL_DISK))
         base = snapshot.base if snapshot is not None else None
-        journal = WriteAheadLog.open(directory / "log", snapshot=base)
+        wal = WriteAheadLog.open(directory / "log", snapshot=base)
     except (WalDamaged, SnapshotDamaged):
         return None
     try:
-        entries = {index: (term, command) for command, index, term in journal[:]}
-        vote = Vote(journal.getCurrentTerm(), journal.getVotedForNodeId())
-        return Seen(seat, vote, entries, base.index if base is not None else 0)
+        entries = {index: (term, command) for command, index, term in wal[:]}
+        vote = Vote(wal.getCurrentTerm(), wal.getVotedForNodeId())
+        return RecoveredState(voter_status, vote, entries, base.index if base is not None else 0)
     finally:
-        journal.close()
+        wal.close()

@@ -16,13 +16,13 @@ class Votes:
     """The reported and stored terms and votes of all voters."""
 
     leaders: dict[int, str] = field(default_factory=dict)
-    kept: dict[str, Vote] = field(default_factory=dict)
-    told: dict[str, int] = field(default_factory=dict)
+    stored: dict[str, Vote] = field(default_factory=dict)
+    reported: dict[str, int] = field(default_factory=dict)
     _read_to: dict[str, int] = field(default_factory=dict)
 
     def read_log(self, name: str, log: Path) -> list[str]:
         """Read leadership changes from a voter's process log, and return any term with two leaders."""
-        wrong = []
+        problems = []
         with log.open("rb") as file:
             file.seek(self._read_to.get(name, 0))
             text = file.read()
@@ -30,39 +30,39 @@ class Votes:
             self._read_to[name] = self._read_to.get(name, 0) + len(text)
         for node, leader, term in LEADERSHIP.findall(text.decode("utf-8", "replace")):
             if node == leader and self.leaders.setdefault(int(term), node) != node:
-                wrong.append(f"{node} and {self.leaders[int(term)]} both led term {term}")
-        return wrong
+                problems.append(f"{node} and {self.leaders[int(term)]} both led term {term}")
+        return problems
 
-    def hear(self, name: str, term: int) -> list[str]:
+    def check_reported_term(self, name: str, term: int) -> list[str]:
         """Record a term that a voter reported, and check that it did not decrease."""
-        before = self.told.get(name, 0)
-        self.told[name] = max(before, term)
+        before = self.reported.get(name, 0)
+        self.reported[name] = max(before, term)
         return [f"{name} went back from term {before} to term {term}"] if term < before else []
 
-    def found(self, name: str, vote: Vote) -> list[str]:
+    def check_stored_vote(self, name: str, vote: Vote) -> list[str]:
         """Check the vote on a disk after a power cut, before its voter restarts."""
-        wrong = []
-        before = self.kept.get(name, Vote(0, None))
-        self.kept[name] = vote
-        if vote.term < max(before.term, self.told.get(name, 0)):
-            wrong.append(
-                f"{name} reached term {max(before.term, self.told.get(name, 0))}, but its disk has {vote.term}"
+        problems = []
+        before = self.stored.get(name, Vote(0, None))
+        self.stored[name] = vote
+        if vote.term < max(before.term, self.reported.get(name, 0)):
+            problems.append(
+                f"{name} reached term {max(before.term, self.reported.get(name, 0))}, but its disk has {vote.term}"
             )
         if vote.term == before.term and before.voted_for not in (None, vote.voted_for):
-            wrong.append(f"{name} voted for {before.voted_for} and for {vote.voted_for} in term {vote.term}")
-        return wrong
+            problems.append(f"{name} voted for {before.voted_for} and for {vote.voted_for} in term {vote.term}")
+        return problems
 
-    def unelected(self, names: list[str]) -> list[str]:
+    def leaders_without_majority(self, names: list[str]) -> list[str]:
         """Report leaders whose votes are not on a majority of the disks. Call this after a power cut of all."""
-        wrong = []
+        problems = []
         for term, leader in self.leaders.items():
             for_it = [name for name in names if self._may_have_voted(name, term, leader)]
             if len(for_it) <= len(names) // 2:
-                wrong.append(
+                problems.append(
                     f"{leader} led term {term} but only {for_it} of {names} stored a vote for it or a later term"
                 )
-        return wrong
+        return problems
 
     def _may_have_voted(self, name: str, term: int, leader: str) -> bool:
-        vote = self.kept.get(name, Vote(0, None))
+        vote = self.stored.get(name, Vote(0, None))
         return vote.term > term or (vote.term == term and vote.voted_for == leader)

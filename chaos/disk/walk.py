@@ -1,7 +1,7 @@
 """Runs a seeded random sequence of WAL and snapshot operations on a real directory.
 
-``Walk`` drives the real WAL and snapshot store, and writes one line to a descriptor before and after each operation.
-``Account`` reads these lines and checks the directory after a crash or a power cut: all durable data must be present,
+``WalWorkload`` drives the real WAL and snapshot store, and writes a line to a pipe before and after each operation.
+``WalModel`` reads these lines and checks the directory after a crash or a power cut: all durable data must be present,
 and nothing that was never written.
 
 Payloads and snapshots are derived from index and term, and the term increases at every start, so stale bytes cannot
@@ -23,10 +23,10 @@ from ringraft.consensus.storage.recovery import oldest_index
 from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore, SnapshotWriter
 from ringraft.consensus.storage.wal import WriteAheadLog
 
-JOURNAL, SNAPSHOTS = "log", "snapshot"
+WAL, SNAPSHOTS = "log", "snapshot"
 PAYLOAD_BYTES_MAX = 2500
 FLUSH_SHARE = 0.3
-Tell = Callable[[list[Any]], None]
+Emit = Callable[[list[Any]], None]
 
 
 def payload(index: int, term: int) -> bytes:
@@ -48,53 +48,53 @@ def open_log(
 ) -> tuple[WriteAheadLog, Snapshot | None]:
     """Open the directory as a node does."""
     store = SnapshotStore(directory / SNAPSHOTS, disk=disk)
-    snapshot = store.latest(reach=oldest_index(directory / JOURNAL, disk=disk))
+    snapshot = store.latest(reach=oldest_index(directory / WAL, disk=disk))
     base = snapshot.base if snapshot is not None else None
-    journal = WriteAheadLog.open(directory / JOURNAL, snapshot=base, segment_bytes=segment_bytes, disk=disk)
-    return journal, snapshot
+    wal = WriteAheadLog.open(directory / WAL, snapshot=base, segment_bytes=segment_bytes, disk=disk)
+    return wal, snapshot
 
 
-def tell_to(descriptor: int) -> Tell:
+def pipe_emitter(descriptor: int) -> Emit:
     """Return a function that writes lines to a pipe, unbuffered so that they survive a crash."""
-    return lambda words: _write_line(descriptor, words)
+    return lambda event: _write_line(descriptor, event)
 
 
-def _write_line(descriptor: int, words: list[Any]) -> None:
-    os.write(descriptor, json.dumps(words).encode() + b"\n")
+def _write_line(descriptor: int, event: list[Any]) -> None:
+    os.write(descriptor, json.dumps(event).encode() + b"\n")
 
 
-class Walk:
+class WalWorkload:
     """A random sequence of WAL and snapshot operations on one directory."""
 
-    def __init__(self, directory: Path, rng: random.Random, tell: Tell, disk: Disk = LOCAL_DISK) -> None:
+    def __init__(self, directory: Path, rng: random.Random, emit: Emit, disk: Disk = LOCAL_DISK) -> None:
         self._rng = rng
-        self._tell = tell
+        self._emit = emit
         self._store: SnapshotStore
-        self._journal, snapshot = open_log(directory, disk, segment_bytes=rng.choice((2048, 8192, 32768)))
+        self._wal, snapshot = open_log(directory, disk, segment_bytes=rng.choice((2048, 8192, 32768)))
         self._store = SnapshotStore(directory / SNAPSHOTS, disk=disk)
         self._snapshot = snapshot.index if snapshot is not None else 0
-        self._vote(self._journal.getCurrentTerm() + 1, rng.choice((None, "n1")))
+        self._vote(self._wal.getCurrentTerm() + 1, rng.choice((None, "n1")))
 
     def steps(self, count: int) -> None:
         """Run ``count`` random steps and close the WAL."""
         choices = (
-            (self._add, 10), (self._sync, 4), (self._sync_beside, 4), (self._next_term, 2), (self._truncate, 2),
+            (self._add, 10), (self._sync, 4), (self._sync_concurrently, 4), (self._next_term, 2), (self._truncate, 2),
             (self._own_snapshot, 3), (self._install, 2), (self._mark, 2),
         )  # fmt: skip
         acts = [act for act, weight in choices for _ in range(weight)]
         for _ in range(count):
             self._rng.choice(acts)()
-        self._journal.close()
+        self._wal.close()
 
-    def stays_failed(self) -> None:
+    def assert_stays_failed(self) -> None:
         """Check that the WAL rejects every call after a disk error."""
-        journal = self._journal
-        if not journal._writer.has_failed:
+        wal = self._wal
+        if not wal._writer.has_failed:
             return
-        index, term = journal.last_index + 1, journal.getCurrentTerm()
+        index, term = wal.last_index + 1, wal.getCurrentTerm()
         acts: tuple[Callable[[], object], ...] = (
-            lambda: journal.add(b"", index, term), journal.sync, journal.onOneSecondTimer, journal.flush,
-            lambda: journal.setCurrentTerm(term + 1, None),
+            lambda: wal.add(b"", index, term), wal.sync, wal.onOneSecondTimer, wal.flush,
+            lambda: wal.setCurrentTerm(term + 1, None),
         )  # fmt: skip
         for act in acts:
             try:
@@ -103,39 +103,39 @@ class Walk:
                 continue
             raise AssertionError("the WAL accepted a call after a disk error")
 
-    def _do(self, *words: Any, act: Callable[[], object]) -> None:
-        self._tell(["ask", *words])
+    def _do(self, *event: Any, act: Callable[[], object]) -> None:
+        self._emit(["ask", *event])
         act()
-        self._tell(["did"])
+        self._emit(["did"])
 
     def _vote(self, term: int, name: str | None) -> None:
-        self._do("vote", term, name, act=lambda: self._journal.setCurrentTerm(term, name))
+        self._do("vote", term, name, act=lambda: self._wal.setCurrentTerm(term, name))
 
     def _add(self) -> None:
         for _ in range(self._rng.randint(1, 8)):
             self._add_one()
 
     def _add_one(self) -> None:
-        index, term = self._journal.last_index + 1, self._journal.getCurrentTerm()
-        self._do("add", index, term, act=lambda: self._journal.add(payload(index, term), index, term))
+        index, term = self._wal.last_index + 1, self._wal.getCurrentTerm()
+        self._do("add", index, term, act=lambda: self._wal.add(payload(index, term), index, term))
 
     def _sync(self) -> None:
-        self._tell(["sync"])
-        self._journal.sync()
-        self._tell(["synced"])
+        self._emit(["sync"])
+        self._wal.sync()
+        self._emit(["synced"])
 
-    def _sync_beside(self) -> None:
+    def _sync_concurrently(self) -> None:
         """Sync in another thread while entries are added, as a node does."""
         failures: list[BaseException] = []
 
         def sync() -> None:
             try:
-                self._journal.sync()
+                self._wal.sync()
             except Exception as error:  # noqa: BLE001  # re-raised in the calling thread below
                 failures.append(error)
 
         thread = threading.Thread(target=sync)
-        self._tell(["sync"])
+        self._emit(["sync"])
         thread.start()
         try:
             self._add()
@@ -143,45 +143,45 @@ class Walk:
             thread.join()
         if failures:
             raise failures[0]
-        self._tell(["synced"])
+        self._emit(["synced"])
 
     def _next_term(self) -> None:
-        term = self._journal.getCurrentTerm() + 1
+        term = self._wal.getCurrentTerm() + 1
         name = self._rng.choice((None, "n1", "n2-with-a-longer-name"))
         self._vote(term, name)
         if name is None and self._rng.random() < 0.5:
             self._vote(term, "n3")
 
     def _truncate(self) -> None:
-        lowest = max(self._journal.getRaftCommitIndex(), self._journal.first_index)
-        if lowest >= self._journal.last_index:
+        lowest = max(self._wal.getRaftCommitIndex(), self._wal.first_index)
+        if lowest >= self._wal.last_index:
             return
         self._next_term()
-        index = self._rng.randrange(lowest, self._journal.last_index)
-        position = index + 1 - self._journal.first_index
-        self._do("truncate", index, act=lambda: self._journal.deleteEntriesFrom(position))
+        index = self._rng.randrange(lowest, self._wal.last_index)
+        position = index + 1 - self._wal.first_index
+        self._do("truncate", index, act=lambda: self._wal.deleteEntriesFrom(position))
 
     def _own_snapshot(self) -> None:
-        last = self._journal.last_index
-        lowest = max(self._snapshot, self._journal.first_index) + 1
+        last = self._wal.last_index
+        lowest = max(self._snapshot, self._wal.first_index) + 1
         if last < lowest:
             return
         index = self._rng.randint(lowest, last)
-        if self._journal.synced_index < index:
+        if self._wal.synced_index < index:
             # Otherwise a power cut could leave the snapshot beside an older, conflicting log tail.
             self._sync()
-        self._journal.setRaftCommitIndex(index)
+        self._wal.setRaftCommitIndex(index)
         command, _, term = self._entry(index)
         prev_term = self._entry(index - 1)[2]
         writer = self._store.begin(index, term, prev_term, b"", command=command)
         self._do("snapshot", index, term, prev_term, act=lambda: self._write(writer, index, term))
         self._snapshot = index
-        self._journal.compact_to(index)
+        self._wal.compact_to(index)
 
     def _install(self) -> None:
         """Install a leader's snapshot that is ahead of the log, matches it, or conflicts with it."""
-        term, last = self._journal.getCurrentTerm(), self._journal.last_index
-        commit_index = max(self._journal.getRaftCommitIndex(), self._snapshot, self._journal.first_index)
+        term, last = self._wal.getCurrentTerm(), self._wal.last_index
+        commit_index = max(self._wal.getRaftCommitIndex(), self._snapshot, self._wal.first_index)
         if self._rng.random() < 0.5 and commit_index + 1 <= last:
             index = self._rng.randint(commit_index + 1, last)
             command, _, entry_term = self._entry(index)
@@ -194,12 +194,12 @@ class Walk:
         # A snapshot's term must be durable before the snapshot is.
         self._sync()
         writer = self._store.receive(index, entry_term, prev_term, b"", command=command)
-        entry = self._journal.entry(index)
+        entry = self._wal.entry(index)
         keeps = entry is not None and entry[2] == entry_term
 
         def act() -> None:
             snapshot = self._write(writer, index, entry_term)
-            assert self._journal.install(snapshot.base) is keeps
+            assert self._wal.install(snapshot.base) is keeps
 
         self._do("install", index, entry_term, prev_term, keeps, act=act)
         self._snapshot = index
@@ -210,9 +210,9 @@ class Walk:
         return writer.commit()
 
     def _mark(self) -> None:
-        self._journal.onOneSecondTimer()
+        self._wal.onOneSecondTimer()
 
     def _entry(self, index: int) -> tuple[bytes, int, int]:
-        entry = self._journal.entry(index)
+        entry = self._wal.entry(index)
         assert entry is not None, f"entry {index} is not in the log"
         return entry

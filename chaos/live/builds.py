@@ -8,7 +8,7 @@ from pathlib import Path
 import ringraft
 from ringraft.state.model import COMMAND_VERSION
 
-FORGETS = f"""
+HIDE_NEWEST_FIELDS = f"""
 _every_later = later_fields
 
 
@@ -42,7 +42,7 @@ def older_build(directory: Path) -> Path:
     if beside.is_dir():
         shutil.copytree(beside, directory / "config", dirs_exist_ok=True)
     with (target / "state/model.py").open("a", encoding="utf-8") as file:
-        file.write(FORGETS)
+        file.write(HIDE_NEWEST_FIELDS)
     for name, now, before in EDITS:
         text = (target / name).read_text("utf-8")
         assert text.count(now) == 1, f"{name} has no single {now!r}"

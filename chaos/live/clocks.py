@@ -29,7 +29,7 @@ def missing() -> str:
     return "" if library() else "clock faults need libfaketime (package faketime)"
 
 
-def runs_at_rates(name: str) -> bool:
+def can_drift(name: str) -> bool:
     """Return whether this node's clocks drift. Otherwise its wall clock jumps."""
     return name.startswith("n") and int(name[1:]) % 2 == 0
 
@@ -38,7 +38,7 @@ class Clock:
     """The clocks of one node."""
 
     def __init__(self, name: str, folder: Path) -> None:
-        self.runs_at_rates = runs_at_rates(name)
+        self.can_drift = can_drift(name)
         self.offset_s = 0.0
         self.rate = 1.0
         self._started_s = time.time()
@@ -48,7 +48,7 @@ class Clock:
     def variables(self) -> Mapping[str, str]:
         """Return the environment variables for the node's fork server, which must be started promptly."""
         self._started_s = time.time()
-        only_wall = {} if self.runs_at_rates else {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "DONT_FAKE_MONOTONIC": "1"}
+        only_wall = {} if self.can_drift else {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "DONT_FAKE_MONOTONIC": "1"}
         return only_wall | {
             "LD_PRELOAD": library() or "",
             "FAKETIME_NO_CACHE": "1",
@@ -64,13 +64,13 @@ class Clock:
 
     def jump(self, seconds: float) -> None:
         """Move the wall clock forwards or backwards."""
-        assert not self.runs_at_rates
+        assert not self.can_drift
         self.offset_s += seconds
         self._write()
 
     def run_at(self, rate: float) -> None:
         """Set the rate of all the node's clocks."""
-        assert self.runs_at_rates
+        assert self.can_drift
         self.offset_s += (time.time() - self._started_s) * (self.rate - rate) + START_SPREAD_S
         self.rate = rate
         self._write()

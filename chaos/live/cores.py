@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-STRETCH_MAX = 4.0
+EXTENSION_MAX = 4.0
 """A time-out is extended to at most this multiple of its length."""
 
 
@@ -43,21 +43,21 @@ class LoadAwareTimeout:
         self._pids = pids
         self._now_s = now_s
         self._waited_s = waited_s
-        self._began_s = self._asked_s = now_s()
+        self._began_s = self._polled_s = now_s()
         self._before = self._waits()
 
     def is_over(self) -> bool:
         """Return whether the time-out has expired."""
         now_s, waits = self._now_s(), self._waits()
         longest_s = max((wait - self._before[pid] for pid, wait in waits.items() if pid in self._before), default=0.0)
-        self.starved_s += min(max(0.0, longest_s), now_s - self._asked_s)
-        self._asked_s, self._before = now_s, waits
+        self.starved_s += min(max(0.0, longest_s), now_s - self._polled_s)
+        self._polled_s, self._before = now_s, waits
         took_s = now_s - self._began_s
-        return took_s - self.starved_s > self.seconds or took_s > self.seconds * STRETCH_MAX
+        return took_s - self.starved_s > self.seconds or took_s > self.seconds * EXTENSION_MAX
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """Describe the time-out and the excluded time."""
-        took_s = self._asked_s - self._began_s
+        took_s = self._polled_s - self._began_s
         return f"{self.seconds:g} s ({took_s:.1f} s elapsed, including {self.starved_s:.1f} s of waiting for a CPU)"
 
     def _waits(self) -> dict[int, float]:

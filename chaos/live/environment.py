@@ -49,7 +49,7 @@ class Ability(StrEnum):
     """Start nodes from another build of the package."""
 
 
-class CannotDo(Exception):
+class Unsupported(Exception):
     """The environment lacks an ability, or was not set up with it. The message says why."""
 
     def __init__(self, ability: Ability, reason: str) -> None:
@@ -113,26 +113,26 @@ class Environment(Protocol):
 
     @property
     def network(self) -> Network:
-        """The network between the nodes. Raises CannotDo if they share one host."""
+        """The network between the nodes. Raises Unsupported if they share one host."""
         ...
 
     @property
     def groups(self) -> Groups:
-        """The nodes' control groups. Raises CannotDo if there are none."""
+        """The nodes' control groups. Raises Unsupported if there are none."""
         ...
 
     @property
     def volumes(self) -> Mapping[str, Volume]:
-        """Each node's own disk. Raises CannotDo if there are none."""
+        """Each node's own disk. Raises Unsupported if there are none."""
         ...
 
     @property
     def clocks(self) -> Mapping[str, Clock]:
-        """Each node's fake clocks. Raises CannotDo if there are none."""
+        """Each node's fake clocks. Raises Unsupported if there are none."""
         ...
 
     async def start(self, setup: Setup) -> None:
-        """Start all nodes and wait until they listen. Raises NotReady, or CannotDo for ``setup.prepare``."""
+        """Start all nodes and wait until they listen. Raises NotReady, or Unsupported for ``setup.prepare``."""
         ...
 
     async def stop(self) -> None:
@@ -158,7 +158,7 @@ class Environment(Protocol):
     ) -> None: ...
 
 
-def can(environment: Environment, *needs: Ability) -> str:
+def why_unsupported(environment: Environment, *needs: Ability) -> str:
     """Return "" if the environment has all these abilities, or else the reason for the first missing one."""
     abilities = environment.abilities()
     return next((f"{need}: {abilities[need]}" for need in needs if abilities[need]), "")

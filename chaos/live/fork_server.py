@@ -36,7 +36,7 @@ def serve() -> None:
         ready = select.select([0, wakes], [], [])[0]
         if wakes in ready:
             os.read(wakes, 4096)
-            _tell_ended(running)
+            _report_exits(running)
         if 0 in ready:
             part = os.read(0, 65536)
             if not part:
@@ -48,39 +48,39 @@ def serve() -> None:
         os.kill(pid, signal.SIGKILL)
 
 
-def _tell_ended(running: set[int]) -> None:
+def _report_exits(running: set[int]) -> None:
     for pid in list(running):
         done, status = os.waitpid(pid, os.WNOHANG)
         if done:
             running.discard(pid)
-            _say({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
+            _respond({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
 
 
-def _say(words: dict[str, Any]) -> None:
-    os.write(1, json.dumps(words).encode() + b"\n")
+def _respond(message: dict[str, Any]) -> None:
+    os.write(1, json.dumps(message).encode() + b"\n")
 
 
-def _start(order: dict[str, Any]) -> int:
+def _start(request: dict[str, Any]) -> int:
     parent = os.getpid()
     pid = os.fork()
     if pid:
-        _say({"started": pid})
+        _respond({"started": pid})
         return pid
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    out = os.open(order["out"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    log = os.open(order["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    out = os.open(request["out"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     null = os.open(os.devnull, os.O_RDONLY)
-    for group in order["groups"]:
+    for group in request["groups"]:
         Path(group, "cgroup.procs").write_text("0")
     for source, target in ((null, 0), (out, 1), (log, 2)):
         os.dup2(source, target)
     os.closerange(3, 256)
-    sys.argv = [f"ringraft-{order['kind']}", *order["start"], "--end-with-parent", str(parent)]
-    if order["held"]:
+    sys.argv = [f"ringraft-{request['kind']}", *request["start"], "--end-with-parent", str(parent)]
+    if request["held"]:
         os.kill(os.getpid(), signal.SIGSTOP)
     # The entry points are the same in every release, unlike the modules behind them.
-    runpy.run_module(f"ringraft.cli.{order['kind']}", run_name="__main__")
+    runpy.run_module(f"ringraft.cli.{request['kind']}", run_name="__main__")
     raise AssertionError("the entry point exits")
 
 

@@ -23,7 +23,7 @@ POLL_S = 0.005
 NO_LIMIT = "-1"
 
 
-class CannotHaveGroups(Exception):
+class CgroupError(Exception):
     """A control group operation failed."""
 
 
@@ -116,7 +116,7 @@ class Groups:
 
 
 def remove(owned: str) -> None:
-    """Kill the processes in one harness's groups and remove the groups. Raises CannotHaveGroups on failure."""
+    """Kill the processes in one harness's groups and remove the groups. Raises CgroupError on failure."""
     for controller in CONTROLLERS:
         for group in (ROOT / controller).glob(f"{owned}.*"):
             if controller == "freezer":
@@ -133,5 +133,5 @@ def _end(group: Path) -> None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
         if time.monotonic() > end_s:
-            raise CannotHaveGroups(f"processes {', '.join(pids)} are still in {group} {EMPTY_S:g} s after SIGKILL")
+            raise CgroupError(f"processes {', '.join(pids)} are still in {group} {EMPTY_S:g} s after SIGKILL")
         time.sleep(POLL_S)

@@ -11,18 +11,18 @@ from types import TracebackType
 
 from chaos.live import clocks, tracer
 from chaos.live.clocks import Clock
-from chaos.live.environment import Ability, CannotDo, Setup
+from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.groups import Groups
 from chaos.live.network import Network
 from chaos.live.processes import ForkServer, NodeProcess, Nodes
 from chaos.live.volume import Volume
 from chaos.live.volume import folder as temporary_folder
 
-STAND_STILL_S = 5.0
+PAUSE_TIMEOUT_S = 5.0
 POLL_S = 0.002
 
 SHARED = "all nodes share one network on loopback; use --env netns"
-NOT_HERE: Mapping[Ability, str] = {
+UNSUPPORTED: Mapping[Ability, str] = {
     Ability.FREEZE: "needs a control group per node; use --env netns",
     Ability.CUT: SHARED,
     Ability.LINK: SHARED,
@@ -62,24 +62,24 @@ class Loopback:
 
     @property
     def network(self) -> Network:
-        raise CannotDo(Ability.CUT, SHARED)
+        raise Unsupported(Ability.CUT, SHARED)
 
     @property
     def groups(self) -> Groups:
-        raise CannotDo(Ability.FREEZE, NOT_HERE[Ability.FREEZE])
+        raise Unsupported(Ability.FREEZE, UNSUPPORTED[Ability.FREEZE])
 
     @property
     def volumes(self) -> Mapping[str, Volume]:
-        raise CannotDo(Ability.VOLUME, NOT_HERE[Ability.VOLUME])
+        raise Unsupported(Ability.VOLUME, UNSUPPORTED[Ability.VOLUME])
 
     @property
     def clocks(self) -> Mapping[str, Clock]:
         if not self._clocks:
-            raise CannotDo(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
+            raise Unsupported(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
         return self._clocks
 
     def abilities(self) -> Mapping[Ability, str]:
-        return {ability: NOT_HERE.get(ability, "") for ability in Ability} | {
+        return {ability: UNSUPPORTED.get(ability, "") for ability in Ability} | {
             Ability.TRACE: tracer.missing() or "",
             Ability.CLOCK: clocks.missing(),
         }
@@ -87,7 +87,7 @@ class Loopback:
     async def start(self, setup: Setup) -> None:
         for ability in sorted(setup.prepare):
             if reason := self.abilities()[ability]:
-                raise CannotDo(ability, reason)
+                raise Unsupported(ability, reason)
         folder = self._folder
         if folder is None:
             folder = self._stack.enter_context(temporary_folder())
@@ -132,7 +132,7 @@ async def pause(node: NodeProcess, is_frozen: Callable[[], bool]) -> bool:
     """Implement ``Environment.pause`` for a local process."""
     if not node.signal(signal.SIGSTOP):
         return False
-    async with asyncio.timeout(STAND_STILL_S):
+    async with asyncio.timeout(PAUSE_TIMEOUT_S):
         # A frozen process handles the signal only after it is thawed.
         # a stop sends no notification
         while node.is_running and not node.is_stopped and not is_frozen():  # noqa: ASYNC110

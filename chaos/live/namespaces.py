@@ -15,7 +15,7 @@ CLONE_NEWNET = 0x40000000
 COMMAND_S = 30.0
 
 
-class CannotHaveNetwork(Exception):
+class NetworkError(Exception):
     """A network namespace operation failed or is unavailable."""
 
 
@@ -28,8 +28,8 @@ def missing() -> str:
             return f"network namespaces need the command {command} (package {package})"
     try:
         Namespace().close()
-    except CannotHaveNetwork as fault:
-        return str(fault)
+    except NetworkError as error:
+        return str(error)
     return ""
 
 
@@ -37,7 +37,7 @@ class Namespace:
     """One network namespace."""
 
     def __init__(self) -> None:
-        """Create a namespace with only ``lo``, which is down. Raises CannotHaveNetwork."""
+        """Create a namespace with only ``lo``, which is down. Raises NetworkError."""
         made: list[int] = []
 
         def make() -> None:
@@ -49,7 +49,7 @@ class Namespace:
         thread.start()
         thread.join()
         if not made:
-            raise CannotHaveNetwork("cannot create a network namespace: unshare failed; it needs CAP_SYS_ADMIN")
+            raise NetworkError("cannot create a network namespace: unshare failed; it needs CAP_SYS_ADMIN")
         self._descriptor = made[0]
 
     @property
@@ -63,12 +63,12 @@ class Namespace:
         return ["nsenter", f"--net={self.path}", "--"]
 
     def run(self, *command: str, given: str | None = None) -> str:
-        """Run a command in this namespace and return its stdout. Raises CannotHaveNetwork with its stderr."""
+        """Run a command in this namespace and return its stdout. Raises NetworkError with its stderr."""
         done = subprocess.run(
             [*self.wrapper, *command], input=given, capture_output=True, text=True, timeout=COMMAND_S, check=False
         )
         if done.returncode != 0:
-            raise CannotHaveNetwork(f"{' '.join(command)}: {done.stderr.strip() or done.returncode}")
+            raise NetworkError(f"{' '.join(command)}: {done.stderr.strip() or done.returncode}")
         return done.stdout
 
     async def call(self, *command: str, given: str | None = None) -> str:
@@ -91,7 +91,7 @@ class Namespace:
             try:
                 self.enter()
                 act()
-            except (OSError, CannotHaveNetwork) as error:
+            except (OSError, NetworkError) as error:
                 failed.append(error)
 
         thread = threading.Thread(target=run)
@@ -107,10 +107,10 @@ class Namespace:
 
 
 def set_namespace(descriptor: int) -> None:
-    """Move this thread into a namespace. Raises CannotHaveNetwork."""
+    """Move this thread into a namespace. Raises NetworkError."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.setns(descriptor, CLONE_NEWNET) != 0:
-        raise CannotHaveNetwork(f"setns: {os.strerror(ctypes.get_errno())}")
+        raise NetworkError(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 def own_namespace() -> int:

@@ -17,13 +17,13 @@ from types import TracebackType
 from chaos.live import clocks, namespaces, tracer, volume
 from chaos.live import groups as control_groups
 from chaos.live.clocks import Clock
-from chaos.live.environment import Ability, CannotDo, Setup
+from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.groups import Groups
 from chaos.live.loopback import pause
 from chaos.live.namespaces import own_namespace, set_namespace
 from chaos.live.network import CLIENT, Network
 from chaos.live.processes import ForkServer, NodeProcess, Nodes, node_process
-from chaos.live.volume import Volume, enter_own_mounts
+from chaos.live.volume import Volume, enter_mount_namespace
 from chaos.live.volume import folder as temporary_folder
 
 PORT = 8770
@@ -68,25 +68,25 @@ class Netns:
     @property
     def network(self) -> Network:
         if self._network is None:
-            raise CannotDo(Ability.CUT, namespaces.missing() or "the environment was not started")
+            raise Unsupported(Ability.CUT, namespaces.missing() or "the environment was not started")
         return self._network
 
     @property
     def groups(self) -> Groups:
         if self._groups is None:
-            raise CannotDo(Ability.FREEZE, control_groups.missing("freezer") or "the environment was not started")
+            raise Unsupported(Ability.FREEZE, control_groups.missing("freezer") or "the environment was not started")
         return self._groups
 
     @property
     def volumes(self) -> Mapping[str, Volume]:
         if not self._volumes:
-            raise CannotDo(Ability.VOLUME, "not requested in Setup.prepare")
+            raise Unsupported(Ability.VOLUME, "not requested in Setup.prepare")
         return self._volumes
 
     @property
     def clocks(self) -> Mapping[str, Clock]:
         if not self._clocks:
-            raise CannotDo(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
+            raise Unsupported(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
         return self._clocks
 
     def abilities(self) -> Mapping[Ability, str]:
@@ -109,7 +109,7 @@ class Netns:
     async def start(self, setup: Setup) -> None:
         for ability in sorted(setup.prepare | {Ability.SIGNAL}):
             if reason := self.abilities()[ability]:
-                raise CannotDo(ability, reason)
+                raise Unsupported(ability, reason)
         folder = self._folder
         if folder is None:
             folder = self._stack.enter_context(temporary_folder())
@@ -120,7 +120,7 @@ class Netns:
             self._groups = Groups(self._prefix, names)
             self._groups.make()
             self._stack.callback(self._groups.close)
-        self._network = Network(names, has_weather=Ability.LINK in setup.prepare)
+        self._network = Network(names, can_degrade=Ability.LINK in setup.prepare)
         self._network.make()
         self._stack.callback(self._network.close)
         # TLS is off: it is not under test here, and it would hide the traffic.
@@ -142,13 +142,13 @@ class Netns:
             node = node_process(name, addresses, folder, fork_server, {**settings, **given})
             node.groups = self._groups.paths(name) if self._groups is not None else []
             self._nodes.nodes[name] = node
-        self._live_with_clients(self._network)
+        self._enter_client_namespace(self._network)
         await self._nodes.start(first=first)
         await self._nodes.ready()
 
     def _make_volumes(self, folder: Path, names: list[str]) -> None:
         """Create the volumes in a private mount namespace, which this thread's children inherit."""
-        enter_own_mounts()
+        enter_mount_namespace()
         for name in names:
             self._volumes[name] = Volume(folder, name)
             self._stack.callback(self._volumes[name].unmount)
@@ -162,7 +162,7 @@ class Netns:
         path.write_text(self.token)
         return path
 
-    def _live_with_clients(self, network: Network) -> None:
+    def _enter_client_namespace(self, network: Network) -> None:
         home = own_namespace()
         self._stack.callback(os.close, home)
         self._stack.callback(set_namespace, home)

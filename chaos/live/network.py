@@ -62,11 +62,11 @@ table inet {table} {{
 class Network:
     """The hosts of one cluster and the bridge between them."""
 
-    def __init__(self, hosts: Sequence[str], *, has_weather: bool = False) -> None:
-        """With ``has_weather``, a user-space switch replaces the kernel bridge. It is slower but can degrade links."""
-        self._has_weather = has_weather
+    def __init__(self, hosts: Sequence[str], *, can_degrade: bool = False) -> None:
+        """With ``can_degrade``, a user-space switch replaces the kernel bridge. It is slower but can degrade links."""
+        self._can_degrade = can_degrade
         self._switch: SwitchProcess | None = None
-        self._weather: dict[int, tuple[list[Direction], LinkConditions]] = {}
+        self._conditions: dict[int, tuple[list[Direction], LinkConditions]] = {}
         self._tickets = itertools.count()
         self.numbers = {name: FIRST_NUMBER + index for index, name in enumerate(hosts)} | {CLIENT: CLIENT_NUMBER}
         self.hosts: dict[str, Namespace] = {}
@@ -74,7 +74,7 @@ class Network:
         self.held: Counter[Direction] = Counter()
         self._dropped: Counter[Direction] = Counter()
         """The number of packets dropped by partitions that have healed."""
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._shaping = asyncio.Lock()
         """Serializes changes to the bandwidth limits."""
 
@@ -82,9 +82,9 @@ class Network:
         return f"{SUBNET}.{self.numbers[host]}"
 
     def make(self) -> None:
-        """Create the namespaces and connect them to the bridge. Raises CannotHaveNetwork."""
+        """Create the namespaces and connect them to the bridge. Raises NetworkError."""
         self._bridge = Namespace()
-        if not self._has_weather:
+        if not self._can_degrade:
             self._bridge.ip(["link add br0 type bridge", "link set br0 up"])
         for host, number in self.numbers.items():
             self.hosts[host] = namespace = Namespace()
@@ -96,9 +96,9 @@ class Network:
                     "link set lo up",
                 ]
             )
-            master = "" if self._has_weather else "master br0"
+            master = "" if self._can_degrade else "master br0"
             self._bridge.ip([f"link set sw{number} {master} up"])
-        if self._has_weather:
+        if self._can_degrade:
             for namespace in self.hosts.values():
                 namespace.do(lambda: turn_offloads_off("eth0"))
             self._switch = SwitchProcess(self._bridge, list(self.numbers.values()))
@@ -117,7 +117,7 @@ class Network:
 
     async def cut(self, directions: Iterable[Direction]) -> None:
         """Atomically start dropping packets in these directions. Each cut needs its own ``heal``."""
-        async with self._one:
+        async with self._lock:
             chosen = list(directions)
             new = [way for way in dict.fromkeys(chosen) if not self.held[way]]
             self.held.update(chosen)
@@ -125,7 +125,7 @@ class Network:
 
     async def heal(self, directions: Iterable[Direction]) -> None:
         """Undo one cut of these directions."""
-        async with self._one:
+        async with self._lock:
             chosen = list(directions)
             self.held.subtract(chosen)
             gone = [way for way in dict.fromkeys(chosen) if self.held[way] == 0]
@@ -136,37 +136,37 @@ class Network:
 
     async def dropped(self) -> Mapping[Direction, int]:
         """Return the number of packets that partitions have dropped so far, by direction."""
-        async with self._one:
+        async with self._lock:
             return self._dropped + Counter(await self._counted())
 
     async def _change(self, verb: str, directions: Sequence[Direction]) -> None:
         if self._switch is not None:
-            await self._tell_switch()
+            await self._update_switch()
         elif directions:
             ways = ", ".join(f'"sw{self.numbers[a]}" . "sw{self.numbers[b]}"' for a, b in directions)
             await self._bridge.call("nft", "-f", "-", given=f"{verb} element bridge chaos cut {{ {ways} }}\n")
 
     # Link degradation
 
-    async def worsen(self, directions: Iterable[Direction], weather: LinkConditions) -> int:
-        """Degrade the links in these directions, and return a ticket for ``improve``."""
-        async with self._one:
+    async def degrade(self, directions: Iterable[Direction], conditions: LinkConditions) -> int:
+        """Degrade the links in these directions, and return a ticket for ``restore``."""
+        async with self._lock:
             ticket = next(self._tickets)
-            self._weather[ticket] = list(directions), weather
-            await self._tell_switch()
+            self._conditions[ticket] = list(directions), conditions
+            await self._update_switch()
             return ticket
 
-    async def improve(self, ticket: int) -> None:
-        """Undo one ``worsen``."""
-        async with self._one:
-            del self._weather[ticket]
-            await self._tell_switch()
+    async def restore(self, ticket: int) -> None:
+        """Undo one ``degrade``."""
+        async with self._lock:
+            del self._conditions[ticket]
+            await self._update_switch()
 
-    async def befallen(self, directions: Iterable[Direction]) -> Counter[str]:
+    async def frame_counts(self, directions: Iterable[Direction]) -> Counter[str]:
         """Return the numbers of frames lost, delayed, duplicated and reordered in these directions so far."""
         assert self._switch is not None
-        async with self._one:
-            counts = await asyncio.to_thread(self._switch.tell, None)
+        async with self._lock:
+            counts = await asyncio.to_thread(self._switch.request, None)
         found: Counter[str] = Counter()
         for way in directions:
             found.update(counts.get(self._way(way), {}))
@@ -175,28 +175,30 @@ class Network:
     def _way(self, direction: Direction) -> str:
         return f"{self.numbers[direction[0]]}>{self.numbers[direction[1]]}"
 
-    async def _tell_switch(self) -> None:
+    async def _update_switch(self) -> None:
         assert self._switch is not None
-        weather: dict[Direction, LinkConditions] = {}
-        for directions, one in self._weather.values():
+        conditions: dict[Direction, LinkConditions] = {}
+        for directions, one in self._conditions.values():
             for way in directions:
-                weather[way] = weather.get(way, LinkConditions()).and_(one)
+                conditions[way] = conditions.get(way, LinkConditions()).combined_with(one)
         ways = {
-            self._way(way): rules(weather.get(way, LinkConditions()), is_cut=self.held[way] > 0)
-            for way in {*weather, *(way for way, count in self.held.items() if count)}
+            self._way(way): rules(conditions.get(way, LinkConditions()), is_cut=self.held[way] > 0)
+            for way in {*conditions, *(way for way, count in self.held.items() if count)}
         }
-        await asyncio.to_thread(self._switch.tell, ways)
+        await asyncio.to_thread(self._switch.request, ways)
 
     async def _counted(self) -> dict[Direction, int]:
         if self._switch is not None:
-            counts = await asyncio.to_thread(self._switch.tell, None)
+            counts = await asyncio.to_thread(self._switch.request, None)
             ports = {str(number): host for host, number in self.numbers.items()}
             return {
                 (ports[way.partition(">")[0]], ports[way.partition(">")[2]]): count.get("cut", 0)
                 for way, count in counts.items()
             }
-        told: dict[str, Any] = json.loads(await self._bridge.call("nft", "-j", "list", "set", "bridge", "chaos", "cut"))
-        cut = next(one["set"] for one in told["nftables"] if "set" in one)
+        response: dict[str, Any] = json.loads(
+            await self._bridge.call("nft", "-j", "list", "set", "bridge", "chaos", "cut")
+        )
+        cut = next(one["set"] for one in response["nftables"] if "set" in one)
         names = {f"sw{number}": host for host, number in self.numbers.items()}
         found = {}
         for element in cut.get("elem", ()):
@@ -241,8 +243,8 @@ class Network:
 
     async def accept(self, host: str, table: str) -> int:
         """Undo ``reject``, and return the number of packets that its rules matched."""
-        told: dict[str, Any] = json.loads(await self.hosts[host].call("nft", "-j", "list", "table", "inet", table))
-        rules = [one["rule"] for one in told["nftables"] if "rule" in one]
+        response: dict[str, Any] = json.loads(await self.hosts[host].call("nft", "-j", "list", "table", "inet", table))
+        rules = [one["rule"] for one in response["nftables"] if "rule" in one]
         met = [part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part]
         await self.hosts[host].call("nft", "delete", "table", "inet", table)
         return sum(met)
@@ -256,8 +258,8 @@ class Network:
     async def unlimit(self, host: str) -> int | None:
         """Undo ``limit``, and return the number of packets delayed or dropped, or None if there was no limit."""
         async with self._shaping:
-            told = json.loads(await self.hosts[host].call("tc", "-j", "-s", "qdisc", "show", "dev", "eth0"))
-            shapes = [one for one in told if one["kind"] == "tbf"]
+            response = json.loads(await self.hosts[host].call("tc", "-j", "-s", "qdisc", "show", "dev", "eth0"))
+            shapes = [one for one in response if one["kind"] == "tbf"]
             if shapes:
                 await self.hosts[host].call("tc", "qdisc", "del", "dev", "eth0", "root")
         return sum(int(one["overlimits"] + one["drops"]) for one in shapes) if shapes else None
@@ -265,5 +267,5 @@ class Network:
     async def plug(self, host: str, *, is_in: bool) -> bool:
         """Set a host's interface up or down, and return whether the change took effect."""
         await self.hosts[host].call("ip", "link", "set", "eth0", "up" if is_in else "down")
-        told = json.loads(await self.hosts[host].call("ip", "-j", "link", "show", "eth0"))
-        return ("UP" in told[0]["flags"]) == is_in
+        response = json.loads(await self.hosts[host].call("ip", "-j", "link", "show", "eth0"))
+        return ("UP" in response[0]["flags"]) == is_in

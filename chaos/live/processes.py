@@ -52,7 +52,7 @@ class ForkServer:
         self._reader: asyncio.Task[None]
         self._started: asyncio.Queue[int | None] = asyncio.Queue()
         self._ends: dict[int, asyncio.Future[int]] = {}
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def __aenter__(self) -> ForkServer:
         self._process = await asyncio.create_subprocess_exec(
@@ -76,12 +76,12 @@ class ForkServer:
     async def _read(self) -> None:
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
-            said: dict[str, int] = json.loads(line)
-            if "started" in said:
-                self._ends[said["started"]] = asyncio.get_running_loop().create_future()
-                self._started.put_nowait(said["started"])
+            message: dict[str, int] = json.loads(line)
+            if "started" in message:
+                self._ends[message["started"]] = asyncio.get_running_loop().create_future()
+                self._started.put_nowait(message["started"])
             else:
-                self._ends[said["ended"]].set_result(said["code"])
+                self._ends[message["ended"]].set_result(message["code"])
         # Nodes end with the process that forked them.
         for end in self._ends.values():
             if not end.done():
@@ -100,11 +100,11 @@ class ForkServer:
     ) -> tuple[int, asyncio.Future[int]]:
         """Fork a node. Returns its pid and a future for its exit code, which is negative for a signal."""
         assert self._process.stdin is not None
-        order: dict[str, Any] = {"start": arguments, "kind": kind, "out": str(out), "log": str(log)}
-        order |= {"groups": [str(group) for group in groups], "held": is_held}
-        async with self._one:
+        request: dict[str, Any] = {"start": arguments, "kind": kind, "out": str(out), "log": str(log)}
+        request |= {"groups": [str(group) for group in groups], "held": is_held}
+        async with self._lock:
             if self._process.returncode is None:
-                self._process.stdin.write(json.dumps(order).encode() + b"\n")
+                self._process.stdin.write(json.dumps(request).encode() + b"\n")
             pid = await self._started.get()
         if pid is None:
             raise NotReady("the fork server has exited; see its output on stderr")
@@ -120,7 +120,7 @@ class NodeProcess:
     """The command that starts the node: ``voter`` or ``worker``."""
     address: str
     directory: Path
-    aside: Path
+    output_dir: Path
     """The directory for stdout and stderr, which disk faults do not affect."""
     arguments: list[str]
     fork_server: ForkServer
@@ -138,11 +138,11 @@ class NodeProcess:
 
     @property
     def log(self) -> Path:
-        return self.aside / f"{self.node_id}.log"
+        return self.output_dir / f"{self.node_id}.log"
 
     @property
     def out(self) -> Path:
-        return self.aside / f"{self.node_id}.out"
+        return self.output_dir / f"{self.node_id}.out"
 
     @property
     def is_running(self) -> bool:
@@ -180,8 +180,8 @@ class NodeProcess:
 
     async def ready(self) -> None:
         """Wait for the node's ready line. Raises NotReady."""
-        patience = LoadAwareTimeout(READY_S, lambda: [self.pid])
-        while self.is_running and not patience.is_over():
+        deadline = LoadAwareTimeout(READY_S, lambda: [self.pid])
+        while self.is_running and not deadline.is_over():
             if self.is_ready:
                 return
             await asyncio.sleep(POLL_S)

@@ -33,12 +33,12 @@ from chaos.live.namespaces import Namespace
 ETH_P_ALL = 3
 PACKET_OUTGOING = 4
 FRAME_BYTES_MAX = 65_536
-HELD_MAX = 20_000
+QUEUE_FRAMES_MAX = 20_000
 """The queue limit. Further frames are dropped."""
 SIOCETHTOOL = 0x8946
 OFFLOADS = (0x17, 0x1F, 0x24, 0x2C)
 """ETHTOOL_STXCSUM, STSO, SGSO, SGRO."""
-ANSWER_S = 5.0
+EXIT_TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class LinkConditions:
     reorder: float = 0.0
     """The probability that a frame is delayed so that later frames overtake it."""
 
-    def and_(self, other: LinkConditions) -> LinkConditions:
+    def combined_with(self, other: LinkConditions) -> LinkConditions:
         """Combine two conditions: delays add up, and the higher probability applies."""
         return LinkConditions(
             self.delay_ms + other.delay_ms,
@@ -73,11 +73,11 @@ class Switch:
             self._sockets[port] = one = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
             one.bind((f"sw{port}", 0))
             one.setblocking(False)
-        self._where: dict[bytes, int] = {}
+        self._port_of_mac: dict[bytes, int] = {}
         """The port on which each MAC address was last seen."""
         self._ways: dict[str, dict[str, Any]] = {}
         self._counts: dict[str, Counter[str]] = {}
-        self._held: list[tuple[float, int, int, str, bytes]] = []
+        self._queue: list[tuple[float, int, int, str, bytes]] = []
         self._numbers = itertools.count()
         self._newest: Counter[str] = Counter()
 
@@ -89,10 +89,10 @@ class Switch:
             poll.register(descriptor, select.EPOLLIN)
         buffer = b""
         while True:
-            wait_s = max(0.0, self._held[0][0] - time.monotonic()) if self._held else -1.0
+            wait_s = max(0.0, self._queue[0][0] - time.monotonic()) if self._queue else -1.0
             for descriptor, _ in poll.poll(wait_s):
                 if descriptor in ports:
-                    self._take(ports[descriptor])
+                    self._receive(ports[descriptor])
                     continue
                 part = os.read(0, FRAME_BYTES_MAX)
                 if not part:
@@ -101,53 +101,53 @@ class Switch:
                 for line in lines:
                     self._ways = json.loads(line).get("ways", self._ways)
                     os.write(1, json.dumps(self._counts).encode() + b"\n")
-            self._let_go()
+            self._send_due()
 
-    def _take(self, port: int) -> None:
+    def _receive(self, port: int) -> None:
         with contextlib.suppress(BlockingIOError):
             while True:
                 frame, (_, _, kind, _, _) = self._sockets[port].recvfrom(FRAME_BYTES_MAX)
                 if kind == PACKET_OUTGOING:
                     continue
                 to, sender = frame[:6], frame[6:12]
-                self._where[sender] = port
-                known = self._where.get(to)
+                self._port_of_mac[sender] = port
+                known = self._port_of_mac.get(to)
                 for other in [known] if known is not None else list(self._sockets):
                     if other != port:
-                        self._pass(port, other, frame)
+                        self._forward(port, other, frame)
 
-    def _pass(self, port: int, other: int, frame: bytes) -> None:
+    def _forward(self, port: int, other: int, frame: bytes) -> None:
         way = f"{port}>{other}"
         rules = self._ways.get(way)
         due_s = time.monotonic()
         if rules is None:
-            self._hold(due_s, other, way, frame)
+            self._enqueue(due_s, other, way, frame)
             return
-        chance, counts = self._rng.random, self._counts.setdefault(way, Counter())
+        draw, counts = self._rng.random, self._counts.setdefault(way, Counter())
         if rules.get("cut"):
             counts["cut"] += 1
             return
-        if chance() < rules["loss"]:
+        if draw() < rules["loss"]:
             counts["lost"] += 1
             return
         if rules["delay_ms"] or rules["jitter_ms"]:
             counts["delayed"] += 1
             due_s += max(0.0, rules["delay_ms"] + self._rng.uniform(-1, 1) * rules["jitter_ms"]) / 1000
-        if chance() < rules["reorder"]:
+        if draw() < rules["reorder"]:
             due_s += (rules["delay_ms"] + 10) / 1000
-        if chance() < rules["duplicate"]:
+        if draw() < rules["duplicate"]:
             counts["duplicated"] += 1
-            self._hold(due_s, other, way, frame)
-        self._hold(due_s, other, way, frame)
+            self._enqueue(due_s, other, way, frame)
+        self._enqueue(due_s, other, way, frame)
 
-    def _hold(self, due_s: float, other: int, way: str, frame: bytes) -> None:
-        if len(self._held) < HELD_MAX:
-            heapq.heappush(self._held, (due_s, next(self._numbers), other, way, frame))
+    def _enqueue(self, due_s: float, other: int, way: str, frame: bytes) -> None:
+        if len(self._queue) < QUEUE_FRAMES_MAX:
+            heapq.heappush(self._queue, (due_s, next(self._numbers), other, way, frame))
 
-    def _let_go(self) -> None:
+    def _send_due(self) -> None:
         now_s = time.monotonic()
-        while self._held and self._held[0][0] <= now_s:
-            _, number, other, way, frame = heapq.heappop(self._held)
+        while self._queue and self._queue[0][0] <= now_s:
+            _, number, other, way, frame = heapq.heappop(self._queue)
             if number < self._newest[way]:
                 self._counts.setdefault(way, Counter())["reordered"] += 1
             self._newest[way] = max(self._newest[way], number)
@@ -163,27 +163,27 @@ class SwitchProcess:
         command = [*namespace.wrapper, sys.executable, "-m", "chaos.live.switch", *map(str, ports)]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         # Wait until the switch has opened its sockets.
-        self.tell({})
+        self.request({})
 
-    def tell(self, ways: dict[str, dict[str, Any]] | None) -> dict[str, dict[str, int]]:
+    def request(self, ways: dict[str, dict[str, Any]] | None) -> dict[str, dict[str, int]]:
         """Set the conditions of all directions (None for no change), and return the frame counters."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.write(json.dumps({} if ways is None else {"ways": ways}).encode() + b"\n")
         self._process.stdin.flush()
-        told: dict[str, dict[str, int]] = json.loads(self._process.stdout.readline())
-        return told
+        response: dict[str, dict[str, int]] = json.loads(self._process.stdout.readline())
+        return response
 
     def close(self) -> None:
         """Stop the switch by closing its stdin."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.close()
-        self._process.wait(ANSWER_S)
+        self._process.wait(EXIT_TIMEOUT_S)
         self._process.stdout.close()
 
 
-def rules(weather: LinkConditions, *, is_cut: bool) -> dict[str, Any]:
+def rules(conditions: LinkConditions, *, is_cut: bool) -> dict[str, Any]:
     """Encode link conditions for the switch."""
-    return asdict(weather) | {"cut": is_cut}
+    return asdict(conditions) | {"cut": is_cut}
 
 
 def turn_offloads_off(interface: str) -> None:

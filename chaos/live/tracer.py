@@ -16,10 +16,10 @@ ATTACH_S = 10.0
 DETACH_S = 3.0
 POLL_S = 0.002
 """The polling interval. strace does not report when it has attached."""
-TAMPERED = ("(INJECTED)", "(DELAYED)")
+INJECTION_MARKS = ("(INJECTED)", "(DELAYED)")
 
 
-class CannotTrace(Exception):
+class TraceError(Exception):
     """strace cannot be used here; the message says why."""
 
 
@@ -47,7 +47,7 @@ def attach(pid: int, injection: str, out: Path | None = None) -> subprocess.Pope
         if tracer.poll() is not None or time.monotonic() > end_s:
             tracer.kill()
             tracer.wait()
-            raise CannotTrace(f"strace did not attach to process {pid}")
+            raise TraceError(f"strace did not attach to process {pid}")
         time.sleep(POLL_S)
     return tracer
 
@@ -65,11 +65,11 @@ def detach(tracer: subprocess.Popen[bytes]) -> None:
 
 
 def tracer_of(pid: int) -> int:
-    """Return the pid that traces ``pid``, or 0. Raises CannotTrace if the process is gone."""
+    """Return the pid that traces ``pid``, or 0. Raises TraceError if the process is gone."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
-        raise CannotTrace(f"process {pid} has exited") from None
+        raise TraceError(f"process {pid} has exited") from None
     return int(next(line.split()[1] for line in status.splitlines() if line.startswith("TracerPid:")))
 
 
@@ -78,6 +78,8 @@ def is_stopped(pid: int) -> bool:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
-def tampered(out: Path) -> list[str]:
+def injected_calls(out: Path) -> list[str]:
     """Return the calls that strace failed or delayed."""
-    return [line for line in out.read_text("utf-8", "replace").splitlines() if any(word in line for word in TAMPERED)]
+    return [
+        line for line in out.read_text("utf-8", "replace").splitlines() if any(word in line for word in INJECTION_MARKS)
+    ]

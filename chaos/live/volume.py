@@ -30,7 +30,7 @@ VOLUME_BYTES = 64 * 1024 * 1024
 COMMAND_S = 30.0
 
 
-class CannotCutPower(Exception):
+class VolumeError(Exception):
     """This machine cannot simulate power cuts. The message says what is missing."""
 
 
@@ -47,21 +47,21 @@ def missing() -> str | None:
 
 
 def run(*command: str | Path) -> None:
-    """Run a command. Raises CannotCutPower with its stderr if it fails."""
+    """Run a command. Raises VolumeError with its stderr if it fails."""
     done = subprocess.run(
         [str(word) for word in command], capture_output=True, text=True, timeout=COMMAND_S, check=False
     )
     if done.returncode != 0:
-        raise CannotCutPower(f"{' '.join(map(str, command))}: {done.stderr.strip() or done.returncode}")
+        raise VolumeError(f"{' '.join(map(str, command))}: {done.stderr.strip() or done.returncode}")
 
 
-def enter_own_mounts() -> None:
-    """Enter a private mount namespace. Call this before starting threads. Raises CannotCutPower."""
+def enter_mount_namespace() -> None:
+    """Enter a private mount namespace. Call this before starting threads. Raises VolumeError."""
     reason = missing()
     if reason is not None:
-        raise CannotCutPower(reason)
+        raise VolumeError(reason)
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS) != 0:
-        raise CannotCutPower(f"unshare: {os.strerror(ctypes.get_errno())}")
+        raise VolumeError(f"unshare: {os.strerror(ctypes.get_errno())}")
     run("mount", "--make-rprivate", "/")
 
 
@@ -139,16 +139,16 @@ class Volume:
         """Return whether writes fail because of a file system error."""
         try:
             self._filler.touch()
-        except OSError as refused:
-            return refused.errno == errno.EROFS
+        except OSError as error:
+            return error.errno == errno.EROFS
         return False
 
     def is_dead(self) -> bool:
         """Return whether writes fail because the power is cut."""
         try:
             self._filler.touch()
-        except OSError as refused:
-            return refused.errno == errno.EIO
+        except OSError as error:
+            return error.errno == errno.EIO
         return False
 
     def fill(self) -> None:

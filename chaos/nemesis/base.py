@@ -25,10 +25,10 @@ LEADER = "leader"
 """Targets the leader at the start of the fault."""
 FOLLOWER = "follower"
 """Targets a voter that is not the leader at the start of the fault."""
-ASK_S = 0.5
+REQUEST_TIMEOUT_S = 0.5
 POLL_S = 0.01
-REVIVE_EVERY_S = 0.05
-END_S = 10.0
+SUPERVISE_EVERY_S = 0.05
+GRACE_S = 10.0
 """How long after a fault's end it still explains a node's exit."""
 
 
@@ -62,17 +62,17 @@ class Effect:
     """The measured effect of a fault. A fault with no effect and no reason for that can fail the run."""
 
     count: int
-    what: str
+    unit: str
     """The unit of ``count``, such as ``packets dropped``."""
-    excuse: str = ""
+    reason: str = ""
     """The reason for a missing effect, for example that another fault had already stopped the node."""
 
     @property
     def is_missing(self) -> bool:
-        return self.count == 0 and not self.excuse
+        return self.count == 0 and not self.reason
 
-    def told(self) -> str:
-        return f"{self.count} {self.what}" + (f" ({self.excuse})" if self.excuse else "")
+    def describe(self) -> str:
+        return f"{self.count} {self.unit}" + (f" ({self.reason})" if self.reason else "")
 
 
 @dataclass(slots=True)
@@ -83,7 +83,7 @@ class ExpectedFailure:
     kind: Family
     begin_s: float
     end_s: float = math.inf
-    """``END_S`` after the fault's end, because operations in progress may still be affected."""
+    """``GRACE_S`` after the fault's end, because operations in progress may still be affected."""
 
 
 class Nemesis(Protocol):
@@ -97,15 +97,15 @@ class Nemesis(Protocol):
     harm: ClassVar[Harm]
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
         """Return an instance with random parameters for this cluster."""
         ...
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         """Start the fault, and return once it is active."""
         ...
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         """Undo the fault. Does nothing if it was not started."""
         ...
 
@@ -115,21 +115,21 @@ class Nemesis(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class TargetPool:
     """The nodes from which a fault's targets are drawn."""
 
     voters: Sequence[str]
     workers: Sequence[str]
-    breakable: Sequence[str]
+    damageable: Sequence[str]
     """The fixed minority of voters whose disks may lose data."""
 
     @classmethod
-    def of(cls, setup: Setup, rng: random.Random) -> Scene:
+    def of(cls, setup: Setup, rng: random.Random) -> TargetPool:
         voters = setup.voter_names
         minority = (len(voters) - 1) // 2
         return cls(voters, setup.worker_names, sorted(rng.sample(voters, minority)))
 
-    def target(self, rng: random.Random) -> tuple[str, ...]:
+    def pick(self, rng: random.Random) -> tuple[str, ...]:
         """Choose random targets: the leader, one voter, a minority, a majority, or all voters."""
         if rng.random() < 0.4:
             return (LEADER,)
@@ -137,17 +137,17 @@ class Scene:
         size = rng.choice((1, 1, 1, max(1, (count - 1) // 2), count // 2 + 1, count))
         return tuple(sorted(rng.sample(list(self.voters), size)))
 
-    def one(self, rng: random.Random, leader: float = 0.5) -> tuple[str, ...]:
+    def pick_one(self, rng: random.Random, leader: float = 0.5) -> tuple[str, ...]:
         """Return the leader with probability ``leader``, and otherwise a random voter."""
         return (LEADER,) if rng.random() < leader else (rng.choice(list(self.voters)),)
 
 
-def short(rng: random.Random, low: float, high: float) -> float:
+def skewed_low(rng: random.Random, low: float, high: float) -> float:
     """Draw a value between ``low`` and ``high``, biased towards ``low``."""
     return round(low + (high - low) * rng.random() ** 2, 3)
 
 
-class Arena:
+class ClusterUnderTest:
     """The cluster under test, shared by all faults of a run."""
 
     def __init__(
@@ -155,15 +155,15 @@ class Arena:
         environment: Environment,
         rng: random.Random,
         *,
-        say: Callable[[str], None] = lambda _text: None,
+        log: Callable[[str], None] = lambda _text: None,
     ) -> None:
-        """``say`` receives progress messages."""
+        """``log`` receives progress messages."""
         self.environment = environment
         self.rng = rng
-        self.say = say
-        self.faults: list[str] = []
+        self.log = log
+        self.failures: list[str] = []
         """Unexplained behaviour: a node exited on its own, or did not exit when asked."""
-        self.excuses: list[ExpectedFailure] = []
+        self.expected_failures: list[ExpectedFailure] = []
         """The intervals so far in which faults explain exits and error messages."""
         self.stopping: set[str] = set()
         """Nodes that received SIGTERM and have not exited yet."""
@@ -179,8 +179,8 @@ class Arena:
         """Held while starting or killing nodes, or changing the data of a stopped node."""
         self._session: aiohttp.ClientSession | None = None
 
-    async def __aenter__(self) -> Arena:
-        timeout = aiohttp.ClientTimeout(ASK_S)
+    async def __aenter__(self) -> ClusterUnderTest:
+        timeout = aiohttp.ClientTimeout(REQUEST_TIMEOUT_S)
         # Use a new connection per request, so that none is left broken by the next fault.
         connector = aiohttp.TCPConnector(force_close=True)
         self._session = aiohttp.ClientSession(headers=self.environment.headers, timeout=timeout, connector=connector)
@@ -233,10 +233,10 @@ class Arena:
 
     async def get(self, name: str, path: str) -> dict[str, Any] | None:
         """Send a GET request to a node. Returns None on failure."""
-        return await self.ask(name, "GET", path)
+        return await self.request(name, "GET", path)
 
-    async def ask(
-        self, name: str, method: str, path: str, body: Any = None, *, within_s: float = ASK_S
+    async def request(
+        self, name: str, method: str, path: str, body: Any = None, *, within_s: float = REQUEST_TIMEOUT_S
     ) -> dict[str, Any] | None:
         """Send a request to a node. Returns None on a time-out or an error."""
         assert self._session is not None
@@ -244,8 +244,8 @@ class Arena:
         with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
             async with self._session.request(method, self.nodes[name].url + path, json=body, timeout=timeout) as answer:
                 if answer.status < 400:
-                    said: dict[str, Any] = await answer.json(content_type=None)
-                    return said
+                    response_body: dict[str, Any] = await answer.json(content_type=None)
+                    return response_body
         return None
 
     async def date_s(self, name: str) -> float | None:
@@ -264,50 +264,50 @@ class Arena:
 
     # Expected exits
 
-    def may_end(self, name: str, kind: Family) -> None:
-        """Declare that a fault may make this node exit. If it does, it stays down until ``must_run``."""
-        self.excuses.append(ExpectedFailure(name, kind, now_s()))
+    def expect_exit(self, name: str, kind: Family) -> None:
+        """Declare that a fault may make this node exit. If it does, it stays down until ``stop_expecting_exit``."""
+        self.expected_failures.append(ExpectedFailure(name, kind, now_s()))
 
-    def must_run(self, name: str, kind: Family) -> None:
-        """End the interval that ``may_end`` began, after a grace period of ``END_S``."""
-        open_ones = (one for one in self.excuses if (one.node, one.kind, one.end_s) == (name, kind, math.inf))
-        next(open_ones).end_s = now_s() + END_S
+    def stop_expecting_exit(self, name: str, kind: Family) -> None:
+        """End the interval that ``expect_exit`` began, after a grace period of ``GRACE_S``."""
+        active = (one for one in self.expected_failures if (one.node, one.kind, one.end_s) == (name, kind, math.inf))
+        next(active).end_s = now_s() + GRACE_S
 
-    def _excused_s(self, name: str) -> float:
+    def _exit_expected_until_s(self, name: str) -> float:
         """Return the time until which an exit of this node is explained; infinite while such a fault is active."""
-        return max((one.end_s for one in self.excuses if one.node == name), default=0.0)
+        return max((one.end_s for one in self.expected_failures if one.node == name), default=0.0)
 
     def begin_replacing(self, name: str) -> None:
         """Mark a node as being replaced, which allows it to exit."""
         self._replaced.add(name)
-        self.may_end(name, Family.MEMBERSHIP)
+        self.expect_exit(name, Family.MEMBERSHIP)
 
     def end_replacing(self, name: str) -> None:
         self._replaced.discard(name)
-        self.must_run(name, Family.MEMBERSHIP)
+        self.stop_expecting_exit(name, Family.MEMBERSHIP)
 
     def is_replaced(self, name: str) -> bool:
         """Return whether the node is being removed or is rejoining."""
         return name in self._replaced
 
-    async def revive(self) -> None:
+    async def restart_exited(self) -> None:
         """Restart nodes that have exited, as a supervisor would, and record unexplained exits."""
         for name, node in self.nodes.items():
             async with self.starting:
-                excused_s = self._excused_s(name)
-                is_kept_down = self.is_down(name) or excused_s == math.inf
+                expected_until_s = self._exit_expected_until_s(name)
+                is_kept_down = self.is_down(name) or expected_until_s == math.inf
                 if node.ended is not None and not node.is_running and not is_kept_down:
                     code = node.ended.result()
                     is_ours = node.was_killed and code == -signal.SIGKILL
-                    if not is_ours and now_s() > excused_s:
-                        self.faults.append(f"{name} exited unexpectedly with code {code}: {node.log_tail()}")
+                    if not is_ours and now_s() > expected_until_s:
+                        self.failures.append(f"{name} exited unexpectedly with code {code}: {node.log_tail()}")
                     await self._start(name)
 
-    async def keep_alive(self) -> None:
-        """Call ``revive`` repeatedly until cancelled."""
+    async def supervise(self) -> None:
+        """Call ``restart_exited`` repeatedly until cancelled."""
         while True:
-            await self.revive()
-            await asyncio.sleep(REVIVE_EVERY_S)
+            await self.restart_exited()
+            await asyncio.sleep(SUPERVISE_EVERY_S)
 
     # Overlapping faults: a node stays down until all of them have healed.
 
@@ -320,18 +320,18 @@ class Arena:
         return self._paused[name] > 0
 
     def hold_down(self, name: str) -> None:
-        """Prevent the node from starting until a matching ``let_go``."""
+        """Prevent the node from starting until a matching ``release``."""
         self._down[name] += 1
 
     async def take_down(self, name: str) -> None:
-        """Hold the node down and kill it, so that nothing touches its disk until ``let_go``."""
+        """Hold the node down and kill it, so that nothing touches its disk until ``release``."""
         self.hold_down(name)
         async with self.starting:
             # With the lock held, any start in progress has its process, and no other can begin.
             self.nodes[name].kill()
         await self.nodes[name].wait()
 
-    async def let_go(self, name: str) -> None:
+    async def release(self, name: str) -> None:
         """Restart the node, unless another fault keeps it down."""
         async with self.starting:
             self._down[name] -= 1
@@ -386,7 +386,7 @@ class Arena:
                 volume.fail()
             elif not self._full[name]:
                 volume.free()
-        await self.let_go(name)
+        await self.release(name)
 
     def fail_disk(self, name: str) -> bool:
         """Make the node's disk read-only. Returns False if it has no power or has already failed."""
@@ -396,7 +396,7 @@ class Arena:
         self.environment.volumes[name].fail()
         return self.environment.volumes[name].is_read_only()
 
-    async def mend_disk(self, name: str) -> None:
+    async def repair_disk(self, name: str) -> None:
         """Restart the node, and remount its disk unless another fault keeps it failed or without power."""
         await self.take_down(name)
         self._failed[name] -= 1
@@ -406,7 +406,7 @@ class Arena:
             volume.mount()
             if not self._full[name]:
                 volume.free()
-        await self.let_go(name)
+        await self.release(name)
 
     def fill(self, name: str) -> bool:
         """Fill the node's disk. Returns False if it has no power or is read-only."""
@@ -448,12 +448,12 @@ class Arena:
 class EffectCounter:
     """Counts a fault's effects, and collects the reasons for missing effects."""
 
-    what: str
+    unit: str
     count: int = 0
-    excuses: list[str] = field(default_factory=list)
+    reasons: list[str] = field(default_factory=list)
 
     def effect(self) -> Effect:
-        return Effect(self.count, self.what, "; ".join(dict.fromkeys(self.excuses)))
+        return Effect(self.count, self.unit, "; ".join(dict.fromkeys(self.reasons)))
 
 
 def now_s() -> float:

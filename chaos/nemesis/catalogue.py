@@ -9,24 +9,24 @@ from typing import Any
 from chaos.live.environment import Ability
 from chaos.nemesis.base import Family, Nemesis
 from chaos.nemesis.clocks import ClockJump, ClockRate, ClockStrobe
-from chaos.nemesis.damage import Damage, Wipe
-from chaos.nemesis.disks import DeathInCall, FailingCall, FullDisk, PowerCut, ReadOnlyDisk, SlowSync
+from chaos.nemesis.damage import Corruption, Wipe
+from chaos.nemesis.disks import FullDisk, KillAtSyscall, PowerCut, ReadOnlyDisk, SlowSync, SyscallError
 from chaos.nemesis.leadership import TransferStorm
 from chaos.nemesis.members import Replace
-from chaos.nemesis.networks import BadLinks, Narrow, Resets
-from chaos.nemesis.older import OlderFile
-from chaos.nemesis.partitions import Bridge, CableOut, FlappingLink, Halves, Isolate, Reject, Ring
-from chaos.nemesis.processes import Flap, Kill, Pause, RestartAll, RollingRestart, Stop
+from chaos.nemesis.networks import BadLinks, BandwidthLimit, Resets
+from chaos.nemesis.older import StaleFile
+from chaos.nemesis.partitions import Bridge, FlappingLink, Halves, InterfaceDown, Isolate, Reject, Ring
+from chaos.nemesis.processes import FlappingPause, Kill, Pause, RestartAll, RollingRestart, Stop
 from chaos.nemesis.resources import Freeze, OutOfMemory, SlowCpu
-from chaos.nemesis.workers import WorkerDeath, WorkerZombie
+from chaos.nemesis.workers import WorkerKill, WorkerZombie
 
 ALL: tuple[type[Nemesis], ...] = (
-    Kill, Pause, Flap, Freeze, Stop, RollingRestart, RestartAll,
-    Isolate, Reject, Halves, Ring, Bridge, FlappingLink, CableOut,
-    Resets, Narrow, BadLinks, SlowCpu, OutOfMemory,
-    SlowSync, FailingCall, DeathInCall, PowerCut, FullDisk, ReadOnlyDisk,
+    Kill, Pause, FlappingPause, Freeze, Stop, RollingRestart, RestartAll,
+    Isolate, Reject, Halves, Ring, Bridge, FlappingLink, InterfaceDown,
+    Resets, BandwidthLimit, BadLinks, SlowCpu, OutOfMemory,
+    SlowSync, SyscallError, KillAtSyscall, PowerCut, FullDisk, ReadOnlyDisk,
     ClockJump, ClockStrobe, ClockRate,
-    Damage, OlderFile, Wipe, TransferStorm, Replace, WorkerDeath, WorkerZombie,
+    Corruption, StaleFile, Wipe, TransferStorm, Replace, WorkerKill, WorkerZombie,
 )  # fmt: skip
 
 CATALOGUE: Mapping[str, type[Nemesis]] = {nemesis.name: nemesis for nemesis in ALL}

@@ -8,38 +8,38 @@ import time
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
-from chaos.live.clocks import runs_at_rates
+from chaos.live.clocks import can_drift
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene, short
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool, skewed_low
 
 CLOCK = frozenset({Ability.CLOCK})
-LOOKS = 3
-SEEN_S = 2.5
+SAMPLES = 3
+TOLERANCE_S = 2.5
 """The tolerance when comparing clocks. A Date header has whole seconds."""
 
 
 @dataclass(slots=True)
-class Seen:
+class SkewCheck:
     """Checks that a node's responses show its faked clock."""
 
     count: int = 0
-    excuses: list[str] = field(default_factory=list)
+    reasons: list[str] = field(default_factory=list)
 
-    async def look(self, arena: Arena, name: str) -> None:
-        clock = arena.environment.clocks[name]
-        for _ in range(LOOKS):
+    async def sample(self, cluster: ClusterUnderTest, name: str) -> None:
+        clock = cluster.environment.clocks[name]
+        for _ in range(SAMPLES):
             # Another fault may change the clock between the response and the comparison.
-            date_s = await arena.date_s(name)
+            date_s = await cluster.date_s(name)
             if date_s is None:
-                self.excuses.append(f"{name} did not respond")
-            elif abs(clock.now_s() - time.time()) <= SEEN_S:
-                self.excuses.append(f"the clock skew of {name} was too small to observe")
-            elif abs(date_s - clock.now_s()) <= SEEN_S:
+                self.reasons.append(f"{name} did not respond")
+            elif abs(clock.now_s() - time.time()) <= TOLERANCE_S:
+                self.reasons.append(f"the clock skew of {name} was too small to observe")
+            elif abs(date_s - clock.now_s()) <= TOLERANCE_S:
                 self.count += 1
                 return
 
     def effect(self) -> Effect:
-        return Effect(self.count, "skewed clocks observed in responses", "; ".join(dict.fromkeys(self.excuses)))
+        return Effect(self.count, "skewed clocks observed in responses", "; ".join(dict.fromkeys(self.reasons)))
 
 
 @dataclass(slots=True)
@@ -54,28 +54,28 @@ class ClockJump:
     family: ClassVar[Family] = Family.CLOCK
     needs: ClassVar[frozenset[Ability]] = CLOCK
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _seen: Seen = field(default_factory=Seen, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _skew: SkewCheck = field(default_factory=SkewCheck, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        fit = [name for name in scene.voters if not runs_at_rates(name)]
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        fit = [name for name in pool.voters if not can_drift(name)]
         chosen = tuple(sorted(rng.sample(fit, rng.randint(1, len(fit)))))
         return cls(chosen, round(rng.choice((-1, 1)) * 10 ** rng.uniform(0.8, 2.5), 3))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            self._held.append(name)
-            arena.environment.clocks[name].jump(self.seconds)
+            self._affected.append(name)
+            cluster.environment.clocks[name].jump(self.seconds)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            name = self._held.pop()
-            await self._seen.look(arena, name)
-            arena.environment.clocks[name].jump(-self.seconds)
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            name = self._affected.pop()
+            await self._skew.sample(cluster, name)
+            cluster.environment.clocks[name].jump(-self.seconds)
 
     def effect(self) -> Effect:
-        return self._seen.effect()
+        return self._skew.effect()
 
 
 @dataclass(slots=True)
@@ -93,39 +93,39 @@ class ClockStrobe:
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
     _ahead: dict[str, bool] = field(default_factory=dict, init=False)
-    _seen: Seen = field(default_factory=Seen, init=False)
+    _skew: SkewCheck = field(default_factory=SkewCheck, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        fit = [name for name in scene.voters if not runs_at_rates(name)]
-        return cls((rng.choice(fit),), round(10 ** rng.uniform(0.8, 2.4), 3), short(rng, 0.005, 1.0))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        fit = [name for name in pool.voters if not can_drift(name)]
+        return cls((rng.choice(fit),), round(10 ** rng.uniform(0.8, 2.4), 3), skewed_low(rng, 0.005, 1.0))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         self._ahead = dict.fromkeys(self.targets, False)
-        self._task = asyncio.create_task(self._strobe(arena))
+        self._task = asyncio.create_task(self._strobe(cluster))
 
-    async def _strobe(self, arena: Arena) -> None:
+    async def _strobe(self, cluster: ClusterUnderTest) -> None:
         while True:
             for name in self.targets:
-                self._turn(arena, name)
+                self._toggle(cluster, name)
             await asyncio.sleep(self.every_s)
 
-    def _turn(self, arena: Arena, name: str) -> None:
-        arena.environment.clocks[name].jump(-self.seconds if self._ahead[name] else self.seconds)
+    def _toggle(self, cluster: ClusterUnderTest, name: str) -> None:
+        cluster.environment.clocks[name].jump(-self.seconds if self._ahead[name] else self.seconds)
         self._ahead[name] = not self._ahead[name]
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         for name, is_ahead in self._ahead.items():
             if not is_ahead:
-                self._turn(arena, name)
-            await self._seen.look(arena, name)
-            self._turn(arena, name)
+                self._toggle(cluster, name)
+            await self._skew.sample(cluster, name)
+            self._toggle(cluster, name)
 
     def effect(self) -> Effect:
-        return self._seen.effect()
+        return self._skew.effect()
 
 
 @dataclass(slots=True)
@@ -140,27 +140,27 @@ class ClockRate:
     family: ClassVar[Family] = Family.CLOCK
     needs: ClassVar[frozenset[Ability]] = CLOCK
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _seen: Seen = field(default_factory=Seen, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _skew: SkewCheck = field(default_factory=SkewCheck, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        fit = [name for name in scene.voters if runs_at_rates(name)] or ["n1"]
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        fit = [name for name in pool.voters if can_drift(name)] or ["n1"]
         return cls((rng.choice(fit),), rng.choice((0.5, 0.8, 1.25, 2.0)))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            if not arena.environment.clocks[name].runs_at_rates:
-                self._seen.excuses.append(f"{name} supports clock jumps but not drift")
+            if not cluster.environment.clocks[name].can_drift:
+                self._skew.reasons.append(f"{name} supports clock jumps but not drift")
                 continue
-            self._held.append(name)
-            arena.environment.clocks[name].run_at(self.rate)
+            self._affected.append(name)
+            cluster.environment.clocks[name].run_at(self.rate)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            name = self._held.pop()
-            await self._seen.look(arena, name)
-            arena.environment.clocks[name].run_at(1.0)
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            name = self._affected.pop()
+            await self._skew.sample(cluster, name)
+            cluster.environment.clocks[name].run_at(1.0)
 
     def effect(self) -> Effect:
-        return self._seen.effect()
+        return self._skew.effect()

@@ -16,18 +16,18 @@ from typing import ClassVar, Literal, Self
 from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
 SIGNAL = frozenset({Ability.SIGNAL})
 OLD_ENOUGH_S = 3.0
-REFUSES_S = 15.0
+START_TIMEOUT_S = 15.0
 """The time that a damaged node has to become ready or to refuse to start."""
 PATTERNS = ("log/journal-*", "log/vote", "snapshot*/snapshot-*")
 How = Literal["flip", "cut"]
 
 
 @dataclass(slots=True)
-class Damage:
+class Corruption:
     """Flips a bit in an old log file, or truncates the file, while the node is down."""
 
     targets: tuple[str, ...]
@@ -38,43 +38,43 @@ class Damage:
     family: ClassVar[Family] = Family.DISK
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.DISK
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
-    _excuses: list[str] = field(default_factory=list, init=False)
+    _reasons: list[str] = field(default_factory=list, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(tuple(scene.breakable), rng.choice(("flip", "flip", "cut")))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(tuple(pool.damageable), rng.choice(("flip", "flip", "cut")))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            was_up = arena.nodes[name].is_ready and not arena.is_down(name)
-            arena.may_end(name, self.family)
-            self._held.append(name)
-            await arena.take_down(name)
+            was_up = cluster.nodes[name].is_ready and not cluster.is_down(name)
+            cluster.expect_exit(name, self.family)
+            self._affected.append(name)
+            await cluster.take_down(name)
             if not was_up:
-                self._excuses.append(f"{name} was down")
+                self._reasons.append(f"{name} was down")
                 continue
             try:
-                damaged = damage(arena.nodes[name].directory, self.how, arena.rng)
-            except OSError as refused:
-                self._excuses.append(f"the disk of {name} is not writable: {refused}")
+                damaged = damage(cluster.nodes[name].directory, self.how, cluster.rng)
+            except OSError as error:
+                self._reasons.append(f"the disk of {name} is not writable: {error}")
                 continue
             if damaged:
                 self._count += 1
-                arena.say(f"  {name}: {damaged}")
+                cluster.log(f"  {name}: {damaged}")
             else:
-                self._excuses.append(f"{name} has no file old enough to be known durable")
+                self._reasons.append(f"{name} has no file old enough to be known durable")
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            name = self._held.pop()
-            await arena.let_go(name)
-            await empty_if_refused(arena, name)
-            arena.must_run(name, self.family)
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            name = self._affected.pop()
+            await cluster.release(name)
+            await wipe_if_start_refused(cluster, name)
+            cluster.stop_expecting_exit(name, self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "files damaged", "; ".join(self._excuses))
+        return Effect(self._count, "files damaged", "; ".join(self._reasons))
 
 
 @dataclass(slots=True)
@@ -88,47 +88,47 @@ class Wipe:
     family: ClassVar[Family] = Family.DISK
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.DISK
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(tuple(scene.breakable))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(tuple(pool.damageable))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            self._held.append(name)
-            await arena.take_down(name)
-            self._count += wipe(arena.nodes[name].directory)
+            self._affected.append(name)
+            await cluster.take_down(name)
+            self._count += wipe(cluster.nodes[name].directory)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.let_go(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.release(self._affected.pop())
 
     def effect(self) -> Effect:
         return Effect(self._count, "data directories wiped", "" if self._count else "already empty or unreadable")
 
 
-async def empty_if_refused(arena: Arena, name: str) -> None:
+async def wipe_if_start_refused(cluster: ClusterUnderTest, name: str) -> None:
     """Wait until a node is ready, or wipe its directory if it refuses to start.
 
     This waits for other faults that keep the node down, because only this fault knows that the disk is damaged.
     """
-    node = arena.nodes[name]
-    patience = LoadAwareTimeout(REFUSES_S, arena.pids)
-    while not node.is_ready and not patience.is_over():
-        async with arena.starting:
-            has_ended = not node.is_running and not arena.is_down(name)
+    node = cluster.nodes[name]
+    deadline = LoadAwareTimeout(START_TIMEOUT_S, cluster.pids)
+    while not node.is_ready and not deadline.is_over():
+        async with cluster.starting:
+            has_ended = not node.is_running and not cluster.is_down(name)
             if has_ended and not node.was_killed:
-                arena.say(f"  {name} refused to start: {node.log_tail(1)}")
+                cluster.log(f"  {name} refused to start: {node.log_tail(1)}")
                 wipe(node.directory)
                 return
         if has_ended:
             # Another fault killed the node before it could start or refuse.
-            arena.hold_down(name)
-            await arena.let_go(name)
-        if arena.is_down(name):
-            patience = LoadAwareTimeout(REFUSES_S, arena.pids)
+            cluster.hold_down(name)
+            await cluster.release(name)
+        if cluster.is_down(name):
+            deadline = LoadAwareTimeout(START_TIMEOUT_S, cluster.pids)
         await asyncio.sleep(0.02)
 
 

@@ -11,12 +11,12 @@ from typing import ClassVar, Self
 
 from chaos.live import tracer
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
 TRACE = frozenset({Ability.TRACE})
 SYNCS = "fsync,fdatasync"
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat")
-COMES_TO = {"pwrite64": 40, "fdatasync": 20, "openat": 8, "fsync": 6, "rename": 3, "unlink": 2}
+CALLS_PER_2_S = {"pwrite64": 40, "fdatasync": 20, "openat": 8, "fsync": 6, "rename": 3, "unlink": 2}
 """The approximate number of each call that a loaded node makes in two seconds."""
 
 
@@ -25,33 +25,33 @@ class Tracing:
     """Runs strace on some nodes and collects its output."""
 
     outs: list[Path] = field(default_factory=list)
-    excuses: list[str] = field(default_factory=list)
+    reasons: list[str] = field(default_factory=list)
     _tracers: list[Popen[bytes]] = field(default_factory=list)
 
-    async def on(self, arena: Arena, names: list[str], injection: str) -> None:
+    async def on(self, cluster: ClusterUnderTest, names: list[str], injection: str) -> None:
         for name in names:
-            node = arena.nodes[name]
-            out = node.aside / f"{name}.{arena.next_number()}.trace"
+            node = cluster.nodes[name]
+            out = node.output_dir / f"{name}.{cluster.next_number()}.trace"
             try:
                 self._tracers.append(await asyncio.to_thread(tracer.attach, node.pid, injection, out))
                 self.outs.append(out)
-            except tracer.CannotTrace as fault:
+            except tracer.TraceError as error:
                 # The node is down, or another fault is tracing it. A process can have only one tracer.
-                self.excuses.append(str(fault))
+                self.reasons.append(str(error))
 
     async def off(self) -> None:
         while self._tracers:
             tracing = self._tracers.pop()
             if tracing.poll() is None:
                 # strace ran to the end, but the node may never have made the call.
-                self.excuses.append("the node may not have made the traced system call")
+                self.reasons.append("the node may not have made the traced system call")
             else:
-                self.excuses.append("the traced process exited during the fault")
+                self.reasons.append("the traced process exited during the fault")
             await asyncio.to_thread(tracer.detach, tracing)
 
     def count(self) -> int:
         """Return the number of calls that were failed or delayed."""
-        return sum(len(tracer.tampered(out)) for out in self.outs if out.exists())
+        return sum(len(tracer.injected_calls(out)) for out in self.outs if out.exists())
 
 
 @dataclass(slots=True)
@@ -69,22 +69,22 @@ class SlowSync:
     _tracing: Tracing = field(default_factory=Tracing, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng, leader=0.8), rng.choice((50, 100, 200, 500)))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng, leader=0.8), rng.choice((50, 100, 200, 500)))
 
-    async def start(self, arena: Arena) -> None:
-        names = await arena.resolve(self.targets)
-        await self._tracing.on(arena, names, f"{SYNCS}:delay_enter={self.longer_ms * 1000}")
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        names = await cluster.resolve(self.targets)
+        await self._tracing.on(cluster, names, f"{SYNCS}:delay_enter={self.longer_ms * 1000}")
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         await self._tracing.off()
 
     def effect(self) -> Effect:
-        return Effect(self._tracing.count(), "syncs delayed", "; ".join(self._tracing.excuses))
+        return Effect(self._tracing.count(), "syncs delayed", "; ".join(self._tracing.reasons))
 
 
 @dataclass(slots=True)
-class FailingCall:
+class SyscallError:
     """Fails one system call. The disk then works again, but the node must treat the failed write as lost."""
 
     targets: tuple[str, ...]
@@ -101,27 +101,27 @@ class FailingCall:
     _names: list[str] = field(default_factory=list, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
         call = rng.choice(("pwrite64", "fdatasync", "fdatasync", "fsync", "rename"))
-        return cls(scene.one(rng), call, rng.choice(("EIO", "ENOSPC")), 1 + rng.randrange(COMES_TO[call]))
+        return cls(pool.pick_one(rng), call, rng.choice(("EIO", "ENOSPC")), 1 + rng.randrange(CALLS_PER_2_S[call]))
 
-    async def start(self, arena: Arena) -> None:
-        self._names = await arena.resolve(self.targets)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        self._names = await cluster.resolve(self.targets)
         for name in self._names:
-            arena.may_end(name, self.family)
-        await self._tracing.on(arena, self._names, f"{self.call}:error={self.error}:when={self.when}")
+            cluster.expect_exit(name, self.family)
+        await self._tracing.on(cluster, self._names, f"{self.call}:error={self.error}:when={self.when}")
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         await self._tracing.off()
         while self._names:
-            arena.must_run(self._names.pop(), self.family)
+            cluster.stop_expecting_exit(self._names.pop(), self.family)
 
     def effect(self) -> Effect:
         return Effect(self._tracing.count(), "system calls failed", f"call {self.when} may not have been reached")
 
 
 @dataclass(slots=True)
-class DeathInCall:
+class KillAtSyscall:
     """Kills the process at the k-th system call of a kind, before the call executes."""
 
     targets: tuple[str, ...]
@@ -138,22 +138,22 @@ class DeathInCall:
     _count: int = field(default=0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
         call = rng.choice(CALLS)
-        return cls(scene.one(rng), call, 1 + rng.randrange(COMES_TO[call]))
+        return cls(pool.pick_one(rng), call, 1 + rng.randrange(CALLS_PER_2_S[call]))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            arena.may_end(name, self.family)
-            self._pids[name] = arena.nodes[name].pid
-        await self._tracing.on(arena, list(self._pids), f"{self.call}:signal=KILL:when={self.when}")
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            cluster.expect_exit(name, self.family)
+            self._pids[name] = cluster.nodes[name].pid
+        await self._tracing.on(cluster, list(self._pids), f"{self.call}:signal=KILL:when={self.when}")
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         await self._tracing.off()
         for name, pid in self._pids.items():
-            node = arena.nodes[name]
-            self._count += not arena.is_down(name) and (node.pid != pid or not node.is_running)
-            arena.must_run(name, self.family)
+            node = cluster.nodes[name]
+            self._count += not cluster.is_down(name) and (node.pid != pid or not node.is_running)
+            cluster.stop_expecting_exit(name, self.family)
         self._pids.clear()
 
     def effect(self) -> Effect:
@@ -171,21 +171,21 @@ class PowerCut:
     family: ClassVar[Family] = Family.DISK
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.VOLUME})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.target(rng) if rng.random() < 0.6 else tuple(scene.voters))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick(rng) if rng.random() < 0.6 else tuple(pool.voters))
 
-    async def start(self, arena: Arena) -> None:
-        names = await arena.resolve(self.targets)
-        self._held += names
-        self._count += await arena.cut_power(names)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        names = await cluster.resolve(self.targets)
+        self._affected += names
+        self._count += await cluster.cut_power(names)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.restore_power(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.restore_power(self._affected.pop())
 
     def effect(self) -> Effect:
         return Effect(self._count, "disks without power", "" if self._count else "the power was already cut")
@@ -202,24 +202,24 @@ class FullDisk:
     family: ClassVar[Family] = Family.DISK
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.VOLUME})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            arena.may_end(name, self.family)
-            self._held.append(name)
-            self._count += arena.fill(name)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            cluster.expect_exit(name, self.family)
+            self._affected.append(name)
+            self._count += cluster.fill(name)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            name = self._held.pop()
-            arena.free(name)
-            arena.must_run(name, self.family)
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            name = self._affected.pop()
+            cluster.free(name)
+            cluster.stop_expecting_exit(name, self.family)
 
     def effect(self) -> Effect:
         return Effect(self._count, "disks filled", "" if self._count else "the disk had no power or was read-only")
@@ -239,24 +239,24 @@ class ReadOnlyDisk:
     family: ClassVar[Family] = Family.DISK
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.VOLUME})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            arena.may_end(name, self.family)
-            self._held.append(name)
-            self._count += arena.fail_disk(name)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            cluster.expect_exit(name, self.family)
+            self._affected.append(name)
+            self._count += cluster.fail_disk(name)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            name = self._held.pop()
-            await arena.mend_disk(name)
-            arena.must_run(name, self.family)
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            name = self._affected.pop()
+            await cluster.repair_disk(name)
+            cluster.stop_expecting_exit(name, self.family)
 
     def effect(self) -> Effect:
         return Effect(self._count, "disks made read-only", "" if self._count else "the disk had no power or had failed")

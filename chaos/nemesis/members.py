@@ -11,13 +11,13 @@ from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.live.processes import NodeProcess
-from chaos.nemesis.base import FOLLOWER, Arena, Effect, Family, Harm, Scene, now_s
+from chaos.nemesis.base import FOLLOWER, ClusterUnderTest, Effect, Family, Harm, TargetPool, now_s
 
 CHANGE_S = 3.0
 """The time-out of a membership change request."""
-BACK_S = 60.0
+REJOIN_S = 60.0
 """The time that a node has to become a voter again, allowing for other faults."""
-AGAIN_S = 0.2
+RETRY_S = 0.2
 
 
 @dataclass(slots=True)
@@ -32,67 +32,69 @@ class Replace:
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.SIGNAL})
     harm: ClassVar[Harm] = Harm.NONE
     _node: str | None = field(default=None, init=False)
-    _is_empty: bool = field(default=False, init=False)
+    _is_wiped: bool = field(default=False, init=False)
     _removed: int = field(default=0, init=False)
-    _asked_s: float = field(default=0.0, init=False)
+    _requested_s: float = field(default=0.0, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls((FOLLOWER,) if rng.random() < 0.5 else scene.one(rng, leader=0.5))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls((FOLLOWER,) if rng.random() < 0.5 else pool.pick_one(rng, leader=0.5))
 
-    async def start(self, arena: Arena) -> None:
-        name = (await arena.resolve(self.targets))[0]
-        if arena.is_replaced(name):
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        name = (await cluster.resolve(self.targets))[0]
+        if cluster.is_replaced(name):
             return
         self._node = name
-        arena.begin_replacing(name)
-        self._asked_s = now_s()
-        for other in [one for one in arena.voters if one != name]:
-            answer = await arena.ask(other, "DELETE", f"/raft/members/{name}", within_s=CHANGE_S)
+        cluster.begin_replacing(name)
+        self._requested_s = now_s()
+        for other in [one for one in cluster.voters if one != name]:
+            answer = await cluster.request(other, "DELETE", f"/raft/members/{name}", within_s=CHANGE_S)
             if answer is not None:
                 self._removed = 1
                 return
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         name, self._node = self._node, None
         if name is None:
             return
         # A removal without a response may still be in progress.
-        await asyncio.sleep(0.0 if self._removed else max(0.0, self._asked_s + CHANGE_S - now_s()))
+        await asyncio.sleep(0.0 if self._removed else max(0.0, self._requested_s + CHANGE_S - now_s()))
         try:
-            await self._back(arena, name)
+            await self._rejoin(cluster, name)
         finally:
-            if self._is_empty:
-                await arena.let_go(name)
-            arena.end_replacing(name)
+            if self._is_wiped:
+                await cluster.release(name)
+            cluster.end_replacing(name)
 
-    async def _back(self, arena: Arena, name: str) -> None:
-        patience = LoadAwareTimeout(BACK_S, arena.pids)
-        others = [one for one in arena.voters if one != name]
-        while not patience.is_over():
-            leader = await arena.leader()
-            rows = await arena.get(leader, "/raft/members") if leader is not None else None
+    async def _rejoin(self, cluster: ClusterUnderTest, name: str) -> None:
+        deadline = LoadAwareTimeout(REJOIN_S, cluster.pids)
+        others = [one for one in cluster.voters if one != name]
+        while not deadline.is_over():
+            leader = await cluster.leader()
+            rows = await cluster.get(leader, "/raft/members") if leader is not None else None
             roles = {row["node_id"]: row["role"] for row in rows["items"]} if rows is not None else {}
             if roles.get(name) == "voter":
                 return
             if rows is not None and name not in roles:
-                if not self._is_empty:
+                if not self._is_wiped:
                     self._removed = 1
-                    await self._empty(arena, name, others)
-                await arena.ask(others[0], "POST", f"/raft/members/{name}", {"address": arena.nodes[name].address})
+                    await self._wipe(cluster, name, others)
+                await cluster.request(
+                    others[0], "POST", f"/raft/members/{name}", {"address": cluster.nodes[name].address}
+                )
                 others.append(others.pop(0))
-            if self._is_empty and not arena.nodes[name].is_running:
-                await arena.let_go(name)
-                arena.hold_down(name)
-            await asyncio.sleep(AGAIN_S)
-        arena.faults.append(f"{name} did not rejoin as a voter within {patience.told()}; roles: {roles}")
+            if self._is_wiped and not cluster.nodes[name].is_running:
+                await cluster.release(name)
+                cluster.hold_down(name)
+            await asyncio.sleep(RETRY_S)
+        cluster.failures.append(f"{name} did not rejoin as a voter within {deadline.describe()}; roles: {roles}")
 
-    async def _empty(self, arena: Arena, name: str, others: list[str]) -> None:
-        self._is_empty = True
-        node = arena.nodes[name]
-        await arena.take_down(name)
+    async def _wipe(self, cluster: ClusterUnderTest, name: str, others: list[str]) -> None:
+        self._is_wiped = True
+        node = cluster.nodes[name]
+        await cluster.take_down(name)
         wipe(node.directory)
-        join(node, [arena.nodes[other].address for other in others])
+        join(node, [cluster.nodes[other].address for other in others])
 
     def effect(self) -> Effect:
         # A removal is correctly rejected if too few reachable voters would remain.

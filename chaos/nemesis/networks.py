@@ -12,7 +12,7 @@ from typing import ClassVar, Self
 from chaos.live.environment import Ability
 from chaos.live.network import Direction
 from chaos.live.switch import LinkConditions
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene, short
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool, skewed_low
 
 
 @dataclass(slots=True)
@@ -32,26 +32,26 @@ class Resets:
     _was_up: bool = field(default=False, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng), short(rng, 0.05, 0.5))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng), skewed_low(rng, 0.05, 0.5))
 
-    async def start(self, arena: Arena) -> None:
-        chosen = await arena.resolve(self.targets)
-        await self._reset(arena, chosen)
-        self._task = asyncio.create_task(self._go_on(arena, chosen))
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        chosen = await cluster.resolve(self.targets)
+        await self._reset(cluster, chosen)
+        self._task = asyncio.create_task(self._repeat(cluster, chosen))
 
-    async def _go_on(self, arena: Arena, chosen: list[str]) -> None:
+    async def _repeat(self, cluster: ClusterUnderTest, chosen: list[str]) -> None:
         while True:
             await asyncio.sleep(self.every_s)
-            await self._reset(arena, chosen)
+            await self._reset(cluster, chosen)
 
-    async def _reset(self, arena: Arena, chosen: list[str]) -> None:
+    async def _reset(self, cluster: ClusterUnderTest, chosen: list[str]) -> None:
         for name in chosen:
-            self._was_up |= arena.nodes[name].is_ready and not arena.is_down(name)
-            others = [other for other in arena.voters if other != name]
-            self._count += await arena.environment.network.reset(name, others)
+            self._was_up |= cluster.nodes[name].is_ready and not cluster.is_down(name)
+            others = [other for other in cluster.voters if other != name]
+            self._count += await cluster.environment.network.reset(name, others)
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -83,27 +83,27 @@ class BadLinks:
     _counts: Counter[str] = field(default_factory=Counter, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
         delay_ms = round(rng.choice((0.0, 5.0, 25.0, 50.0, 100.0)) * rng.uniform(0.5, 1.5), 1)
-        chances = [rng.choice((0.0, 0.0, 0.05, 0.2)) for _ in range(3)]
-        if not delay_ms and not any(chances):
-            chances[0] = 0.2
-        targets = scene.one(rng, leader=0.7) if rng.random() < 0.6 else ()
-        return cls(targets, delay_ms, round(delay_ms * rng.choice((0.1, 0.5)), 1), *chances)
+        probabilities = [rng.choice((0.0, 0.0, 0.05, 0.2)) for _ in range(3)]
+        if not delay_ms and not any(probabilities):
+            probabilities[0] = 0.2
+        targets = pool.pick_one(rng, leader=0.7) if rng.random() < 0.6 else ()
+        return cls(targets, delay_ms, round(delay_ms * rng.choice((0.1, 0.5)), 1), *probabilities)
 
-    async def start(self, arena: Arena) -> None:
-        chosen = await arena.resolve(self.targets) or list(arena.nodes)
-        self._ways = [(a, b) for a, b in itertools.permutations(arena.nodes, 2) if a in chosen or b in chosen]
-        network = arena.environment.network
-        self._before = await network.befallen(self._ways)
-        weather = LinkConditions(self.delay_ms, self.jitter_ms, self.loss, self.duplicate, self.reorder)
-        self._ticket = await network.worsen(self._ways, weather)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        chosen = await cluster.resolve(self.targets) or list(cluster.nodes)
+        self._ways = [(a, b) for a, b in itertools.permutations(cluster.nodes, 2) if a in chosen or b in chosen]
+        network = cluster.environment.network
+        self._before = await network.frame_counts(self._ways)
+        conditions = LinkConditions(self.delay_ms, self.jitter_ms, self.loss, self.duplicate, self.reorder)
+        self._ticket = await network.degrade(self._ways, conditions)
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         if self._ticket is not None:
-            await arena.environment.network.improve(self._ticket)
+            await cluster.environment.network.restore(self._ticket)
             self._ticket = None
-            self._counts = await arena.environment.network.befallen(self._ways) - self._before
+            self._counts = await cluster.environment.network.frame_counts(self._ways) - self._before
             self._counts.pop("cut", None)
 
     def effect(self) -> Effect:
@@ -112,7 +112,7 @@ class BadLinks:
 
 
 @dataclass(slots=True)
-class Narrow:
+class BandwidthLimit:
     """Limits a node's outgoing bandwidth."""
 
     targets: tuple[str, ...]
@@ -123,24 +123,24 @@ class Narrow:
     family: ClassVar[Family] = Family.NETWORK
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.SHAPE})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
     _was_up: bool = field(default=False, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng, leader=0.8), rng.choice((8, 16, 32)))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng, leader=0.8), rng.choice((8, 16, 32)))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
             # An interface has one limit: a second fault replaces it, and the first to heal removes it.
-            await arena.environment.network.limit(name, self.kbit_per_s)
-            self._held.append(name)
-            self._was_up |= arena.nodes[name].is_ready
+            await cluster.environment.network.limit(name, self.kbit_per_s)
+            self._affected.append(name)
+            self._was_up |= cluster.nodes[name].is_ready
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            held = await arena.environment.network.unlimit(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            held = await cluster.environment.network.unlimit(self._affected.pop())
             self._count += held or 0
             self._was_up &= held is not None
 

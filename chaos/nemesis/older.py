@@ -14,8 +14,8 @@ from typing import ClassVar, Literal, Self
 
 from chaos.disk.clusterdamage import Target, copies, targets
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
-from chaos.nemesis.damage import empty_if_refused
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
+from chaos.nemesis.damage import wipe_if_start_refused
 from ringraft.consensus.storage.recovery import WalDamaged
 
 KINDS = ("segment", "newest segment", "snapshot")
@@ -23,7 +23,7 @@ How = Literal["older", "gone"]
 
 
 @dataclass(slots=True)
-class OlderFile:
+class StaleFile:
     """On healing, reverts a WAL segment or a snapshot to its content at the fault's start, or deletes it.
 
     The node must restart with all its data, or refuse to start, in which case its directory is wiped.
@@ -39,45 +39,45 @@ class OlderFile:
     harm: ClassVar[Harm] = Harm.DISK
     _copies: dict[str, Mapping[Path, bytes]] = field(default_factory=dict, init=False)
     _count: int = field(default=0, init=False)
-    _excuses: list[str] = field(default_factory=list, init=False)
+    _reasons: list[str] = field(default_factory=list, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(tuple(scene.breakable), rng.choice(("older", "older", "gone")))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(tuple(pool.damageable), rng.choice(("older", "older", "gone")))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
             try:
-                self._copies[name] = copies(arena.nodes[name].directory)
-            except OSError as fault:
+                self._copies[name] = copies(cluster.nodes[name].directory)
+            except OSError as error:
                 # Another fault has made the disk unreadable.
-                self._excuses.append(f"{name}: {fault.strerror}")
+                self._reasons.append(f"{name}: {error.strerror}")
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         while self._copies:
             name, older = self._copies.popitem()
-            node = arena.nodes[name]
-            was_up = node.is_ready and not arena.is_down(name)
-            arena.may_end(name, self.family)
-            await arena.take_down(name)
+            node = cluster.nodes[name]
+            was_up = node.is_ready and not cluster.is_down(name)
+            cluster.expect_exit(name, self.family)
+            await cluster.take_down(name)
             try:
-                done = replaced(node.directory, older, self.how, arena.rng) if was_up else "the node was down"
-            except (OSError, WalDamaged) as fault:
-                done = str(fault)
+                done = revert_or_delete(node.directory, older, self.how, cluster.rng) if was_up else "the node was down"
+            except (OSError, WalDamaged) as error:
+                done = str(error)
             if done:
-                self._excuses.append(f"{name}: {done}")
+                self._reasons.append(f"{name}: {done}")
             self._count += not done
-            await arena.let_go(name)
-            await empty_if_refused(arena, name)
-            arena.must_run(name, self.family)
+            await cluster.release(name)
+            await wipe_if_start_refused(cluster, name)
+            cluster.stop_expecting_exit(name, self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "files reverted or deleted", "; ".join(self._excuses))
+        return Effect(self._count, "files reverted or deleted", "; ".join(self._reasons))
 
 
-def replaced(directory: Path, older: Mapping[Path, bytes], how: How, rng: random.Random) -> str:
+def revert_or_delete(directory: Path, older: Mapping[Path, bytes], how: How, rng: random.Random) -> str:
     """Revert or delete one file. Returns "" on success, or else the reason. Raises OSError, WalDamaged."""
-    found = [target for target in targets(directory) if target.kind in KINDS and _tells(target, older, how)]
+    found = [target for target in targets(directory) if target.kind in KINDS and _is_detectable(target, older, how)]
     if not found:
         return f"no file whose {'stale copy' if how == 'older' else 'deletion'} could be detected"
     target = rng.choice(found)
@@ -88,9 +88,9 @@ def replaced(directory: Path, older: Mapping[Path, bytes], how: How, rng: random
     return ""
 
 
-def _tells(target: Target, older: Mapping[Path, bytes], how: How) -> bool:
+def _is_detectable(target: Target, older: Mapping[Path, bytes], how: How) -> bool:
     if how == "gone":
-        return target.may_go
+        return target.may_delete
     held = older.get(target.path)
     # Ignore preallocated space.
-    return held is not None and len(held.rstrip(b"\0")) < target.cuts_below and held != target.path.read_bytes()
+    return held is not None and len(held.rstrip(b"\0")) < target.truncate_limit and held != target.path.read_bytes()

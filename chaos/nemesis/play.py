@@ -6,69 +6,69 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from chaos.nemesis.base import Arena, Effect, Nemesis, now_s
-from chaos.nemesis.schedule import Schedule, Strike
+from chaos.nemesis.base import ClusterUnderTest, Effect, Nemesis, now_s
+from chaos.nemesis.schedule import Schedule, ScheduledFault
 
 
 @dataclass(slots=True)
-class Played:
+class FaultEvent:
     """The execution of one scheduled fault. Times are on the harness's clock, and None until they occur."""
 
     number: int
-    strike: Strike
+    fault: ScheduledFault
     started_s: float | None = None
     healed_s: float | None = None
     effect: Effect | None = None
 
 
 @dataclass(slots=True)
-class Play:
+class ScheduleRunner:
     """Executes one schedule. ``events`` has the state of each fault, in the schedule's order."""
 
     schedule: Schedule
-    arena: Arena
-    see: Callable[[Played], None] = lambda _played: None
+    cluster: ClusterUnderTest
+    on_event: Callable[[FaultEvent], None] = lambda _played: None
     """Called when a fault starts and when it has healed."""
-    events: list[Played] = field(default_factory=list, init=False)
+    events: list[FaultEvent] = field(default_factory=list, init=False)
     _running: dict[int, Nemesis] = field(default_factory=dict, init=False)
     _tasks: dict[int, asyncio.Task[None]] = field(default_factory=dict, init=False)
 
     async def run(self) -> None:
-        """Run until all faults have healed and all nodes were restarted. Check ``faultless`` afterwards."""
+        """Run until all faults have healed and all nodes were restarted. Check ``problems`` afterwards."""
         began_s = now_s()
-        self.events = [Played(number, strike) for number, strike in enumerate(self.schedule.strikes)]
-        reviving = asyncio.create_task(self.arena.keep_alive())
+        self.events = [FaultEvent(number, fault) for number, fault in enumerate(self.schedule.faults)]
+        supervising = asyncio.create_task(self.cluster.supervise())
         try:
             for step in self.schedule.steps():
                 await asyncio.sleep(max(0.0, began_s + step.at_s - now_s()))
-                before = self._tasks.get(step.strike)
-                act = self._start if step.do == "start" else self._heal
+                before = self._tasks.get(step.fault_index)
+                act = self._start if step.action == "start" else self._heal
                 # Healing waits only for the same fault's start, so a slow fault delays no other.
-                self._tasks[step.strike] = asyncio.create_task(act(step.strike, before))
+                self._tasks[step.fault_index] = asyncio.create_task(act(step.fault_index, before))
             await asyncio.gather(*self._tasks.values())
         finally:
             await self._heal_all()
-            reviving.cancel()
-            await asyncio.gather(reviving, return_exceptions=True)
-        await self.arena.revive()
+            supervising.cancel()
+            await asyncio.gather(supervising, return_exceptions=True)
+        await self.cluster.restart_exited()
 
-    def faultless(self) -> list[str]:
+    def problems(self) -> list[str]:
         """Return the faults that had no effect, and the unexplained exits of nodes."""
         silent = [
-            f"{played.strike.told()} at {played.strike.at_s:g} s had no effect: {played.effect.told()}"
-            for played in self.events
-            if played.effect is not None and played.effect.is_missing
+            f"{event.fault.describe()} at {event.fault.at_s:g} s had no effect: {event.effect.describe()}"
+            for event in self.events
+            if event.effect is not None and event.effect.is_missing
         ]
-        return silent + self.arena.faults
+        return silent + self.cluster.failures
 
     async def _start(self, number: int, _before: asyncio.Task[None] | None) -> None:
-        played = self.events[number]
-        nemesis = played.strike.nemesis()
+        event = self.events[number]
+        nemesis = event.fault.nemesis()
         self._running[number] = nemesis
-        played.started_s = now_s()
-        self.see(played)
-        self.arena.say(f"▼ {played.strike.told()}")
-        await nemesis.start(self.arena)
+        event.started_s = now_s()
+        self.on_event(event)
+        self.cluster.log(f"▼ {event.fault.describe()}")
+        await nemesis.start(self.cluster)
 
     async def _heal(self, number: int, before: asyncio.Task[None] | None) -> None:
         if before is not None:
@@ -76,11 +76,11 @@ class Play:
         nemesis = self._running.pop(number, None)
         if nemesis is None:
             return
-        played = self.events[number]
-        await nemesis.heal(self.arena)
-        played.healed_s, played.effect = now_s(), nemesis.effect()
-        self.see(played)
-        self.arena.say(f"▲ {played.strike.name}: {played.effect.told()}")
+        event = self.events[number]
+        await nemesis.heal(self.cluster)
+        event.healed_s, event.effect = now_s(), nemesis.effect()
+        self.on_event(event)
+        self.cluster.log(f"▲ {event.fault.name}: {event.effect.describe()}")
 
     async def _heal_all(self) -> None:
         """Heal all active faults, also after an error."""

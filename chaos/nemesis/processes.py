@@ -10,7 +10,7 @@ from typing import ClassVar, Self
 
 from chaos.live.cores import LoadAwareTimeout
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, EffectCounter, Family, Harm, Scene, short
+from chaos.nemesis.base import ClusterUnderTest, Effect, EffectCounter, Family, Harm, TargetPool, skewed_low
 
 SIGNAL = frozenset({Ability.SIGNAL})
 DRAIN_S = 30.0
@@ -30,33 +30,33 @@ class Kill:
     family: ClassVar[Family] = Family.KILL
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.target(rng), rng.choice((0.0, 0.0, 0.3)))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick(rng), rng.choice((0.0, 0.0, 0.3)))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         killed = []
-        for name in await arena.resolve(self.targets):
-            was_down = arena.is_down(name)
-            arena.hold_down(name)
-            self._held.append(name)
-            if was_down or not arena.nodes[name].kill():
-                self._bites.excuses.append(f"{name} was down")
+        for name in await cluster.resolve(self.targets):
+            was_down = cluster.is_down(name)
+            cluster.hold_down(name)
+            self._affected.append(name)
+            if was_down or not cluster.nodes[name].kill():
+                self._counter.reasons.append(f"{name} was down")
                 continue
             killed.append(name)
-            await asyncio.sleep(arena.rng.uniform(0, self.spread_s))
+            await asyncio.sleep(cluster.rng.uniform(0, self.spread_s))
         for name in killed:
-            self._bites.count += await arena.nodes[name].wait() == -signal.SIGKILL
+            self._counter.count += await cluster.nodes[name].wait() == -signal.SIGKILL
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.let_go(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.release(self._affected.pop())
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
 @dataclass(slots=True)
@@ -70,31 +70,31 @@ class Pause:
     family: ClassVar[Family] = Family.PAUSE
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes paused"), init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("processes paused"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.target(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick(rng))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            self._held.append(name)
-            if await arena.pause(name):
-                self._bites.count += 1
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            self._affected.append(name)
+            if await cluster.pause(name):
+                self._counter.count += 1
             else:
-                self._bites.excuses.append(f"{name} was down")
+                self._counter.reasons.append(f"{name} was down")
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.resume(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.resume(self._affected.pop())
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
 @dataclass(slots=True)
-class Flap:
+class FlappingPause:
     """Briefly pauses one random voter after another until healed."""
 
     shortest_s: float
@@ -106,35 +106,35 @@ class Flap:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("pauses"), init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("pauses"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(0.02, short(rng, 0.1, 1.0))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(0.02, skewed_low(rng, 0.1, 1.0))
 
-    async def start(self, arena: Arena) -> None:
-        self._task = asyncio.create_task(self._flap(arena))
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        self._task = asyncio.create_task(self._flap(cluster))
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    async def _flap(self, arena: Arena) -> None:
+    async def _flap(self, cluster: ClusterUnderTest) -> None:
         while True:
-            name = arena.rng.choice(arena.voters)
+            name = cluster.rng.choice(cluster.voters)
             try:
-                if await arena.pause(name):
-                    self._bites.count += 1
+                if await cluster.pause(name):
+                    self._counter.count += 1
                 else:
-                    self._bites.excuses.append(f"{name} was down")
-                await asyncio.sleep(arena.rng.uniform(self.shortest_s, self.longest_s))
+                    self._counter.reasons.append(f"{name} was down")
+                await asyncio.sleep(cluster.rng.uniform(self.shortest_s, self.longest_s))
             finally:
-                await arena.resume(name)
-            await asyncio.sleep(arena.rng.uniform(self.shortest_s, self.longest_s))
+                await cluster.resume(name)
+            await asyncio.sleep(cluster.rng.uniform(self.shortest_s, self.longest_s))
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
 @dataclass(slots=True)
@@ -148,25 +148,25 @@ class Stop:
     family: ClassVar[Family] = Family.RESTART
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            arena.hold_down(name)
-            self._held.append(name)
-            await stop_in_order(arena, name, self._bites)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            cluster.hold_down(name)
+            self._affected.append(name)
+            await stop_gracefully(cluster, name, self._counter)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.let_go(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.release(self._affected.pop())
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
 @dataclass(slots=True)
@@ -182,34 +182,34 @@ class RollingRestart:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(short(rng, 0.1, 1.5))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(skewed_low(rng, 0.1, 1.5))
 
-    async def start(self, arena: Arena) -> None:
-        self._task = asyncio.create_task(self._roll(arena))
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        self._task = asyncio.create_task(self._roll(cluster))
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         """Wait for the rolling restart to finish."""
         if self._task is not None:
             await self._task
             self._task = None
 
-    async def _roll(self, arena: Arena) -> None:
-        for name in arena.voters:
-            arena.hold_down(name)
+    async def _roll(self, cluster: ClusterUnderTest) -> None:
+        for name in cluster.voters:
+            cluster.hold_down(name)
             try:
-                await stop_in_order(arena, name, self._bites)
+                await stop_gracefully(cluster, name, self._counter)
             finally:
-                await arena.let_go(name)
-            if arena.nodes[name].is_running and not arena.is_paused(name):
-                await arena.until_ready(name)
+                await cluster.release(name)
+            if cluster.nodes[name].is_running and not cluster.is_paused(name):
+                await cluster.until_ready(name)
             await asyncio.sleep(self.pause_s)
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
 @dataclass(slots=True)
@@ -226,82 +226,84 @@ class RestartAll:
     family: ClassVar[Family] = Family.RESTART
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
+    _counter: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(rng.choice((0, 0, 1, 3)), short(rng, 0.02, 1.0))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(rng.choice((0, 0, 1, 3)), skewed_low(rng, 0.02, 1.0))
 
-    async def start(self, arena: Arena) -> None:
-        await self._kill(arena)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        await self._kill(cluster)
 
-    async def heal(self, arena: Arena) -> None:
-        if not self._held:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        if not self._affected:
             return
         for _ in range(self.again):
-            await self._let_go(arena)
+            await self._release(cluster)
             await asyncio.sleep(self.gap_s)
-            await self._kill(arena)
-        await self._let_go(arena)
+            await self._kill(cluster)
+        await self._release(cluster)
 
-    async def _kill(self, arena: Arena) -> None:
+    async def _kill(self, cluster: ClusterUnderTest) -> None:
         killed = []
-        for name in arena.voters:
-            was_down = arena.is_down(name)
-            arena.hold_down(name)
-            self._held.append(name)
-            if not was_down and arena.nodes[name].kill():
+        for name in cluster.voters:
+            was_down = cluster.is_down(name)
+            cluster.hold_down(name)
+            self._affected.append(name)
+            if not was_down and cluster.nodes[name].kill():
                 killed.append(name)
             else:
-                self._bites.excuses.append(f"{name} was down")
+                self._counter.reasons.append(f"{name} was down")
         for name in killed:
-            self._bites.count += await arena.nodes[name].wait() == -signal.SIGKILL
+            self._counter.count += await cluster.nodes[name].wait() == -signal.SIGKILL
 
-    async def _let_go(self, arena: Arena) -> None:
-        while self._held:
-            await arena.let_go(self._held.pop())
+    async def _release(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.release(self._affected.pop())
 
     def effect(self) -> Effect:
-        return self._bites.effect()
+        return self._counter.effect()
 
 
-async def stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
+async def stop_gracefully(cluster: ClusterUnderTest, name: str, counter: EffectCounter) -> None:
     """Send SIGTERM and wait. A time-out or an unexpected exit code is recorded as a failure."""
-    node = arena.nodes[name]
-    if name in arena.stopping:
+    node = cluster.nodes[name]
+    if name in cluster.stopping:
         # A second SIGTERM would make the node exit at once, with a different code.
-        bites.excuses.append(f"{name} was already stopping")
+        counter.reasons.append(f"{name} was already stopping")
         await node.wait()
         return
-    arena.stopping.add(name)
+    cluster.stopping.add(name)
     try:
-        await _stop_in_order(arena, name, bites)
+        await _stop_gracefully(cluster, name, counter)
     finally:
-        arena.stopping.discard(name)
+        cluster.stopping.discard(name)
 
 
-async def _stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
-    node = arena.nodes[name]
+async def _stop_gracefully(cluster: ClusterUnderTest, name: str, counter: EffectCounter) -> None:
+    node = cluster.nodes[name]
     if node.is_stopped or not node.signal(signal.SIGTERM):
-        bites.excuses.append(f"{name} was down or paused")
+        counter.reasons.append(f"{name} was down or paused")
         node.kill()
         await node.wait()
         return
-    patience = LoadAwareTimeout(DRAIN_S, lambda: [node.pid])
-    while node.is_running and not patience.is_over():  # noqa: ASYNC110  # polls the load-aware time-out
+    deadline = LoadAwareTimeout(DRAIN_S, lambda: [node.pid])
+    while node.is_running and not deadline.is_over():  # noqa: ASYNC110  # polls the load-aware time-out
         await asyncio.sleep(0.01)
     if node.is_running:
         if node.is_stopped:
-            bites.excuses.append(f"{name} was paused")
+            counter.reasons.append(f"{name} was paused")
         else:
-            arena.faults.append(f"{name} got SIGTERM but did not exit within {patience.told()}: {node.log_tail()}")
+            cluster.failures.append(
+                f"{name} got SIGTERM but did not exit within {deadline.describe()}: {node.log_tail()}"
+            )
         node.kill()
     code = await node.wait()
     # A process without signal handlers yet dies of the SIGTERM. Another fault may also kill it meanwhile.
     if code in (0, -signal.SIGTERM):
-        bites.count += 1
+        counter.count += 1
     elif code == -signal.SIGKILL:
-        bites.excuses.append(f"{name} was killed")
+        counter.reasons.append(f"{name} was killed")
     else:
-        arena.faults.append(f"{name} exited with code {code} after SIGTERM: {node.log_tail()}")
+        cluster.failures.append(f"{name} exited with code {code} after SIGTERM: {node.log_tail()}")

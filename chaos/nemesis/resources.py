@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
-SQUEEZE_S = 0.05
+LOWER_LIMIT_EVERY_S = 0.05
 
 
 @dataclass(slots=True)
@@ -25,27 +25,27 @@ class SlowCpu:
     family: ClassVar[Family] = Family.CPU
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.CPU})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: dict[str, int] = field(default_factory=dict, init=False)
+    _affected: dict[str, int] = field(default_factory=dict, init=False)
     _count: int = field(default=0, init=False)
     _was_up: bool = field(default=False, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng, leader=0.8), rng.choice((0.05, 0.1, 0.2)))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng, leader=0.8), rng.choice((0.05, 0.1, 0.2)))
 
-    async def start(self, arena: Arena) -> None:
-        groups = arena.environment.groups
-        for name in await arena.resolve(self.targets):
-            self._held[name] = groups.throttled(name)
-            self._was_up |= arena.nodes[name].is_running and not arena.is_paused(name)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        groups = cluster.environment.groups
+        for name in await cluster.resolve(self.targets):
+            self._affected[name] = groups.throttled(name)
+            self._was_up |= cluster.nodes[name].is_running and not cluster.is_paused(name)
             groups.limit_cpu(name, self.share)
 
-    async def heal(self, arena: Arena) -> None:
-        groups = arena.environment.groups
-        for name, before in self._held.items():
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        groups = cluster.environment.groups
+        for name, before in self._affected.items():
             groups.unlimit_cpu(name)
             self._count += groups.throttled(name) - before
-        self._held.clear()
+        self._affected.clear()
 
     def effect(self) -> Effect:
         return Effect(self._count, "periods throttled", "" if self._was_up else "the node was down or paused")
@@ -62,23 +62,23 @@ class Freeze:
     family: ClassVar[Family] = Family.PAUSE
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.FREEZE})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
     _was_up: bool = field(default=False, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.target(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick(rng))
 
-    async def start(self, arena: Arena) -> None:
-        for name in await arena.resolve(self.targets):
-            self._held.append(name)
-            self._was_up |= arena.nodes[name].is_running and not arena.is_down(name)
-            self._count += await arena.freeze(name)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        for name in await cluster.resolve(self.targets):
+            self._affected.append(name)
+            self._was_up |= cluster.nodes[name].is_running and not cluster.is_down(name)
+            self._count += await cluster.freeze(name)
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            arena.thaw(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            cluster.thaw(self._affected.pop())
 
     def effect(self) -> Effect:
         return Effect(self._count, "groups frozen", "" if self._was_up else "the nodes were down")
@@ -95,43 +95,43 @@ class OutOfMemory:
     family: ClassVar[Family] = Family.MEMORY
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.MEMORY})
     harm: ClassVar[Harm] = Harm.NONE
-    _held: dict[str, int] = field(default_factory=dict, init=False)
+    _affected: dict[str, int] = field(default_factory=dict, init=False)
     _task: asyncio.Task[None] | None = field(default=None, init=False)
     _count: int = field(default=0, init=False)
     _was_up: bool = field(default=False, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(scene.one(rng))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(pool.pick_one(rng))
 
-    async def start(self, arena: Arena) -> None:
-        groups = arena.environment.groups
-        for name in await arena.resolve(self.targets):
-            arena.may_end(name, self.family)
-            self._held[name] = groups.out_of_memory(name)
-            self._was_up |= arena.nodes[name].is_running and not arena.is_paused(name)
+    async def start(self, cluster: ClusterUnderTest) -> None:
+        groups = cluster.environment.groups
+        for name in await cluster.resolve(self.targets):
+            cluster.expect_exit(name, self.family)
+            self._affected[name] = groups.out_of_memory(name)
+            self._was_up |= cluster.nodes[name].is_running and not cluster.is_paused(name)
             groups.limit_memory(name, 0)
-        self._task = asyncio.create_task(self._squeeze(arena))
+        self._task = asyncio.create_task(self._keep_lowering_limit(cluster))
 
-    async def _squeeze(self, arena: Arena) -> None:
+    async def _keep_lowering_limit(self, cluster: ClusterUnderTest) -> None:
         """Keep lowering the limit as the node frees memory."""
         while True:
-            await asyncio.sleep(SQUEEZE_S)
-            for name in self._held:
-                arena.environment.groups.limit_memory(name, 0)
+            await asyncio.sleep(LOWER_LIMIT_EVERY_S)
+            for name in self._affected:
+                cluster.environment.groups.limit_memory(name, 0)
 
-    async def heal(self, arena: Arena) -> None:
+    async def heal(self, cluster: ClusterUnderTest) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
-        groups = arena.environment.groups
-        for name, before in self._held.items():
+        groups = cluster.environment.groups
+        for name, before in self._affected.items():
             groups.unlimit_memory(name)
             self._count += groups.out_of_memory(name) - before
-        await arena.revive()
-        for name in self._held:
-            arena.must_run(name, self.family)
-        self._held.clear()
+        await cluster.restart_exited()
+        for name in self._affected:
+            cluster.stop_expecting_exit(name, self.family)
+        self._affected.clear()
 
     def effect(self) -> Effect:
         return Effect(self._count, "memory limit hits", "" if self._was_up else "the node was down or paused")

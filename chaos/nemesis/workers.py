@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
+from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
 SIGNAL = frozenset({Ability.SIGNAL})
 
 
 @dataclass(slots=True)
-class WorkerDeath:
+class WorkerKill:
     """Kills workers and their tasks. They restart on healing."""
 
     targets: tuple[str, ...]
@@ -24,31 +24,31 @@ class WorkerDeath:
     family: ClassVar[Family] = Family.WORKER
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
-    _excuses: list[str] = field(default_factory=list, init=False)
+    _reasons: list[str] = field(default_factory=list, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(some(rng, scene))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(some(rng, pool))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            was_down = arena.is_down(name)
-            arena.hold_down(name)
-            self._held.append(name)
-            if was_down or not arena.nodes[name].kill():
-                self._excuses.append(f"{name} was down")
+            was_down = cluster.is_down(name)
+            cluster.hold_down(name)
+            self._affected.append(name)
+            if was_down or not cluster.nodes[name].kill():
+                self._reasons.append(f"{name} was down")
             else:
-                self._count += await arena.nodes[name].wait() == -signal.SIGKILL
+                self._count += await cluster.nodes[name].wait() == -signal.SIGKILL
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.let_go(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.release(self._affected.pop())
 
     def effect(self) -> Effect:
-        excuse = "; ".join(self._excuses) if self.targets else "there are no workers"
-        return Effect(self._count, "workers killed", excuse)
+        reason = "; ".join(self._reasons) if self.targets else "there are no workers"
+        return Effect(self._count, "workers killed", reason)
 
 
 @dataclass(slots=True)
@@ -62,32 +62,32 @@ class WorkerZombie:
     family: ClassVar[Family] = Family.WORKER
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
-    _held: list[str] = field(default_factory=list, init=False)
+    _affected: list[str] = field(default_factory=list, init=False)
     _count: int = field(default=0, init=False)
-    _excuses: list[str] = field(default_factory=list, init=False)
+    _reasons: list[str] = field(default_factory=list, init=False)
 
     @classmethod
-    def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        return cls(some(rng, scene))
+    def generate(cls, rng: random.Random, pool: TargetPool) -> Self:
+        return cls(some(rng, pool))
 
-    async def start(self, arena: Arena) -> None:
+    async def start(self, cluster: ClusterUnderTest) -> None:
         for name in self.targets:
-            self._held.append(name)
-            if await arena.pause(name):
+            self._affected.append(name)
+            if await cluster.pause(name):
                 self._count += 1
             else:
-                self._excuses.append(f"{name} was down")
+                self._reasons.append(f"{name} was down")
 
-    async def heal(self, arena: Arena) -> None:
-        while self._held:
-            await arena.resume(self._held.pop())
+    async def heal(self, cluster: ClusterUnderTest) -> None:
+        while self._affected:
+            await cluster.resume(self._affected.pop())
 
     def effect(self) -> Effect:
-        excuse = "; ".join(self._excuses) if self.targets else "there are no workers"
-        return Effect(self._count, "workers paused", excuse)
+        reason = "; ".join(self._reasons) if self.targets else "there are no workers"
+        return Effect(self._count, "workers paused", reason)
 
 
-def some(rng: random.Random, scene: Scene) -> tuple[str, ...]:
+def some(rng: random.Random, pool: TargetPool) -> tuple[str, ...]:
     """Draw one or more workers, if there are any."""
-    workers = list(scene.workers)
+    workers = list(pool.workers)
     return tuple(sorted(rng.sample(workers, rng.randint(1, len(workers))))) if workers else ()

@@ -33,13 +33,13 @@ from chaos.run import page
 from chaos.run.faults import CannotRun
 from chaos.run.outcome import Outcome
 from chaos.run.plan import ENVIRONMENTS, FAULTS, MODES, WORKLOADS, RunPlan
-from chaos.run.screen import Screen
+from chaos.run.screen import ProgressDisplay
 from chaos.run.shrink import shrink as find_shortest
 from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, rows, run_all
 from chaos.run.table import bugs, render
-from chaos.run.trial import Trial
+from chaos.run.trial import Runner
 
-EXIT_BROKEN, EXIT_CANNOT = 1, 2
+EXIT_VIOLATION, EXIT_UNSUPPORTED = 1, 2
 RESULTS = Path(__file__).parent.parent / "results" / "live.jsonl"
 UNITS_S = {"s": 1, "m": 60, "h": 3600}
 VIOLATIONS_PRINTED = 5
@@ -124,23 +124,23 @@ def run(schedule: Path | None, report: Path | None, as_json: bool, record: Path 
     options["nodes"] = int(options["nodes"])
     if schedule is None:
         options["seed"] = random.SystemRandom().randrange(2**32) if options["seed"] is None else options["seed"]
-        options["env"] = options["env"] or _best()
+        options["env"] = options["env"] or _default_environment()
         plan = RunPlan(**options)
     else:
         source = click.get_current_context().get_parameter_source
-        said = {name: value for name, value in options.items() if source(name) is ParameterSource.COMMANDLINE}
-        if said.keys() & {"faults", "duration_s"}:
+        overrides = {name: value for name, value in options.items() if source(name) is ParameterSource.COMMANDLINE}
+        if overrides.keys() & {"faults", "duration_s"}:
             raise click.UsageError(
                 f"--schedule {schedule} already sets the faults and their times; omit --faults and --duration"
             )
-        plan = replace(read_plan(schedule), **said)
+        plan = replace(read_plan(schedule), **overrides)
     if plan.nodes == 1 and "membership" in plan.workloads:
         raise click.UsageError("--workload membership cannot replace the only voter; use --nodes 3 or 5")
     if plan.build and not ("upgrade" in plan.workloads and Path(plan.build, "ringraft/__init__.py").is_file()):
         raise click.UsageError(
             f"--build {plan.build}: needs --workload upgrade, and a directory with a ringraft package"
         )
-    sys.exit(_carry_out(plan, report, as_json=as_json, record=record))
+    sys.exit(_run_and_report(plan, report, as_json=as_json, record=record))
 
 
 @main.command("list")
@@ -177,7 +177,7 @@ def list_faults(as_json: bool) -> None:
 def replay(file: Path, env: str | None, report: Path | None, as_json: bool, record: Path | None) -> None:
     """Replay the faults of a report or saved schedule. Client calls and their timing are not reproduced."""
     plan = read_plan(file)
-    sys.exit(_carry_out(replace(plan, env=env or plan.env), report, as_json=as_json, record=record))
+    sys.exit(_run_and_report(replace(plan, env=env or plan.env), report, as_json=as_json, record=record))
 
 
 @main.command()
@@ -188,17 +188,17 @@ def replay(file: Path, env: str | None, report: Path | None, as_json: bool, reco
 def shrink(file: Path, runs: int, tries: int, save: Path | None) -> None:
     """Find the shortest part of a schedule that violates the same rule; exit with 1 if there is one."""
     plan = read_plan(file)
-    shortest = find_shortest(plan, lambda one: carry_out(one)[0], runs_max=runs, tries=tries, told=click.echo)
+    shortest = find_shortest(plan, lambda one: execute(one)[0], runs_max=runs, tries=tries, log=click.echo)
     if shortest is None:
         click.echo("the schedule caused no violation")
         return
-    for strike in shortest.schedule.strikes:
-        click.echo(f"{strike.at_s:8.3f} s for {strike.for_s:g} s  {strike.told()}")
+    for fault in shortest.schedule.faults:
+        click.echo(f"{fault.at_s:8.3f} s for {fault.for_s:g} s  {fault.describe()}")
     click.echo(f"after {shortest.runs} runs: {shortest.rule}")
     if save is not None:
         save.write_text(shortest.schedule.as_json() + "\n", "utf-8")
         click.echo(f"bin/ringraft-chaos replay {shlex.quote(str(save))}")
-    sys.exit(EXIT_BROKEN)
+    sys.exit(EXIT_VIOLATION)
 
 
 jobs_option = click.option("--jobs", type=click.IntRange(1, 16), default=2, show_default=True, help="Concurrent runs.")
@@ -226,7 +226,7 @@ reports_option = click.option(
 @record_option
 def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
     """Run the standard suite over all modes; exit with 1 if a run fails, and 2 if one cannot run."""
-    sys.exit(_run_all(list(plans(env or _best(), SUITE_RUNS, duration)), jobs, reports, record))
+    sys.exit(_run_all(list(plans(env or _default_environment(), SUITE_RUNS, duration)), jobs, reports, record))
 
 
 @main.command()
@@ -243,7 +243,7 @@ def profile(
     runs: int, duration: float, again: bool, jobs: int, env: str | None, reports: Path, record: Path
 ) -> None:  # fmt: skip
     """Run longer versions of the suite's tests, skipping those that the results file records as passed."""
-    wanted = list(plans(env or _best(), runs, duration))
+    wanted = list(plans(env or _default_environment(), runs, duration))
     todo = wanted if again else left(wanted, record)
     click.echo(f"{len(todo)} of {runs} runs remain; {record} records the others as passed")
     sys.exit(_run_all(todo, jobs, reports, record))
@@ -259,13 +259,13 @@ def table(file: Path) -> None:
 def _run_all(runs: list[RunPlan], jobs: int, reports: Path, record: Path | None) -> int:
     reports.mkdir(parents=True, exist_ok=True)
     worst = 0
-    for plan, code, said in run_all(runs, jobs=jobs, folder=reports, record=record):
-        click.echo(f"{plan.mode}, {plan.nodes} voters, seed {plan.seed}: {said}")
-        worst = EXIT_BROKEN if EXIT_BROKEN in (worst, code) or code < 0 else max(worst, code)
+    for plan, code, output in run_all(runs, jobs=jobs, folder=reports, record=record):
+        click.echo(f"{plan.mode}, {plan.nodes} voters, seed {plan.seed}: {output}")
+        worst = EXIT_VIOLATION if EXIT_VIOLATION in (worst, code) or code < 0 else max(worst, code)
     return worst
 
 
-def _best() -> str:
+def _default_environment() -> str:
     """Return netns if this machine supports it, and otherwise loopback."""
     return "loopback" if any(Netns().abilities()[need] for need in ALL[0].needs) else "netns"
 
@@ -278,33 +278,33 @@ def read_plan(file: Path) -> RunPlan:
             plan = RunPlan.from_json(page.embedded(text, page.PLAN_ID))
             return replace(plan, schedule=json.loads(page.embedded(text, page.SCHEDULE_ID)))
         schedule = Schedule.from_json(text)
-        families = sorted({CATALOGUE[strike.name].family.value for strike in schedule.strikes})
-        notes = {"seed": schedule.seed, "env": _best(), "faults": families} | dict(schedule.notes)
+        families = sorted({CATALOGUE[fault.name].family.value for fault in schedule.faults})
+        notes = {"seed": schedule.seed, "env": _default_environment(), "faults": families} | dict(schedule.notes)
         plan = RunPlan.from_json(json.dumps(notes))
         return replace(plan, duration_s=schedule.seconds, schedule=json.loads(text))
-    except ValueError as fault:
-        raise click.ClickException(f"{file}: {fault}") from fault
+    except ValueError as error:
+        raise click.ClickException(f"{file}: {error}") from error
 
 
-def carry_out(plan: RunPlan) -> tuple[Outcome, Schedule]:
+def execute(plan: RunPlan) -> tuple[Outcome, Schedule]:
     """Execute one run in a temporary directory. Raises CannotRun."""
     # The harness's libraries would log many expected warnings about broken connections.
     logging.disable(logging.WARNING)
-    with tempfile.TemporaryDirectory(prefix="ringraft-chaos-") as folder, Screen(console) as screen:
-        trial = Trial(plan, Path(folder), screen.show)
-        outcome = asyncio.run(trial.run())
-        assert trial.schedule is not None
+    with tempfile.TemporaryDirectory(prefix="ringraft-chaos-") as folder, ProgressDisplay(console) as display:
+        runner = Runner(plan, Path(folder), display.show)
+        outcome = asyncio.run(runner.run())
+        assert runner.schedule is not None
         noted = json.loads(plan.as_json())
         noted.pop("schedule")
-        return outcome, replace(trial.schedule, notes=noted)
+        return outcome, replace(runner.schedule, notes=noted)
 
 
-def _carry_out(plan: RunPlan, report: Path | None, *, as_json: bool, record: Path | None) -> int:
+def _run_and_report(plan: RunPlan, report: Path | None, *, as_json: bool, record: Path | None) -> int:
     try:
-        outcome, schedule = carry_out(plan)
-    except CannotRun as fault:
-        console.print(f"cannot run: {fault}", highlight=False)
-        return EXIT_CANNOT
+        outcome, schedule = execute(plan)
+    except CannotRun as error:
+        console.print(f"cannot run: {error}", highlight=False)
+        return EXIT_UNSUPPORTED
     for name, why in outcome.skipped.items():
         console.print(f"skipped {name}: {why}", highlight=False)
     for violation in outcome.violations[:VIOLATIONS_PRINTED]:
@@ -324,7 +324,7 @@ def _carry_out(plan: RunPlan, report: Path | None, *, as_json: bool, record: Pat
         click.echo(json.dumps({"seed": plan.seed, "command": repeat, **figures}, indent=1))
     else:
         click.echo(f"{outcome.verdict()}; {repeat}")
-    return EXIT_BROKEN if outcome.violations else 0
+    return EXIT_VIOLATION if outcome.violations else 0
 
 
 def _append(file: Path, plan: RunPlan, figures: dict[str, Any], outcome: Outcome) -> None:

@@ -6,8 +6,8 @@ from collections import Counter
 from html import escape
 from itertools import groupby
 
-from chaos.run.outcome import Outcome, Struck
-from chaos.run.watch import Look
+from chaos.run.outcome import FaultInterval, Outcome
+from chaos.run.watch import StatusSample
 
 WIDTH, LEFT, RIGHT, TOP = 1400, 70, 20, 56
 LANE, GAP, BAR, CHART = 30, 8, 13, 70
@@ -61,8 +61,8 @@ def embedded(page: str, name: str) -> str:
 
 
 def _embedded(name: str, text: str) -> str:
-    kept = text.replace("</", "<\\/")
-    return f'<script type="application/json" id="{name}">{kept}</script>'
+    escaped = text.replace("</", "<\\/")
+    return f'<script type="application/json" id="{name}">{escaped}</script>'
 
 
 def _list(title: str, lines: list[str]) -> str:
@@ -82,23 +82,26 @@ def _violations(outcome: Outcome) -> str:
 
 def _faults_table(outcome: Outcome) -> str:
     rows = "".join(
-        f"<tr><td>{one.begin_s:.2f}–{one.end_s:.2f} s</td><td>{escape(one.told)}</td><td>{escape(one.effect)}</td></tr>"
-        for one in sorted(outcome.struck, key=lambda one: one.begin_s)
+        f"<tr><td>{one.begin_s:.2f}–{one.end_s:.2f} s</td>"
+        f"<td>{escape(one.description)}</td><td>{escape(one.effect)}</td></tr>"
+        for one in sorted(outcome.injected, key=lambda one: one.begin_s)
     )
     return f"<h2>Faults</h2><table><tr><th>time</th><th>fault</th><th>effect</th></tr>{rows}</table>"
 
 
 def svg(outcome: Outcome) -> str:
     """Render the timeline as SVG."""
-    last_s = max([1.0, *(look.at_s for look in outcome.looks), *(one.end_s for one in outcome.struck)])
+    last_s = max([1.0, *(sample.at_s for sample in outcome.samples), *(one.end_s for one in outcome.injected)])
     frame = _Frame(last_s)
     parts = _legend()
     y: float = TOP
-    for node, found in groupby(sorted(outcome.looks, key=lambda look: (look.node, look.at_s)), lambda look: look.node):
+    for node, found in groupby(
+        sorted(outcome.samples, key=lambda sample: (sample.node, sample.at_s)), lambda sample: sample.node
+    ):
         parts += _lane(frame, node, list(found), y)
         y += LANE + GAP
     parts += _throughput(frame, outcome, y + 10)
-    y = _strikes(parts, frame, outcome.struck, y + CHART + 30)
+    y = _fault_bars(parts, frame, outcome.injected, y + CHART + 30)
     for at_s in range(0, int(last_s) + 1, max(1, round(last_s / 20))):
         x = frame.x(at_s)
         parts.append(f'<line x1="{x}" x2="{x}" y1="{TOP - 6}" y2="{y}" stroke="#0002"/>')
@@ -130,20 +133,21 @@ def _legend() -> list[str]:
     return parts
 
 
-def _lane(frame: _Frame, node: str, looks: list[Look], y: float) -> list[str]:
+def _lane(frame: _Frame, node: str, samples: list[StatusSample], y: float) -> list[str]:
     """Draw a node's roles over time, and label each term that it led."""
     parts = [f'<text x="10" y="{y + LANE / 2 + 4}">{escape(node)}</text>']
     led = -1
-    ends_s = [look.at_s for look in looks[1:]] + [frame.last_s]
-    spans = list(zip(looks, ends_s, strict=True))
+    ends_s = [sample.at_s for sample in samples[1:]] + [frame.last_s]
+    spans = list(zip(samples, ends_s, strict=True))
     for (role, term), found in groupby(spans, lambda pair: (pair[0].role, pair[0].term)):
         group = list(found)
         begin_s, end_s = group[0][0].at_s, group[-1][1]
         left, width = frame.x(begin_s), max(0.5, frame.x(end_s) - frame.x(begin_s))
-        told = escape(f"{node} {begin_s:.2f}–{end_s:.2f} s: {role}" + (f", term {term}" if term else ""))
+        tooltip = escape(f"{node} {begin_s:.2f}–{end_s:.2f} s: {role}" + (f", term {term}" if term else ""))
         colour = COLOURS.get(role, "#ffffff")
         parts.append(
-            f'<rect x="{left}" y="{y}" width="{width:.2f}" height="{LANE}" fill="{colour}"><title>{told}</title></rect>'
+            f'<rect x="{left}" y="{y}" width="{width:.2f}" height="{LANE}" fill="{colour}">'
+            f"<title>{tooltip}</title></rect>"
         )
         if role == "leader" and term != led:
             led = term
@@ -161,7 +165,7 @@ def _throughput(frame: _Frame, outcome: Outcome, y: float) -> list[str]:
     ]
     for second in range(int(frame.last_s) + 1):
         left, right = frame.x(second), frame.x(second + 1)
-        told = f"{second} s: {done[second]} answered, {lost[second]} not applied or unknown"
+        tooltip = f"{second} s: {done[second]} answered, {lost[second]} not applied or unknown"
         for count, colour, begin, share in (
             (done[second], "#4a86c5", 0.0, 0.6),
             (lost[second], "#d98080", 0.6, 0.4),
@@ -170,16 +174,16 @@ def _throughput(frame: _Frame, outcome: Outcome, y: float) -> list[str]:
             x, width = left + (right - left) * begin, max(0.3, (right - left) * share)
             parts.append(
                 f'<rect x="{x:.2f}" y="{y + CHART - height:.1f}" width="{width:.2f}" height="{height:.1f}" '
-                f'fill="{colour}"><title>{told}</title></rect>'
+                f'fill="{colour}"><title>{tooltip}</title></rect>'
             )
     return parts
 
 
-def _strikes(parts: list[str], frame: _Frame, struck: list[Struck], y: float) -> float:
+def _fault_bars(parts: list[str], frame: _Frame, injected: list[FaultInterval], y: float) -> float:
     """Draw each fault in the first row that has room, and return the y coordinate below them."""
     rows: list[float] = []
     parts.append(f'<text x="10" y="{y + 10}">faults</text>')
-    for one in sorted(struck, key=lambda one: one.begin_s):
+    for one in sorted(injected, key=lambda one: one.begin_s):
         left = frame.x(one.begin_s)
         right = max(left + 2, frame.x(one.end_s))
         row = next((number for number, end in enumerate(rows) if end < left), len(rows))
@@ -187,9 +191,10 @@ def _strikes(parts: list[str], frame: _Frame, struck: list[Struck], y: float) ->
             rows.append(0.0)
         rows[row] = max(right, left + 7 + 5.5 * len(one.kind))
         top = y + row * (BAR + 3)
-        told = escape(f"{one.begin_s:.2f}–{one.end_s:.2f} s: {one.told}: {one.effect}")
+        tooltip = escape(f"{one.begin_s:.2f}–{one.end_s:.2f} s: {one.description}: {one.effect}")
         parts.append(
             f'<rect x="{left}" y="{top}" width="{right - left:.2f}" height="{BAR}" fill="#e4572e55" stroke="#e4572e">'
-            f'<title>{told}</title></rect><text class="small" x="{left + 3}" y="{top + 10}">{escape(one.kind)}</text>'
+            f"<title>{tooltip}</title></rect>"
+            f'<text class="small" x="{left + 3}" y="{top + 10}">{escape(one.kind)}</text>'
         )
     return y + max(1, len(rows)) * (BAR + 3)

@@ -54,8 +54,8 @@ class RunPlan:
                 raise ValueError(f"unknown fields {', '.join(sorted(unknown))}")
             lists = {name: tuple(found[name]) for name in ("faults", "workloads") if name in found}
             plan = cls(**{**found, **lists})
-        except (TypeError, KeyError, AttributeError, json.JSONDecodeError) as fault:
-            raise ValueError(f"invalid run options: {fault}") from fault
+        except (TypeError, KeyError, AttributeError, json.JSONDecodeError) as error:
+            raise ValueError(f"invalid run options: {error}") from error
         if plan.mode not in MODES:
             raise ValueError(f"unknown mode {plan.mode!r}; use one of {', '.join(MODES)}")
         if plan.env not in ENVIRONMENTS:

@@ -17,7 +17,7 @@ from chaos.run.plan import RunPlan
 
 
 @dataclass(slots=True)
-class Shrunk:
+class ShrinkResult:
     """The shortest schedule found."""
 
     schedule: Schedule
@@ -27,51 +27,51 @@ class Shrunk:
 
 def shrink(
     plan: RunPlan,
-    carry_out: Callable[[RunPlan], Outcome],
+    execute: Callable[[RunPlan], Outcome],
     *,
     runs_max: int,
     tries: int,
-    told: Callable[[str], None] = lambda _line: None,
-) -> Shrunk | None:
+    log: Callable[[str], None] = lambda _line: None,
+) -> ShrinkResult | None:
     """Omit halves, quarters and finally single faults of ``plan.schedule``. Returns None without a violation."""
     assert plan.schedule is not None, "cannot shrink a plan that has no schedule"
-    search = _Search(plan, carry_out, runs_max, tries)
+    search = _Search(plan, execute, runs_max, tries)
     best = Schedule.from_json(json.dumps(plan.schedule))
-    rule = search.broken(best, None)
+    rule = search.violated_rule(best, None)
     if rule is None:
         return None
     parts = 2
-    while best.strikes and search.runs < runs_max:
-        size = math.ceil(len(best.strikes) / parts)
-        for begin in range(0, len(best.strikes), size):
-            fewer = best.with_strikes((*best.strikes[:begin], *best.strikes[begin + size :]))
-            if search.broken(fewer, rule) == rule:
+    while best.faults and search.runs < runs_max:
+        size = math.ceil(len(best.faults) / parts)
+        for begin in range(0, len(best.faults), size):
+            fewer = best.with_faults((*best.faults[:begin], *best.faults[begin + size :]))
+            if search.violated_rule(fewer, rule) == rule:
                 best, parts = fewer, max(2, parts - 1)
-                told(f"run {search.runs}: {len(best.strikes)} faults")
+                log(f"run {search.runs}: {len(best.faults)} faults")
                 break
         else:
             if size == 1:
                 break
-            parts = min(len(best.strikes), 2 * parts)
-    return Shrunk(best, rule, search.runs)
+            parts = min(len(best.faults), 2 * parts)
+    return ShrinkResult(best, rule, search.runs)
 
 
 class _Search:
-    def __init__(self, plan: RunPlan, carry_out: Callable[[RunPlan], Outcome], runs_max: int, tries: int) -> None:
+    def __init__(self, plan: RunPlan, execute: Callable[[RunPlan], Outcome], runs_max: int, tries: int) -> None:
         self.runs = 0
         self._plan = plan
-        self._carry_out = carry_out
+        self._execute = execute
         self._runs_max = runs_max
         self._tries = tries
 
-    def broken(self, schedule: Schedule, wanted: str | None) -> str | None:
+    def violated_rule(self, schedule: Schedule, wanted: str | None) -> str | None:
         """Run the schedule, and return ``wanted`` if it is violated. If ``wanted`` is None, any rule counts."""
         plan = replace(self._plan, schedule=json.loads(schedule.as_json()))
         for _ in range(self._tries):
             if self.runs >= self._runs_max:
                 return None
             self.runs += 1
-            rules = [one.rule for one in self._carry_out(plan).violations]
+            rules = [one.rule for one in self._execute(plan).violations]
             if wanted in rules or (wanted is None and rules):
                 return wanted or rules[0]
         return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bench.claims import GPUS, measure
 
 
-def test_claims_are_timed_on_queues_that_stay_as_long() -> None:
+def test_measure_reports_positive_times_for_both_queues_and_their_ratio() -> None:
     found = measure(300, 60)
     assert set(found) == {"few", "many", "ratio"}
     assert set(found["ratio"]) == {"p50", "p99", *GPUS}

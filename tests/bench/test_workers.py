@@ -21,7 +21,7 @@ class Voter:
         return {"leases": [{"ok": answer}]}
 
 
-async def test_a_lease_that_is_lost_is_counted_once() -> None:
+async def test_lost_lease_is_counted_once() -> None:
     fleet = Fleet(lease_s=0.003, run_s=3600)
     refused = ApiError(503, {"code": "unavailable"})
     voter = Voter(True, refused, True, False)

@@ -26,11 +26,11 @@ def power(*arguments: str) -> tuple[int, str]:
 
 
 @needs_volumes
-def test_a_log_keeps_through_power_cuts_what_it_synced(tmp_path: Path) -> None:
+def test_wal_keeps_synced_data_across_power_cuts(tmp_path: Path) -> None:
     results = tmp_path / "power.jsonl"
-    code, said = power("--nodes", "0", "--cuts", "60", "--seed", "5", "--record", str(results))
-    assert code == 0, said
-    assert "passed: 60 faults (cuts 60)" in said
+    code, output = power("--nodes", "0", "--cuts", "60", "--seed", "5", "--record", str(results))
+    assert code == 0, output
+    assert "passed: 60 faults (cuts 60)" in output
     line = json.loads(results.read_text())
     assert (line["strikes"], line["lost"], line["violations"]) == (60, 0, 0)
     assert line["acknowledged"] > 60, "more than one write per cut"
@@ -38,11 +38,11 @@ def test_a_log_keeps_through_power_cuts_what_it_synced(tmp_path: Path) -> None:
 
 
 @needs_volumes
-def test_a_log_that_does_not_sync_is_found_out() -> None:
-    code, said = power("--nodes", "0", "--cuts", "40", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
+def test_wal_without_fsync_is_detected() -> None:
+    code, output = power("--nodes", "0", "--cuts", "40", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
     assert code == 1
-    assert "FAILED" in said
-    assert said.count("Lost: ") > 2
+    assert "FAILED" in output
+    assert output.count("DataLoss: ") > 2
 
 
 @needs_volumes
@@ -63,72 +63,72 @@ def item(number: int, work_id: str, state: str = "PENDING", result: str | None =
 
 
 def ledger() -> Ledger:
-    return Ledger(added={0: "w0", 1: "w1"}, asked=3, completed={"w1": "7"}, results={"w1": {"7", "8"}})
+    return Ledger(added={0: "w0", 1: "w1"}, submitted=3, completed={"w1": "7"}, results={"w1": {"7", "8"}})
 
 
-WHOLE = [item(0, "w0"), item(1, "w1", "COMPLETED", "7", 1)]
+INTACT = [item(0, "w0"), item(1, "w1", "COMPLETED", "7", 1)]
 
 
-def test_the_ledger_has_no_fault_with_what_was_acknowledged() -> None:
-    assert ledger().faults(WHOLE) == []
-    assert ledger().faults([*WHOLE, item(2, "w2")]) == [], "an unacknowledged add may have been applied"
+def test_ledger_accepts_correct_items() -> None:
+    assert ledger().violations(INTACT) == []
+    assert ledger().violations([*INTACT, item(2, "w2")]) == [], "an unacknowledged add may have been applied"
 
 
 @pytest.mark.parametrize(
-    ("held", "fault"),
+    ("stored", "fault"),
     [
-        (WHOLE[1:], "acknowledged add w0 (0) is lost"),
-        ([*WHOLE, item(0, "w9")], "add 0 created 2 items"),
-        ([*WHOLE, item(3, "w9")], "item 3 exists but was never submitted"),
-        ([item(2, "w0"), WHOLE[1]], "add 0 got w0, which is another add"),
-        ([WHOLE[0], item(1, "w1")], "acknowledged completion of w1 is lost"),
-        ([WHOLE[0], item(1, "w1", "COMPLETED", "7", 2)], "w1 was completed 2 times"),
-        ([WHOLE[0], item(1, "w1", "COMPLETED", "8", 1)], "w1 has result 8, but 7 was acknowledged"),
-        ([WHOLE[0], item(1, "w1", "COMPLETED", "9", 1)], "w1 has result 9, which no worker submitted"),
+        (INTACT[1:], "acknowledged add w0 (0) is lost"),
+        ([*INTACT, item(0, "w9")], "add 0 created 2 items"),
+        ([*INTACT, item(3, "w9")], "item 3 exists but was never submitted"),
+        ([item(2, "w0"), INTACT[1]], "add 0 got w0, which is another add"),
+        ([INTACT[0], item(1, "w1")], "acknowledged completion of w1 is lost"),
+        ([INTACT[0], item(1, "w1", "COMPLETED", "7", 2)], "w1 was completed 2 times"),
+        ([INTACT[0], item(1, "w1", "COMPLETED", "8", 1)], "w1 has result 8, but 7 was acknowledged"),
+        ([INTACT[0], item(1, "w1", "COMPLETED", "9", 1)], "w1 has result 9, which no worker submitted"),
     ],
 )
-def test_the_ledger_finds(held: list[dict], fault: str) -> None:
-    assert fault in ledger().faults(held)
+def test_ledger_reports_each_violation(stored: list[dict], fault: str) -> None:
+    assert fault in ledger().violations(stored)
 
 
-def test_a_vote_that_changes_in_its_term_or_goes_back_is_found() -> None:
+def test_changed_vote_or_decreasing_term_is_detected() -> None:
     votes = Votes()
-    assert votes.found("n1", Vote(3, None)) == []
-    assert votes.found("n1", Vote(3, "n2")) == []
-    assert votes.found("n1", Vote(3, "n3")) == ["n1 voted for n2 and for n3 in term 3"]
-    assert votes.hear("n1", 4) == []
-    assert votes.found("n1", Vote(3, "n3")) == ["n1 reached term 4, but its disk has 3"]
-    assert votes.hear("n1", 3) == ["n1 went back from term 4 to term 3"]
+    assert votes.check_stored_vote("n1", Vote(3, None)) == []
+    assert votes.check_stored_vote("n1", Vote(3, "n2")) == []
+    assert votes.check_stored_vote("n1", Vote(3, "n3")) == ["n1 voted for n2 and for n3 in term 3"]
+    assert votes.check_reported_term("n1", 4) == []
+    assert votes.check_stored_vote("n1", Vote(3, "n3")) == ["n1 reached term 4, but its disk has 3"]
+    assert votes.check_reported_term("n1", 3) == ["n1 went back from term 4 to term 3"]
 
 
-def test_a_leader_that_no_majority_voted_for_is_found(tmp_path: Path) -> None:
+def test_leader_without_a_majority_and_two_leaders_are_detected(tmp_path: Path) -> None:
     log = tmp_path / "n1.log"
     log.write_text("x action=leadership node=n1 leader=n1 term=5 role=leader\n")
     votes = Votes()
     assert votes.read_log("n1", log) == []
     for name, vote in (("n1", Vote(5, "n1")), ("n2", Vote(5, None)), ("n3", Vote(4, "n1"))):
-        votes.found(name, vote)
-    assert votes.unelected(["n1", "n2", "n3"]) == [
+        votes.check_stored_vote(name, vote)
+    assert votes.leaders_without_majority(["n1", "n2", "n3"]) == [
         "n1 led term 5 but only ['n1'] of ['n1', 'n2', 'n3'] stored a vote for it or a later term"
     ]
-    votes.found("n3", Vote(6, None))
-    assert votes.unelected(["n1", "n2", "n3"]) == []
+    votes.check_stored_vote("n3", Vote(6, None))
+    assert votes.leaders_without_majority(["n1", "n2", "n3"]) == []
     other = tmp_path / "n2.log"
     other.write_text("x action=leadership node=n2 leader=n2 term=5 role=leader\n")
     assert votes.read_log("n2", other) == ["n2 and n1 both led term 5"]
 
 
 @needs_volumes
-def test_voters_keep_through_power_cuts_what_they_acknowledged() -> None:
-    code, said = power("--nodes", "3", "--cuts", "6", "--seed", "5")
-    assert code == 0, said
-    assert "lost 0, violations 0" in said
+def test_voters_keep_acknowledged_writes_across_power_cuts() -> None:
+    code, output = power("--nodes", "3", "--cuts", "6", "--seed", "5")
+    assert code == 0, output
+    assert "lost 0, violations 0" in output
 
 
 @pytest.mark.long
 @needs_volumes
-def test_voters_that_do_not_sync_are_found_out() -> None:
-    code, said = power("--nodes", "1", "--cuts", "20", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
+def test_voters_without_fsync_are_detected() -> None:
+    code, output = power("--nodes", "1", "--cuts", "20", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
     assert code == 1
-    assert "FAILED" in said, said
-    assert "is lost" in said or "did not become ready" in said or "was refused" in said, said
+    assert "FAILED" in output, output
+    assert "is lost" in output or "did not become ready" in output or "was refused" in output, output

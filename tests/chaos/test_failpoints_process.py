@@ -36,13 +36,13 @@ def test_a_voter_killed_at_its_first_start_starts_again(tmp_path: Path, point: s
         voter.kill()
 
 
-def test_a_disk_that_refuses_ends_the_voter_with_one_sentence(tmp_path: Path) -> None:
-    code, told = run_voter(tmp_path, "vote.write.before:1:enospc")
+def test_full_disk_stops_the_voter_with_a_message(tmp_path: Path) -> None:
+    code, stderr = run_voter(tmp_path, "vote.write.before:1:enospc")
     assert code not in (0, -signal.SIGKILL)
-    assert "No space left on device" in told
+    assert "No space left on device" in stderr
 
 
-def test_a_failpoint_that_is_none_is_refused(tmp_path: Path) -> None:
-    code, told = run_voter(tmp_path, "vote.sing.before:1:kill")
+def test_unknown_failpoint_is_rejected(tmp_path: Path) -> None:
+    code, stderr = run_voter(tmp_path, "vote.sing.before:1:kill")
     assert code == 2
-    assert "RINGRAFT_FAILPOINT: there is no failpoint 'vote.sing.before'" in told
+    assert "RINGRAFT_FAILPOINT: there is no failpoint 'vote.sing.before'" in stderr

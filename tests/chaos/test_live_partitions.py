@@ -27,16 +27,16 @@ class SlowNetwork(Network):
         return 1
 
 
-async def test_a_link_that_flaps_is_whole_in_the_end_whenever_that_is() -> None:
+async def test_flapping_link_is_restored_whenever_it_heals() -> None:
     async def resolve(targets: Sequence[str]) -> Sequence[str]:
         return targets
 
     for turns in range(60):
         network = SlowNetwork(["n1", "n2"])
-        arena: Any = SimpleNamespace(environment=SimpleNamespace(network=network), resolve=resolve)
+        cluster: Any = SimpleNamespace(environment=SimpleNamespace(network=network), resolve=resolve)
         fault = FlappingLink("n1", "n2", period_s=0.0)
-        await fault.start(arena)
+        await fault.start(cluster)
         for _ in range(turns):
             await asyncio.sleep(0)
-        await fault.heal(arena)
+        await fault.heal(cluster)
         assert +network.held == Counter(), f"healed after {turns} loop iterations"

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import chaos
 import chaos.run.__main__ as command
 from chaos.live import namespaces
-from chaos.nemesis.schedule import Schedule, Strike
+from chaos.nemesis.schedule import Schedule, ScheduledFault
 from chaos.run.__main__ import read_plan
 from chaos.run.plan import RunPlan
 
@@ -22,7 +22,7 @@ PLANTED = Path(chaos.__file__).parent / "scenarios" / "planted"
 SHORT = ("--env", "loopback", "--duration", "6s", "--faults", "kill,pause")
 
 
-def ran(*arguments: str) -> tuple[int, str, str]:
+def run_chaos(*arguments: str) -> tuple[int, str, str]:
     """Run ``ringraft-chaos``, and return its exit code, stdout and stderr."""
     done = subprocess.run(
         [sys.executable, "-m", "chaos.run", *arguments], capture_output=True, text=True, timeout=220, check=False
@@ -30,11 +30,13 @@ def ran(*arguments: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def test_a_run_passes_and_its_report_holds_what_repeats_it(tmp_path: Path) -> None:
+def test_run_passes_and_its_report_embeds_the_plan(tmp_path: Path) -> None:
     report, results = tmp_path / "report.html", tmp_path / "live.jsonl"
-    code, said, log = ran("run", *SHORT, "--seed", "4", "--json", "--report", str(report), "--record", str(results))
-    assert code == 0, said + log
-    figures = json.loads(said)
+    code, output, log = run_chaos(
+        "run", *SHORT, "--seed", "4", "--json", "--report", str(report), "--record", str(results)
+    )
+    assert code == 0, output + log
+    figures = json.loads(output)
     assert figures["lost"] == figures["doubled"] == 0
     assert figures["histories"] > 20
     assert figures["strikes"] >= 3
@@ -49,8 +51,8 @@ def test_a_run_passes_and_its_report_holds_what_repeats_it(tmp_path: Path) -> No
     assert len(plan.schedule["strikes"]) == figures["strikes"]
 
 
-def test_what_a_machine_cannot_do_is_said_and_is_exit_2() -> None:
-    code, _, log = ran("run", "--env", "loopback", "--faults", "partition", "--duration", "5s", "--seed", "1")
+def test_unsupported_run_exits_with_2_and_a_reason() -> None:
+    code, _, log = run_chaos("run", "--env", "loopback", "--faults", "partition", "--duration", "5s", "--seed", "1")
     assert code == 2
     assert "isolate" in log
     assert "netns" in log
@@ -59,30 +61,28 @@ def test_what_a_machine_cannot_do_is_said_and_is_exit_2() -> None:
 def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> RunPlan:
     """Return the plan that ``ringraft-chaos run`` builds from these arguments, without executing it."""
     plans: list[RunPlan] = []
-    monkeypatch.setattr(command, "_carry_out", lambda plan, _report, **_: plans.append(plan))
+    monkeypatch.setattr(command, "_run_and_report", lambda plan, _report, **_: plans.append(plan))
     done = CliRunner().invoke(command.main, ["run", *arguments])
     assert plans, done.output
     return plans[0]
 
 
-def test_a_schedule_is_run_as_its_notes_say_unless_the_command_says_otherwise(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_command_line_options_override_those_in_the_schedule(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     noted = RunPlan("bully", 5, 2, ("clock",), 7.0, 11, "loopback", ("locks",))
-    schedule = Schedule(11, 7.0, (Strike(1.0, 1.0, "clock_jump", {"targets": ["n1"], "seconds": 9}),))
+    schedule = Schedule(11, 7.0, (ScheduledFault(1.0, 1.0, "clock_jump", {"targets": ["n1"], "seconds": 9}),))
     file, bare = tmp_path / "noted.json", tmp_path / "bare.json"
     file.write_text(replace(schedule, notes=json.loads(noted.as_json())).as_json(), "utf-8")
     bare.write_text(schedule.as_json(), "utf-8")
     plan = planned(monkeypatch, "--schedule", str(file))
     assert plan == noted
     assert plan.schedule is not None
-    assert [strike["fault"] for strike in plan.schedule["strikes"]] == ["clock_jump"]
+    assert [fault["fault"] for fault in plan.schedule["strikes"]] == ["clock_jump"]
     assert planned(monkeypatch, "--schedule", str(file), "--mode", "raft") == replace(noted, mode="raft")
     plan = planned(monkeypatch, "--schedule", str(bare), "--env", "loopback")
     assert plan == RunPlan(faults=("clock",), duration_s=7.0, seed=11), "the families come from the schedule"
 
 
-def test_a_schedule_and_faults_to_draw_are_refused_together(tmp_path: Path) -> None:
+def test_schedule_and_faults_options_are_mutually_exclusive(tmp_path: Path) -> None:
     file = tmp_path / "bare.json"
     file.write_text(Schedule(1, 2.0).as_json(), "utf-8")
     done = CliRunner().invoke(command.main, ["run", "--schedule", str(file), "--faults", "kill"])
@@ -90,17 +90,17 @@ def test_a_schedule_and_faults_to_draw_are_refused_together(tmp_path: Path) -> N
     assert "omit --faults and --duration" in " ".join(done.output.replace("│", " ").split())
 
 
-def test_a_voter_that_is_alone_cannot_be_replaced() -> None:
-    code, _, log = ran("run", "--nodes", "1", "--workload", "membership")
+def test_membership_workload_is_rejected_for_a_single_voter() -> None:
+    code, _, log = run_chaos("run", "--nodes", "1", "--workload", "membership")
     assert code == 2
     assert "use --nodes 3 or 5" in log
 
 
 @pytest.mark.long
 @pytest.mark.timeout(240)
-def test_voters_are_replaced_while_faults_go_on(tmp_path: Path) -> None:
+def test_voters_are_replaced_during_other_faults(tmp_path: Path) -> None:
     report = str(tmp_path / "report.html")
-    code, said, log = ran(
+    code, output, log = run_chaos(
         "run",
         *SHORT,
         "--duration",
@@ -113,14 +113,14 @@ def test_voters_are_replaced_while_faults_go_on(tmp_path: Path) -> None:
         "--report",
         report,
     )
-    assert code == 0, said + log
-    assert json.loads(said)["seen"]["voters replaced"] >= 1
+    assert code == 0, output + log
+    assert json.loads(output)["seen"]["voters replaced"] >= 1
 
 
-def test_the_list_names_every_fault_with_what_it_needs() -> None:
-    code, said, _ = ran("list", "--json")
+def test_list_shows_which_faults_loopback_supports() -> None:
+    code, output, _ = run_chaos("list", "--json")
     assert code == 0
-    rows = {row["fault"]: row for row in json.loads(said)}
+    rows = {row["fault"]: row for row in json.loads(output)}
     assert rows["kill"]["loopback"] == "yes"
     assert rows["isolate"]["loopback"] != "yes"
 
@@ -139,32 +139,34 @@ def test_the_list_names_every_fault_with_what_it_needs() -> None:
         "late_result_after_grant",
     ],
 )
-def test_a_planted_bug_is_found_out(mutant: str, tmp_path: Path) -> None:
+def test_planted_bug_is_detected(mutant: str, tmp_path: Path) -> None:
     report = str(tmp_path / "report.html")
-    code, said, log = ran("run", *SHORT, "--duration", "20s", "--seed", "4", "--mutant", mutant, "--report", report)
-    assert code == 1, said + log
+    code, output, log = run_chaos(
+        "run", *SHORT, "--duration", "20s", "--seed", "4", "--mutant", mutant, "--report", report
+    )
+    assert code == 1, output + log
 
 
 @pytest.mark.long
 @pytest.mark.timeout(240)
 @pytest.mark.skipif(namespaces.missing() != "", reason=namespaces.missing())
-def test_a_leader_that_asks_nobody_is_found_out_where_only_clients_reach_it(tmp_path: Path) -> None:
+def test_stale_reads_of_an_isolated_leader_are_detected(tmp_path: Path) -> None:
     bug, report = "leader_reads_without_a_round", str(tmp_path / "report.html")
     plan = ("--env", "netns", "--seed", "4", "--schedule", str(PLANTED / f"{bug}.json"), "--json", "--report", report)
-    code, said, log = ran("run", *plan, "--mutant", bug)
-    assert code == 1, said + log
-    assert set(json.loads(said)["rules"]) == {"not_linearizable"}
-    code, said, log = ran("run", *plan)
-    assert code == 0, said + log
+    code, output, log = run_chaos("run", *plan, "--mutant", bug)
+    assert code == 1, output + log
+    assert set(json.loads(output)["rules"]) == {"not_linearizable"}
+    code, output, log = run_chaos("run", *plan)
+    assert code == 0, output + log
 
 
 @pytest.mark.long
 @pytest.mark.timeout(400)
-def test_what_broke_is_shrunk_and_replayed(tmp_path: Path) -> None:
+def test_failing_schedule_is_shrunk_and_replayed(tmp_path: Path) -> None:
     report, short = str(tmp_path / "report.html"), tmp_path / "short.json"
-    ran("run", *SHORT, "--seed", "4", "--mutant", "key_not_remembered", "--report", report)
-    code, said, log = ran("shrink", report, "--runs", "2", "--tries", "1", "--save", str(short))
-    assert code == 1, said + log
-    assert "after 2 runs" in said
-    code, said, log = ran("replay", str(short), "--report", report)
-    assert code == 1, said + log
+    run_chaos("run", *SHORT, "--seed", "4", "--mutant", "key_not_remembered", "--report", report)
+    code, output, log = run_chaos("shrink", report, "--runs", "2", "--tries", "1", "--save", str(short))
+    assert code == 1, output + log
+    assert "after 2 runs" in output
+    code, output, log = run_chaos("replay", str(short), "--report", report)
+    assert code == 1, output + log

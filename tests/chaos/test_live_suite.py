@@ -30,24 +30,24 @@ def row(plan: RunPlan, **fields: Any) -> dict[str, Any]:
     return {"command": plan.command(), **of_plan, **counts, "kinds": {}, "operations": {}, **fields}
 
 
-def kept(path: Path, found: list[dict[str, Any]]) -> Path:
+def write_rows(path: Path, found: list[dict[str, Any]]) -> Path:
     path.write_text("".join(json.dumps(one) + "\n" for one in found), "utf-8")
     return path
 
 
 @pytest.mark.parametrize("duration_s", [15.0, SUITE_S], ids=["as in .ci/run", "by default"])
-def test_the_suite_meets_every_mode_both_sizes_and_every_family_of_faults(duration_s: float) -> None:
+def test_suite_covers_every_mode_cluster_size_and_fault_family(duration_s: float) -> None:
     runs = list(plans("netns", SUITE_RUNS, duration_s))
     assert {run.mode for run in runs} == {"raft", "bully", "hybrid"}
     assert {run.nodes for run in runs} == {3, 5}
     assert len({run.command() for run in runs}) == SUITE_RUNS
-    struck = set()
+    covered = set()
     for run in runs:
         schedule, skipped = scheduled(run, Setup(run.nodes, run.workers), dict.fromkeys(Ability, ""))
-        families = {CATALOGUE[strike.name].family for strike in schedule.strikes}
+        families = {CATALOGUE[fault.name].family for fault in schedule.faults}
         assert families >= set(run.faults), f"{run.command()}: {skipped}"
-        struck |= families
-    assert struck == set(Family)
+        covered |= families
+    assert covered == set(Family)
 
 
 def test_a_longer_profile_has_every_kind_of_run_in_every_mode() -> None:
@@ -56,35 +56,35 @@ def test_a_longer_profile_has_every_kind_of_run_in_every_mode() -> None:
     assert met == {(mode, *kind) for mode in MODES for kind in KINDS}
 
 
-def test_what_passed_is_left_out_and_what_broke_last_is_not(tmp_path: Path) -> None:
+def test_profile_skips_only_runs_whose_last_result_passed(tmp_path: Path) -> None:
     runs = list(plans("netns", 3, 300.0))
     assert left(runs, tmp_path / "none") == runs
     found = [row(runs[0]), row(runs[1]), row(runs[1], violations=1), row(runs[2], violations=2), row(runs[2])]
-    assert left(runs, kept(tmp_path / "live.jsonl", found)) == [runs[1]]
+    assert left(runs, write_rows(tmp_path / "live.jsonl", found)) == [runs[1]]
     assert left(plans("netns", 3, 60.0), tmp_path / "live.jsonl") == list(plans("netns", 3, 60.0)), "other duration"
 
 
-def test_a_table_adds_up_runs_of_one_kind_and_leaves_planted_bugs_out(tmp_path: Path) -> None:
+def test_table_sums_runs_of_one_kind_and_omits_mutants(tmp_path: Path) -> None:
     runs = list(plans("netns", 5, 300.0))
     found = [
-        row(runs[0], strikes=600, kinds={"kill": 2, "pause": 1}, operations={"done": 700, "unknown": 300}),
-        row(runs[3], strikes=401, kinds={"kill": 2}, operations={"done": 1}, lost=1, violations=1),
+        row(runs[0], faults=600, kinds={"kill": 2, "pause": 1}, operations={"done": 700, "unknown": 300}),
+        row(runs[3], faults=401, kinds={"kill": 2}, operations={"done": 1}, lost=1, violations=1),
         row(runs[4], mutant="half_is_a_majority"),
     ]
-    lines = render(rows(kept(tmp_path / "live.jsonl", found))).splitlines()
+    lines = render(rows(write_rows(tmp_path / "live.jsonl", found))).splitlines()
     assert len(lines) == 3
     assert lines[2].split(" | ")[:8] == ["| raft", "3", "netns", "300 s", "2", "10", "1,001", "2"]
     assert lines[2].endswith("| 1,001 | 0 | 0 | 0 | 1 | 0 | 1 |")
 
 
-def test_every_scenario_can_be_played_with_the_faults_as_they_are_now() -> None:
+def test_every_scenario_file_loads() -> None:
     files = sorted(SCENARIOS.rglob("*.json"))
     assert files
     for file in files:
         assert read_plan(file).schedule, file.name
 
 
-def test_a_scenario_with_an_option_that_its_fault_lacks_is_refused(tmp_path: Path) -> None:
+def test_scenario_with_an_unknown_fault_parameter_is_rejected(tmp_path: Path) -> None:
     text = (SCENARIOS / "overlapping-stops.json").read_text("utf-8")
     old = tmp_path / "old.json"
     old.write_text(text.replace('"pause_s"', '"rest_s"'), "utf-8")

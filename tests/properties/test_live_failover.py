@@ -18,11 +18,11 @@ from hypothesis import HealthCheck, given, reject, settings
 from hypothesis import strategies as st
 
 import chaos
-from chaos.nemesis.schedule import Schedule, Strike
+from chaos.nemesis.schedule import Schedule, ScheduledFault
 from chaos.run.__main__ import read_plan
 from chaos.run.faults import CannotRun
 from chaos.run.plan import MODES, RunPlan
-from chaos.run.trial import Trial
+from chaos.run.trial import Runner
 from tests.breadth import sampled
 
 SECONDS = 4.0
@@ -34,21 +34,21 @@ targets = st.one_of(
 )
 
 
-def strike(name: str, **given: st.SearchStrategy[Any]) -> st.SearchStrategy[Strike]:
+def fault(name: str, **given: st.SearchStrategy[Any]) -> st.SearchStrategy[ScheduledFault]:
     """One fault of this name within the run."""
     at_s = st.floats(0.2, SECONDS - 1.0).map(lambda value: round(value, 2))
     for_s = st.floats(0.05, 2.5).map(lambda value: round(value, 2))
-    return st.builds(Strike, at_s, for_s, st.just(name), st.fixed_dictionaries(given))
+    return st.builds(ScheduledFault, at_s, for_s, st.just(name), st.fixed_dictionaries(given))
 
 
 named = targets.map(list)
-strikes = st.one_of(
-    strike("kill", targets=named),
-    strike("pause", targets=named),
-    strike("restart_all", again=st.integers(0, 2), gap_s=st.sampled_from([0.05, 0.3, 0.8])),
-    strike("rolling_restart", pause_s=st.sampled_from([0.1, 0.6])),
+faults = st.one_of(
+    fault("kill", targets=named),
+    fault("pause", targets=named),
+    fault("restart_all", again=st.integers(0, 2), gap_s=st.sampled_from([0.05, 0.3, 0.8])),
+    fault("rolling_restart", pause_s=st.sampled_from([0.1, 0.6])),
 )
-schedules = st.lists(strikes, min_size=1, max_size=4).map(
+schedules = st.lists(faults, min_size=1, max_size=4).map(
     lambda found: Schedule(0, SECONDS, tuple(sorted(found, key=lambda one: one.at_s)))
 )
 
@@ -62,7 +62,7 @@ def judged(plan: RunPlan) -> str:
     logging.disable(logging.WARNING)
     try:
         with tempfile.TemporaryDirectory(prefix="ringraft-property-") as folder:
-            outcome = asyncio.run(Trial(plan, Path(folder)).run())
+            outcome = asyncio.run(Runner(plan, Path(folder)).run())
     finally:
         logging.disable(logging.NOTSET)
     if not outcome.violations:

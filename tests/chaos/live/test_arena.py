@@ -15,7 +15,7 @@ import pytest
 
 from chaos.live.loopback import pause
 from chaos.live.processes import ForkServer, NodeProcess
-from chaos.nemesis.base import Arena
+from chaos.nemesis.base import ClusterUnderTest
 
 
 class SlowForkServer:
@@ -33,7 +33,7 @@ class SlowForkServer:
         self.ends.append(asyncio.get_running_loop().create_future())
         return process.pid, self.ends[-1]
 
-    def tell(self) -> None:
+    def report_exit(self) -> None:
         """Report the exit of the newest process."""
         self.ends[-1].set_result(self.processes[-1].wait(10))
 
@@ -51,77 +51,77 @@ class OneNode:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
+async def setup(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
     fork_server = SlowForkServer()
     environment = OneNode(tmp_path, fork_server)
     try:
-        async with Arena(cast(Any, environment), random.Random(1)) as arena:
-            yield SimpleNamespace(arena=arena, node=environment.nodes["n1"], fork_server=fork_server)
+        async with ClusterUnderTest(cast(Any, environment), random.Random(1)) as cluster:
+            yield SimpleNamespace(cluster=cluster, node=environment.nodes["n1"], fork_server=fork_server)
     finally:
         for process in fork_server.processes:
             process.kill()
             process.wait()
 
 
-async def test_a_pause_does_not_wait_for_what_the_freezer_holds() -> None:
+async def test_pause_does_not_wait_for_a_frozen_process() -> None:
     # A frozen process handles SIGSTOP only after it is thawed, so it never appears stopped.
     frozen = SimpleNamespace(signal=lambda _number: True, is_running=True, is_stopped=False)
     assert await pause(cast(NodeProcess, frozen), lambda: True)
 
 
-async def turns() -> None:
+async def run_ready_tasks() -> None:
     """Let all ready tasks run until they block."""
     for _ in range(20):
         await asyncio.sleep(0)
 
 
-async def test_a_kill_that_met_a_start_is_not_taken_for_an_end_by_itself(place: SimpleNamespace) -> None:
-    arena, node, fork_server = place.arena, place.node, place.fork_server
-    arena.hold_down("n1")
-    healing = asyncio.create_task(arena.let_go("n1"))
-    await turns()
-    arena.hold_down("n1")
+async def test_kill_during_start_is_not_an_unexpected_exit(setup: SimpleNamespace) -> None:
+    cluster, node, fork_server = setup.cluster, setup.node, setup.fork_server
+    cluster.hold_down("n1")
+    healing = asyncio.create_task(cluster.release("n1"))
+    await run_ready_tasks()
+    cluster.hold_down("n1")
     assert not node.kill(), "a second fault finds nothing to kill"
     fork_server.may_fork.set()
     await healing
-    healing = asyncio.create_task(arena.let_go("n1"))
-    await turns()
-    fork_server.tell()
+    healing = asyncio.create_task(cluster.release("n1"))
+    await run_ready_tasks()
+    fork_server.report_exit()
     await healing
-    await arena.revive()
-    assert arena.faults == []
+    await cluster.restart_exited()
+    assert cluster.failures == []
     assert node.is_running, "it is started again once the second fault is over"
     assert len(fork_server.processes) == 2
 
 
-async def test_an_end_that_was_told_late_is_still_of_the_harness(place: SimpleNamespace) -> None:
-    arena, node, fork_server = place.arena, place.node, place.fork_server
+async def test_only_kills_by_the_harness_are_expected_exits(setup: SimpleNamespace) -> None:
+    cluster, node, fork_server = setup.cluster, setup.node, setup.fork_server
     fork_server.may_fork.set()
     await node.start()
     node.kill()
-    fork_server.tell()
-    await arena.revive()
-    assert arena.faults == []
+    fork_server.report_exit()
+    await cluster.restart_exited()
+    assert cluster.failures == []
     node.signal(signal.SIGKILL)
-    fork_server.tell()
-    await arena.revive()
-    assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 exited unexpectedly with code -9"]
+    fork_server.report_exit()
+    await cluster.restart_exited()
+    assert [fault.partition(":")[0] for fault in cluster.failures] == ["n1 exited unexpectedly with code -9"]
 
 
-async def test_a_start_is_whole_though_nobody_waits_for_it_any_more(place: SimpleNamespace) -> None:
-    arena, node, fork_server = place.arena, place.node, place.fork_server
+async def test_cancelled_start_still_tracks_the_forked_process(setup: SimpleNamespace) -> None:
+    cluster, node, fork_server = setup.cluster, setup.node, setup.fork_server
     fork_server.may_fork.set()
     await node.start()
     node.kill()
-    fork_server.tell()
+    fork_server.report_exit()
     fork_server.may_fork.clear()
-    reviving = asyncio.create_task(arena.keep_alive())
-    await turns()
-    reviving.cancel()
-    await turns()
+    supervising = asyncio.create_task(cluster.supervise())
+    await run_ready_tasks()
+    supervising.cancel()
+    await run_ready_tasks()
     fork_server.may_fork.set()
-    await asyncio.wait({reviving})
+    await asyncio.wait({supervising})
     assert node.is_running
     assert node.pid == fork_server.processes[-1].pid
-    await arena.revive()
+    await cluster.restart_exited()
     assert len(fork_server.processes) == 2, "the killed process and one replacement"

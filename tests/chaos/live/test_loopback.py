@@ -14,75 +14,75 @@ import psutil
 import pytest
 
 from chaos.live import clocks
-from chaos.live.environment import Ability, CannotDo, Setup
+from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.loopback import Loopback
-from chaos.nemesis.base import LEADER, Arena
-from chaos.nemesis.play import Play
-from chaos.nemesis.schedule import Schedule, Strike
+from chaos.nemesis.base import LEADER, ClusterUnderTest
+from chaos.nemesis.play import ScheduleRunner
+from chaos.nemesis.schedule import Schedule, ScheduledFault
 from ringraft.config import inherited_environment
 
 
-def strike(at_s: float, for_s: float, name: str, **given: object) -> Strike:
-    return Strike(at_s, for_s, name, given)
+def fault(at_s: float, for_s: float, name: str, **given: object) -> ScheduledFault:
+    return ScheduledFault(at_s, for_s, name, given)
 
 
 SCHEDULE = Schedule(
     1,
     3.0,
     (
-        strike(0.0, 0.3, "pause", targets=["n2"]),
-        strike(0.1, 0.6, "kill", targets=["n1", "n3"]),
-        strike(0.2, 0.3, "kill", targets=["n1"]),
-        strike(1.5, 0.1, "stop", targets=["n1"]),
-        strike(2.2, 0.1, "restart_all", again=1, gap_s=0.05),
+        fault(0.0, 0.3, "pause", targets=["n2"]),
+        fault(0.1, 0.6, "kill", targets=["n1", "n3"]),
+        fault(0.2, 0.3, "kill", targets=["n1"]),
+        fault(1.5, 0.1, "stop", targets=["n1"]),
+        fault(2.2, 0.1, "restart_all", again=1, gap_s=0.05),
     ),
 )
 
 
-async def test_a_schedule_is_played_and_every_fault_is_seen_to_bite(tmp_path: Path) -> None:
+async def test_schedule_runs_and_each_effect_is_counted(tmp_path: Path) -> None:
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3, workers=1))
-        async with Arena(loopback, random.Random(1)) as arena:
-            play = Play(SCHEDULE, arena)
-            await play.run()
-            assert play.faultless() == []
-            counts = [played.effect.count for played in play.events if played.effect]
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
+            runner = ScheduleRunner(SCHEDULE, cluster)
+            await runner.run()
+            assert runner.problems() == []
+            counts = [event.effect.count for event in runner.events if event.effect]
             assert counts[:4] == [1, 2, 0, 1]
             # All three voters are killed twice. On a busy machine, one may still be down from an earlier fault.
             assert 3 <= counts[4] <= 6
-            assert play.events[2].effect is not None
-            assert play.events[2].effect.excuse == "n1 was down"
+            assert runner.events[2].effect is not None
+            assert runner.events[2].effect.reason == "n1 was down"
             assert all(node.is_running for node in loopback.nodes.values())
             starts = {name: node.starts for name, node in loopback.nodes.items()}
             assert starts == {"n1": 5, "n2": 3, "n3": 4, "w1": 1} or counts[4] < 6, starts
             assert starts["w1"] == 1, "no fault targeted the worker"
             async with asyncio.timeout(20):
-                while (leader := await arena.leader()) is None:  # noqa: ASYNC110
+                while (leader := await cluster.leader()) is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
-            assert await arena.resolve([LEADER, leader]) == [leader]
+            assert await cluster.resolve([LEADER, leader]) == [leader]
         pids = [node.pid for node in loopback.nodes.values()]
     assert [pid for pid in pids if psutil.pid_exists(pid)] == []
 
 
 @pytest.mark.long
 @pytest.mark.skipif(clocks.missing() != "", reason=clocks.missing())
-async def test_clocks_jump_and_run_at_rates_as_a_nodes_own_answers_show(tmp_path: Path) -> None:
-    strikes = (
-        strike(0.0, 0.2, "clock_jump", targets=["n1", "n3"], seconds=-40.0),
-        strike(0.3, 0.3, "clock_strobe", targets=["n1"], seconds=100.0, every_s=0.01),
-        strike(0.0, 2.8, "clock_rate", targets=["n2"], rate=2.0),
+async def test_clock_jumps_and_drift_show_in_responses(tmp_path: Path) -> None:
+    faults = (
+        fault(0.0, 0.2, "clock_jump", targets=["n1", "n3"], seconds=-40.0),
+        fault(0.3, 0.3, "clock_strobe", targets=["n1"], seconds=100.0, every_s=0.01),
+        fault(0.0, 2.8, "clock_rate", targets=["n2"], rate=2.0),
     )
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3, prepare=frozenset({Ability.CLOCK})))
-        async with Arena(loopback, random.Random(1)) as arena:
-            play = Play(Schedule(1, 3.0, strikes), arena)
-            await play.run()
-            assert play.faultless() == []
-            effects = [played.effect for played in play.events if played.effect]
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
+            runner = ScheduleRunner(Schedule(1, 3.0, faults), cluster)
+            await runner.run()
+            assert runner.problems() == []
+            effects = [event.effect for event in runner.events if event.effect]
             # A node that does not respond in time counts no effect, and the effect gives that reason.
             assert sum(effect.count for effect in effects) >= 2, effects
             async with asyncio.timeout(20):
-                while await arena.leader() is None:  # noqa: ASYNC110
+                while await cluster.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
             assert abs(loopback.clocks["n1"].now_s() - time.time()) < 0.1, "healing restores the clock"
 
@@ -103,9 +103,7 @@ print(os.times().system / os.times().user)
 
 @pytest.mark.skipif(clocks.missing() != "", reason=clocks.missing())
 @pytest.mark.parametrize(("name", "seconds"), [("n1", 0.0), ("n1", 100.0), ("n1", -100.0), ("n2", 0.0)])
-def test_threads_with_a_clock_of_their_own_wait_for_each_other_as_they_do_without(
-    name: str, seconds: float, tmp_path: Path
-) -> None:
+def test_threads_do_not_spin_under_a_fake_clock(name: str, seconds: float, tmp_path: Path) -> None:
     clock = clocks.Clock(name, tmp_path)
     variables = inherited_environment() | clock.variables()
     if seconds:
@@ -114,82 +112,82 @@ def test_threads_with_a_clock_of_their_own_wait_for_each_other_as_they_do_withou
     assert float(done.stdout) < 1.0, "threads must not spin in the kernel while they wait"
 
 
-async def test_an_end_that_no_fault_explains_is_a_fault(tmp_path: Path) -> None:
+async def test_unexpected_exit_is_a_failure(tmp_path: Path) -> None:
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=1))
-        async with Arena(loopback, random.Random(1)) as arena:
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
             loopback.nodes["n1"].signal(signal.SIGKILL)
             await loopback.nodes["n1"].wait()
-            await arena.revive()
-            assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 exited unexpectedly with code -9"]
+            await cluster.restart_exited()
+            assert [fault.partition(":")[0] for fault in cluster.failures] == ["n1 exited unexpectedly with code -9"]
             assert loopback.nodes["n1"].starts == 2
 
 
-async def test_a_node_that_is_taken_down_while_it_starts_is_dead_before_its_disk_is_touched(tmp_path: Path) -> None:
+async def test_take_down_during_start_waits_until_the_node_is_dead(tmp_path: Path) -> None:
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=1))
-        async with Arena(loopback, random.Random(1)) as arena:
-            await arena.take_down("n1")
-            starting = asyncio.create_task(arena.let_go("n1"))
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
+            await cluster.take_down("n1")
+            starting = asyncio.create_task(cluster.release("n1"))
             await asyncio.sleep(0)
-            await arena.take_down("n1")
+            await cluster.take_down("n1")
             assert not loopback.nodes["n1"].is_running
             await starting
             assert not loopback.nodes["n1"].is_running
-            await arena.let_go("n1")
+            await cluster.release("n1")
             assert loopback.nodes["n1"].is_running
 
 
-async def test_what_loopback_cannot_do_is_refused_with_its_reason() -> None:
+async def test_unsupported_ability_is_rejected_with_a_reason() -> None:
     async with Loopback() as loopback:
-        with pytest.raises(CannotDo, match="cut: all nodes share one network"):
+        with pytest.raises(Unsupported, match="cut: all nodes share one network"):
             await loopback.start(Setup(prepare=frozenset({Ability.CUT})))
 
 
 @pytest.mark.long
-async def test_damage_wipes_transfers_and_workers_are_seen_to_bite_and_all_come_back(tmp_path: Path) -> None:
-    strikes = (
-        strike(0.0, 0.6, "transfer_storm", every_s=0.1),
-        strike(0.5, 0.3, "worker_zombie", targets=["w1"]),
-        strike(0.9, 0.3, "worker_death", targets=["w1"]),
-        strike(4.6, 0.1, "damage", targets=["n2"], how="flip"),
-        strike(6.0, 0.1, "wipe", targets=["n2"]),
-        strike(7.0, 0.1, "older_file", targets=["n2"], how="gone"),
+async def test_cluster_recovers_from_corruption_wipe_transfer_and_worker_faults(tmp_path: Path) -> None:
+    faults = (
+        fault(0.0, 0.6, "transfer_storm", every_s=0.1),
+        fault(0.5, 0.3, "worker_zombie", targets=["w1"]),
+        fault(0.9, 0.3, "worker_death", targets=["w1"]),
+        fault(4.6, 0.1, "damage", targets=["n2"], how="flip"),
+        fault(6.0, 0.1, "wipe", targets=["n2"]),
+        fault(7.0, 0.1, "older_file", targets=["n2"], how="gone"),
     )
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3, workers=1))
-        async with Arena(loopback, random.Random(1)) as arena:
-            play = Play(Schedule(1, 7.2, strikes), arena)
-            await play.run()
-            assert play.faultless() == []
-            counts = [played.effect.count for played in play.events if played.effect]
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
+            runner = ScheduleRunner(Schedule(1, 7.2, faults), cluster)
+            await runner.run()
+            assert runner.problems() == []
+            counts = [event.effect.count for event in runner.events if event.effect]
             assert counts[1:] == [1, 1, 1, 1, 1], "only leadership transfers may have no effect"
             async with asyncio.timeout(20):
-                while await applied(arena) == 0:  # noqa: ASYNC110
+                while await applied(cluster) == 0:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
 
 
 @pytest.mark.long
-async def test_a_replaced_voter_leaves_comes_back_with_nothing_and_votes(tmp_path: Path) -> None:
+async def test_replaced_voter_is_wiped_and_rejoins(tmp_path: Path) -> None:
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3))
-        async with Arena(loopback, random.Random(1)) as arena:
+        async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
             async with asyncio.timeout(20):
-                while await arena.leader() is None:  # noqa: ASYNC110
+                while await cluster.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
-            play = Play(Schedule(1, 1.0, (strike(0.0, 0.2, "replace", targets=["leader"]),)), arena)
-            await play.run()
-            assert play.faultless() == []
-            assert [played.effect.count for played in play.events if played.effect] == [1]
+            runner = ScheduleRunner(Schedule(1, 1.0, (fault(0.0, 0.2, "replace", targets=["leader"]),)), cluster)
+            await runner.run()
+            assert runner.problems() == []
+            assert [event.effect.count for event in runner.events if event.effect] == [1]
             joined = [name for name, node in loopback.nodes.items() if "--join" in node.arguments]
             assert len(joined) == 1
             async with asyncio.timeout(20):
-                while await applied(arena) == 0:  # noqa: ASYNC110
+                while await applied(cluster) == 0:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
 
 
-async def applied(arena: Arena) -> int:
+async def applied(cluster: ClusterUnderTest) -> int:
     """Return the index that all voters have applied, or 0 while they differ."""
-    statuses = [await arena.get(name, "/raft/status") for name in arena.voters]
+    statuses = [await cluster.get(name, "/raft/status") for name in cluster.voters]
     indexes = {status["applied_index"] if status is not None else 0 for status in statuses}
     return int(indexes.pop()) if len(indexes) == 1 else 0

@@ -10,79 +10,79 @@ from pathlib import Path
 import pytest
 
 from chaos.live import groups, namespaces, tracer, volume
-from chaos.live.environment import Ability, Setup, can
+from chaos.live.environment import Ability, Setup, why_unsupported
 from chaos.live.groups import Groups
 from chaos.live.netns import Netns
-from chaos.nemesis.base import Arena
+from chaos.nemesis.base import ClusterUnderTest
 from chaos.nemesis.catalogue import CATALOGUE
-from chaos.nemesis.play import Play
-from chaos.nemesis.schedule import Schedule, Strike
+from chaos.nemesis.play import ScheduleRunner
+from chaos.nemesis.schedule import Schedule, ScheduledFault
 
 needs_hosts = pytest.mark.skipif(namespaces.missing() != "", reason=namespaces.missing())
 needs_groups = pytest.mark.skipif(groups.missing("freezer") != "", reason=groups.missing("freezer"))
 PREFIX = f"ringraft-test-{os.getpid()}"
 
 
-def strike(at_s: float, for_s: float, name: str, **given: object) -> Strike:
-    return Strike(at_s, for_s, name, given)
+def fault(at_s: float, for_s: float, name: str, **given: object) -> ScheduledFault:
+    return ScheduledFault(at_s, for_s, name, given)
 
 
-STRIKES = (
-    strike(0.0, 0.5, "isolate", targets=["n1"], way="both"),
-    strike(0.1, 0.3, "isolate", targets=["n2"], way="in"),
-    strike(0.1, 0.5, "halves", side=["n2", "w1"]),
-    strike(0.2, 0.3, "bridge", order=["n1", "n2", "n3"]),
-    strike(0.2, 0.3, "ring", order=["n1", "n2", "n3"]),
-    strike(0.3, 0.5, "flapping_link", first="leader", second="n3", period_s=0.1, way="both"),
-    strike(0.7, 0.3, "cable_out", targets=["n3"]),
-    strike(0.9, 1.2, "slow_cpu", targets=["n1"], share=0.05),
-    strike(1.2, 0.3, "freeze", targets=["n2", "n3"]),
-    strike(1.6, 0.5, "resets", targets=["n1"], every_s=0.1),
-    strike(1.6, 1.5, "narrow", targets=["n2"], kbit_per_s=8),
-    strike(2.2, 2.0, "out_of_memory", targets=["n3"]),
-    strike(3.3, 0.6, "reject", targets=["n1"]),
+FAULTS = (
+    fault(0.0, 0.5, "isolate", targets=["n1"], way="both"),
+    fault(0.1, 0.3, "isolate", targets=["n2"], way="in"),
+    fault(0.1, 0.5, "halves", side=["n2", "w1"]),
+    fault(0.2, 0.3, "bridge", order=["n1", "n2", "n3"]),
+    fault(0.2, 0.3, "ring", order=["n1", "n2", "n3"]),
+    fault(0.3, 0.5, "flapping_link", first="leader", second="n3", period_s=0.1, way="both"),
+    fault(0.7, 0.3, "cable_out", targets=["n3"]),
+    fault(0.9, 1.2, "slow_cpu", targets=["n1"], share=0.05),
+    fault(1.2, 0.3, "freeze", targets=["n2", "n3"]),
+    fault(1.6, 0.5, "resets", targets=["n1"], every_s=0.1),
+    fault(1.6, 1.5, "narrow", targets=["n2"], kbit_per_s=8),
+    fault(2.2, 2.0, "out_of_memory", targets=["n3"]),
+    fault(3.3, 0.6, "reject", targets=["n1"]),
 )
 
 
-async def add_items(arena: Arena) -> None:
+async def add_items(cluster: ClusterUnderTest) -> None:
     """Keep adding large items, so that the nodes must allocate memory."""
     while True:
-        for name in arena.voters:
-            await arena.ask(name, "POST", "/work/add", {"work_type": "test", "config": {"x": "x" * 50_000}})
+        for name in cluster.voters:
+            await cluster.request(name, "POST", "/work/add", {"work_type": "test", "config": {"x": "x" * 50_000}})
         await asyncio.sleep(0.02)
 
 
 @pytest.mark.long
 @needs_hosts
 @needs_groups
-async def test_every_fault_of_hosts_and_resources_is_seen_to_bite(tmp_path: Path) -> None:
+async def test_network_and_resource_faults_have_an_effect(tmp_path: Path) -> None:
     async with Netns(PREFIX, tmp_path) as netns:
         await netns.start(Setup(voters=3, workers=1))
-        async with Arena(netns, random.Random(1)) as arena:
-            play = Play(Schedule(1, 4.2, STRIKES), arena)
-            load = asyncio.create_task(add_items(arena))
-            await play.run()
+        async with ClusterUnderTest(netns, random.Random(1)) as cluster:
+            runner = ScheduleRunner(Schedule(1, 4.2, FAULTS), cluster)
+            load = asyncio.create_task(add_items(cluster))
+            await runner.run()
             load.cancel()
             await asyncio.gather(load, return_exceptions=True)
-            effects = {played.strike.told(): played.effect for played in play.events}
-            assert play.faultless() == [], effects
+            effects = {event.fault.describe(): event.effect for event in runner.events}
+            assert runner.problems() == [], effects
             async with asyncio.timeout(20):
-                while await arena.leader() is None:  # noqa: ASYNC110
+                while await cluster.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
             assert not +netns.network.held, "every cut is healed"
     assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
 
 
 @needs_hosts
-def test_the_abilities_of_hosts_cover_every_fault_or_say_why_not() -> None:
+def test_each_fault_is_supported_or_has_a_reason() -> None:
     netns = Netns(PREFIX)
     for nemesis in CATALOGUE.values():
-        reason = can(netns, *nemesis.needs)
+        reason = why_unsupported(netns, *nemesis.needs)
         assert reason == "" or ": " in reason
 
 
 @needs_groups
-async def test_a_start_ends_what_a_killed_run_left_frozen() -> None:
+async def test_frozen_processes_of_a_killed_run_are_cleaned_up() -> None:
     ended = await asyncio.create_subprocess_exec("true")
     await ended.wait()
     left = Groups(PREFIX, ["n1"], owner=ended.pid)
@@ -99,13 +99,13 @@ async def test_a_start_ends_what_a_killed_run_left_frozen() -> None:
 
 
 DISKS = (
-    strike(0.0, 1.0, "slow_disk", targets=["n1"], longer_ms=50),
-    strike(0.2, 0.6, "full_disk", targets=["n2"]),
-    strike(0.2, 0.6, "read_only_disk", targets=["n3"]),
-    strike(1.2, 0.3, "power_cut", targets=["n1", "n2", "n3"]),
-    strike(1.3, 0.3, "power_cut", targets=["n1"]),
-    strike(2.6, 2.0, "failing_call", targets=["n3"], call="fdatasync", error="EIO", when=1),
-    strike(2.6, 2.0, "death_in_call", targets=["n2"], call="pwrite64", when=2),
+    fault(0.0, 1.0, "slow_disk", targets=["n1"], longer_ms=50),
+    fault(0.2, 0.6, "full_disk", targets=["n2"]),
+    fault(0.2, 0.6, "read_only_disk", targets=["n3"]),
+    fault(1.2, 0.3, "power_cut", targets=["n1", "n2", "n3"]),
+    fault(1.3, 0.3, "power_cut", targets=["n1"]),
+    fault(2.6, 2.0, "failing_call", targets=["n3"], call="fdatasync", error="EIO", when=1),
+    fault(2.6, 2.0, "death_in_call", targets=["n2"], call="pwrite64", when=2),
 )
 no_volumes = volume.missing() or tracer.missing()
 
@@ -113,46 +113,46 @@ no_volumes = volume.missing() or tracer.missing()
 @pytest.mark.long
 @needs_hosts
 @pytest.mark.skipif(no_volumes is not None, reason=str(no_volumes))
-async def test_every_fault_of_disks_is_seen_to_bite(tmp_path: Path) -> None:
+async def test_disk_faults_have_an_effect(tmp_path: Path) -> None:
     async with Netns(PREFIX, tmp_path) as netns:
         await netns.start(Setup(voters=3, prepare=frozenset({Ability.VOLUME})))
-        async with Arena(netns, random.Random(1)) as arena:
-            play = Play(Schedule(1, 4.0, DISKS), arena)
-            load = asyncio.create_task(add_items(arena))
-            await play.run()
+        async with ClusterUnderTest(netns, random.Random(1)) as cluster:
+            runner = ScheduleRunner(Schedule(1, 4.0, DISKS), cluster)
+            load = asyncio.create_task(add_items(cluster))
+            await runner.run()
             load.cancel()
             await asyncio.gather(load, return_exceptions=True)
-            assert play.faultless() == []
-            counts = [played.effect.count for played in play.events if played.effect is not None]
+            assert runner.problems() == []
+            counts = [event.effect.count for event in runner.events if event.effect is not None]
             assert counts[3:5] == [3, 0], "the power of n1 was cut already"
-            assert [count > 0 for count in counts] == [True, True, True, True, False, True, True], play.events
-            assert play.faultless() == []
+            assert [count > 0 for count in counts] == [True, True, True, True, False, True, True], runner.events
+            assert runner.problems() == []
             async with asyncio.timeout(20):
-                while await arena.leader() is None:  # noqa: ASYNC110
+                while await cluster.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
 
 
-WEATHER = (
-    strike(0.0, 1.0, "bad_links", targets=[], delay_ms=20.0, jitter_ms=5.0, loss=0.1, duplicate=0.2, reorder=0.2),
-    strike(0.5, 1.0, "isolate", targets=["leader"], way="both"),
+BAD_LINKS = (
+    fault(0.0, 1.0, "bad_links", targets=[], delay_ms=20.0, jitter_ms=5.0, loss=0.1, duplicate=0.2, reorder=0.2),
+    fault(0.5, 1.0, "isolate", targets=["leader"], way="both"),
 )
 
 
 @needs_hosts
-async def test_bad_links_are_seen_to_delay_lose_double_and_disorder(tmp_path: Path) -> None:
+async def test_bad_links_delay_drop_duplicate_and_reorder_frames(tmp_path: Path) -> None:
     async with Netns(PREFIX, tmp_path) as netns:
         await netns.start(Setup(voters=3, prepare=frozenset({Ability.LINK})))
-        async with Arena(netns, random.Random(1)) as arena:
-            play = Play(Schedule(1, 2.0, WEATHER), arena)
-            load = asyncio.create_task(add_items(arena))
-            await play.run()
+        async with ClusterUnderTest(netns, random.Random(1)) as cluster:
+            runner = ScheduleRunner(Schedule(1, 2.0, BAD_LINKS), cluster)
+            load = asyncio.create_task(add_items(cluster))
+            await runner.run()
             load.cancel()
             await asyncio.gather(load, return_exceptions=True)
-            assert play.faultless() == []
-            effect = play.events[0].effect
+            assert runner.problems() == []
+            effect = runner.events[0].effect
             assert effect is not None
             for what in ("delayed", "lost", "duplicated", "reordered"):
-                assert what in effect.what, effect
+                assert what in effect.unit, effect
             async with asyncio.timeout(20):
-                while await arena.leader() is None:  # noqa: ASYNC110
+                while await cluster.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
