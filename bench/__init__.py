@@ -1,0 +1,1 @@
+"""Benchmarks of ringraft. CONTRIBUTING.md lists the commands."""

@@ -58,7 +58,8 @@ async def archive_ms(archive: Archive, read: Callable[[sqlite3.Connection], Any]
 
 
 async def measure(count: int, directory: Path) -> None:
-    queue, archive = FilledQueue(count), Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
+    queue = FilledQueue(count)
+    archive = Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
     await archive.open()
     await fill(queue, archive)
     gc.freeze()  # A node does the same with its state.

@@ -1,0 +1,1 @@
+"""Simulates a week of a GPU cluster to compare schedulers."""

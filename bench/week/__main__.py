@@ -21,11 +21,11 @@ from pathlib import Path
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
 from bench.week.formula import FormulaScheduler
-from bench.week.ours import RingraftScheduler
 from bench.week.page import html
 from bench.week.plan import DAY_S, HOUR_S, Week, generate_week
+from bench.week.ringraft_scheduler import RingraftScheduler
+from bench.week.simulation import Simulation
 from bench.week.summary import KINDS, Report
-from bench.week.world import Simulation
 from chaos.machine import machine_line
 from ringraft.cli.support.output import stderr_console
 

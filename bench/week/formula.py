@@ -16,8 +16,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from bench.week.ours import LEASE_MS
 from bench.week.plan import HOUR_S, ITEM_S, Config, Job, Machine, Week
+from bench.week.ringraft_scheduler import LEASE_MS
 from bench.week.scheduler import Grant
 
 WEIGHTS: Final = {

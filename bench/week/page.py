@@ -7,8 +7,8 @@ from html import escape
 from typing import Final
 
 from bench.week.plan import DAY_S, HOUR_S, Week
+from bench.week.simulation import WeekResult
 from bench.week.summary import KINDS, Report
-from bench.week.world import WeekResult
 from ringraft.cli.support.plot import Axes, page
 
 TYPES: Final = ("selfplay", "training", "gauntlet", "tournament")

@@ -46,5 +46,5 @@ class Scheduler(Protocol):
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None: ...
 
     def tick(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
-        """Renew leases and recompute weights. Called every ``world.TICK_S``."""
+        """Renew leases and recompute weights. Called every ``simulation.TICK_S``."""
         ...

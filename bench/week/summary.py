@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from bench.week.bound import StarvationBound
 from bench.week.plan import HOUR_S, Week
-from bench.week.world import WeekResult
+from bench.week.simulation import WeekResult
 
 KINDS: Final = {
     "selfplay": "self-play per config",

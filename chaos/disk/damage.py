@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from chaos.disk.cluster import run_clusters
-from chaos.disk.clusterdamage import Damage
+from chaos.disk.cluster_damage import Damage
 from chaos.disk.record import Results
 from chaos.disk.run import run_with_progress
 from chaos.live.volume import VolumeError, enter_mount_namespace

@@ -15,10 +15,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from chaos.disk.cluster import run_clusters
-from chaos.disk.clusterdeaths import SystemCalls
-from chaos.disk.logdeaths import fail_each_syscall
+from chaos.disk.cluster_syscalls import SystemCalls
 from chaos.disk.record import Results
 from chaos.disk.run import run_with_progress
+from chaos.disk.wal_syscalls import fail_each_syscall
 from chaos.live import tracer
 from chaos.live.volume import VolumeError, enter_mount_namespace
 

@@ -16,10 +16,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from chaos.disk.cluster import run_clusters
-from chaos.disk.clustercuts import PowerCut
-from chaos.disk.logcuts import cut_wal_power
+from chaos.disk.cluster_power import PowerCut
 from chaos.disk.record import Results
 from chaos.disk.run import run_with_progress
+from chaos.disk.wal_power import cut_wal_power
 from chaos.live.volume import VolumeError, enter_mount_namespace
 from chaos.mutants.catalogue import MUTANTS
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from chaos.live.cores import LoadAwareTimeout
+from chaos.live.starvation import LoadAwareTimeout
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 from ringraft.config import inherited_environment
 

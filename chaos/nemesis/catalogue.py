@@ -14,10 +14,10 @@ from chaos.nemesis.disks import FullDisk, KillAtSyscall, PowerCut, ReadOnlyDisk,
 from chaos.nemesis.leadership import TransferStorm
 from chaos.nemesis.members import Replace
 from chaos.nemesis.networks import BadLinks, BandwidthLimit, Resets
-from chaos.nemesis.older import StaleFile
 from chaos.nemesis.partitions import Bridge, FlappingLink, Halves, InterfaceDown, Isolate, Reject, Ring
 from chaos.nemesis.processes import FlappingPause, Kill, Pause, RestartAll, RollingRestart, Stop
 from chaos.nemesis.resources import Freeze, OutOfMemory, SlowCpu
+from chaos.nemesis.stale_files import StaleFile
 from chaos.nemesis.workers import WorkerKill, WorkerZombie
 
 ALL: tuple[type[Nemesis], ...] = (

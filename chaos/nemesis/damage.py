@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal, Self
 
-from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
+from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
 SIGNAL = frozenset({Ability.SIGNAL})

@@ -7,10 +7,10 @@ import random
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
-from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.live.processes import NodeProcess
+from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import FOLLOWER, ClusterUnderTest, Effect, Family, Harm, TargetPool, now_s
 
 CHANGE_S = 3.0

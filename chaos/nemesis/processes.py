@@ -8,8 +8,8 @@ import signal
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
-from chaos.live.cores import LoadAwareTimeout
 from chaos.live.environment import Ability
+from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import ClusterUnderTest, Effect, EffectCounter, Family, Harm, TargetPool, skewed_low
 
 SIGNAL = frozenset({Ability.SIGNAL})

@@ -33,11 +33,11 @@ from chaos.run import page
 from chaos.run.faults import CannotRun
 from chaos.run.outcome import Outcome
 from chaos.run.plan import ENVIRONMENTS, FAULTS, MODES, WORKLOADS, RunPlan
-from chaos.run.screen import ProgressDisplay
+from chaos.run.progress import ProgressDisplay
+from chaos.run.runner import Runner
 from chaos.run.shrink import shrink as find_shortest
 from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, rows, run_all
 from chaos.run.table import bugs, render
-from chaos.run.trial import Runner
 
 EXIT_VIOLATION, EXIT_UNSUPPORTED = 1, 2
 RESULTS = Path(__file__).parent.parent / "results" / "live.jsonl"

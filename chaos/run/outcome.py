@@ -8,8 +8,8 @@ from itertools import pairwise
 from typing import Any
 
 from chaos.checkers.history import Op, Violation
+from chaos.run.monitor import StatusSample, UsageSample
 from chaos.run.plan import RunPlan
-from chaos.run.watch import StatusSample, UsageSample
 
 STARVED_S = 0.15
 """Half the shortest election time-out. A leader that is starved of CPU for this long may rightly be replaced."""

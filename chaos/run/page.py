@@ -6,8 +6,8 @@ from collections import Counter
 from html import escape
 from itertools import groupby
 
+from chaos.run.monitor import StatusSample
 from chaos.run.outcome import FaultInterval, Outcome
-from chaos.run.watch import StatusSample
 
 WIDTH, LEFT, RIGHT, TOP = 1400, 70, 20, 56
 LANE, GAP, BAR, CHART = 30, 8, 13, 70

@@ -8,9 +8,9 @@ import pytest
 
 from bench.week.__main__ import main, simulate, weight
 from bench.week.bound import StarvationBound
-from bench.week.ours import RingraftScheduler
 from bench.week.page import html
 from bench.week.plan import DAY_S, generate_week
+from bench.week.ringraft_scheduler import RingraftScheduler
 from ringraft.state.records import ClassKey, ShapeKey
 
 SHORT = generate_week(3, length_s=DAY_S / 2, share=0.1)

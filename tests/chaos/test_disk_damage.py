@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from chaos.disk.clusterdamage import DAMAGE_KINDS, copies, corrupt_one, targets
-from chaos.disk.trials import RecoveredState, copied, recover_state
+from chaos.disk.cluster_damage import DAMAGE_KINDS, copies, corrupt_one, targets
+from chaos.disk.recovery import RecoveredState, copied, recover_state
 from chaos.live.volume import missing
-from chaos.nemesis.older import StaleFile, revert_or_delete
+from chaos.nemesis.stale_files import StaleFile, revert_or_delete
 from ringraft.consensus.storage.hard_state import Vote
 from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState
 from ringraft.consensus.storage.wal import WriteAheadLog

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from chaos.disk.buggy_disks import BufferedDisk, SyncErrorIgnoringDisk
-from chaos.disk.logdeaths import fail_each_syscall
 from chaos.disk.record import Results
+from chaos.disk.wal_syscalls import fail_each_syscall
 from chaos.live import tracer, volume
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
 

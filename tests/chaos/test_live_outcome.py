@@ -10,13 +10,13 @@ import pytest
 
 from chaos.checkers.history import Ending, Op
 from chaos.checkers.logs import FaultLog
-from chaos.live.cores import LoadAwareTimeout
+from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import ExpectedFailure, Family
-from chaos.run.finals import NotSettled, wait_drained
+from chaos.run.final_reads import NotSettled, wait_drained
+from chaos.run.monitor import Monitor, StatusSample
 from chaos.run.outcome import Outcome
 from chaos.run.page import html
 from chaos.run.plan import RunPlan
-from chaos.run.watch import Monitor, StatusSample
 from ringraft.client import Client
 
 

@@ -67,8 +67,8 @@ def test_profile_skips_only_runs_whose_last_result_passed(tmp_path: Path) -> Non
 def test_table_sums_runs_of_one_kind_and_omits_mutants(tmp_path: Path) -> None:
     runs = list(plans("netns", 5, 300.0))
     found = [
-        row(runs[0], faults=600, kinds={"kill": 2, "pause": 1}, operations={"done": 700, "unknown": 300}),
-        row(runs[3], faults=401, kinds={"kill": 2}, operations={"done": 1}, lost=1, violations=1),
+        row(runs[0], strikes=600, kinds={"kill": 2, "pause": 1}, operations={"done": 700, "unknown": 300}),
+        row(runs[3], strikes=401, kinds={"kill": 2}, operations={"done": 1}, lost=1, violations=1),
         row(runs[4], mutant="half_is_a_majority"),
     ]
     lines = render(rows(write_rows(tmp_path / "live.jsonl", found))).splitlines()

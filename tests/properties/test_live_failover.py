@@ -22,7 +22,7 @@ from chaos.nemesis.schedule import Schedule, ScheduledFault
 from chaos.run.__main__ import read_plan
 from chaos.run.faults import CannotRun
 from chaos.run.plan import MODES, RunPlan
-from chaos.run.trial import Runner
+from chaos.run.runner import Runner
 from tests.breadth import sampled
 
 SECONDS = 4.0

@@ -17,7 +17,7 @@ from chaos.live import clocks
 from chaos.live.environment import Ability, Setup, Unsupported
 from chaos.live.loopback import Loopback
 from chaos.nemesis.base import LEADER, ClusterUnderTest
-from chaos.nemesis.play import ScheduleRunner
+from chaos.nemesis.runner import ScheduleRunner
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 from ringraft.config import inherited_environment
 

@@ -15,7 +15,7 @@ from chaos.live.groups import Groups
 from chaos.live.netns import Netns
 from chaos.nemesis.base import ClusterUnderTest
 from chaos.nemesis.catalogue import CATALOGUE
-from chaos.nemesis.play import ScheduleRunner
+from chaos.nemesis.runner import ScheduleRunner
 from chaos.nemesis.schedule import Schedule, ScheduledFault
 
 needs_hosts = pytest.mark.skipif(namespaces.missing() != "", reason=namespaces.missing())

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from chaos.disk.cluster import POLL_S, SETTLE_S, Cluster
-from chaos.disk.trials import copied, recover_state
+from chaos.disk.recovery import copied, recover_state
 from chaos.live.datadir import wipe
 from chaos.live.processes import NodeProcess, NotReady
 from ringraft.client import Client, ClientError

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal, Self
 
-from chaos.disk.clusterdamage import Target, copies, targets
+from chaos.disk.cluster_damage import Target, copies, targets
 from chaos.live.environment import Ability
 from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 from chaos.nemesis.damage import wipe_if_start_refused

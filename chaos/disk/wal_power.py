@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.account import DataLoss, WalModel
-from chaos.disk.life import EXIT_EXCEPTION, WalProcess
 from chaos.disk.record import Results
+from chaos.disk.wal_model import DataLoss, WalModel
+from chaos.disk.wal_process import EXIT_EXCEPTION, WalProcess
 from chaos.live.volume import Volume
 from ringraft.consensus.storage.disk import DiskFailed
 from ringraft.consensus.storage.recovery import WalDamaged

@@ -19,20 +19,20 @@ from chaos.checkers.report import report
 from chaos.checkers.run_settings import RunSettings
 from chaos.disk.votes import Votes
 from chaos.live.builds import older_build
-from chaos.live.cores import LoadAwareTimeout
 from chaos.live.environment import Ability, Environment, Setup, Unsupported, why_unsupported
 from chaos.live.loopback import Loopback
 from chaos.live.netns import Netns
 from chaos.live.processes import READY_S, NotReady
+from chaos.live.starvation import LoadAwareTimeout
 from chaos.nemesis.base import ClusterUnderTest, ExpectedFailure, now_s
 from chaos.nemesis.members import Replace
-from chaos.nemesis.play import FaultEvent, ScheduleRunner
+from chaos.nemesis.runner import FaultEvent, ScheduleRunner
 from chaos.nemesis.schedule import Schedule
 from chaos.run.faults import CannotRun, scheduled
-from chaos.run.finals import NotSettled, read_final_states, wait_drained, wait_listening, wait_serving
+from chaos.run.final_reads import NotSettled, read_final_states, wait_drained, wait_listening, wait_serving
+from chaos.run.monitor import Monitor, UsageSample
 from chaos.run.outcome import FaultInterval, Outcome
 from chaos.run.plan import RunPlan
-from chaos.run.watch import Monitor, UsageSample
 from chaos.workloads.checkpoints import WORKER_SETTINGS, Checkpoints
 from chaos.workloads.context import HistoryRecorder, Workload, WorkloadContext
 from chaos.workloads.locks import Locks

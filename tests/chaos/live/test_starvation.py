@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from chaos.live.cores import EXTENSION_MAX, LoadAwareTimeout, waited_s
+from chaos.live.starvation import EXTENSION_MAX, LoadAwareTimeout, waited_s
 
 
 class Machine:

@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from chaos.disk.walk import WalWorkload, pipe_emitter
+from chaos.disk.wal_workload import WalWorkload, pipe_emitter
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 
 STEPS = 1_000

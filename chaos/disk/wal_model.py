@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from chaos.disk.walk import open_log, payload, state_chunks
+from chaos.disk.wal_workload import open_log, payload, state_chunks
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
 from ringraft.consensus.storage.snapshot_store import Snapshot
 from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog

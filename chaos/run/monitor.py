@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import aiohttp
 
 from chaos.checkers.logs import FaultLog
-from chaos.live.cores import waited_s
+from chaos.live.starvation import waited_s
 from chaos.nemesis.base import ExpectedFailure
 
 POLL_EVERY_S = 0.25

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from chaos.run.trial import Runner
+from chaos.run.runner import Runner
 
 
 class ProgressDisplay:

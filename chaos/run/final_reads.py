@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from chaos.checkers.history import FinalState
-from chaos.live.cores import LoadAwareTimeout
 from chaos.live.processes import NodeProcess
+from chaos.live.starvation import LoadAwareTimeout
 from ringraft.client import Client, ClientError
 
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
