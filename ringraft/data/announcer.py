@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 PATH: Final = "/data/announce"
 FILES_PER_ANNOUNCEMENT: Final = 2000
-"""About 200 KiB of JSON per announcement."""
+"""Maximum files in one announcement, which is then about 200 KiB of JSON."""
 FETCHES_AT_ONCE: Final = 2
 FAULTS_ANNOUNCED_MAX: Final = 64
 FAULT_CHARS_MAX: Final = 300
@@ -129,7 +129,11 @@ class Announcer:
         return len(some) < len(new)
 
     def _announceable(self) -> dict[str, FileInfo]:
-        """A worker leaves out its new checkpoints. The leader would order copies that compete with their upload."""
+        """Return the files to announce.
+
+        A worker omits its new checkpoints, because the leader would order copies that compete with the worker's own
+        upload.
+        """
         present = self._inventory.look()
         if not self.transfers.is_durable:
             for sha256 in self._files.store.checkpoint_files():

@@ -1,7 +1,8 @@
-"""The leader's record of which node holds which file, and of its pending orders. Pure: time is an argument.
+"""The leader's record of which node holds which file, and of its pending copy and delete orders.
 
-The catalog lasts for one epoch and is not in the Raft log. A new leader starts with an empty one, and every node sends
-its full inventory. A node reports only on itself. A file's age is taken from the voters that hold it, if any do.
+The catalog lasts for one leader's epoch and is not in the Raft log. A new leader starts with an empty one, and every
+node sends its full inventory. A node reports only its own files. A file's age is taken from the voters that hold it, if
+any do. This module does no I/O and takes the time as an argument.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any, Final
 from ringraft.data.plan import Copy, File, Link, Plan, Removal
 
 FILES_MAX: Final = 1_000_000
-"""The most files that are tracked, at about 300 bytes each. Files announced after that are ignored."""
+"""Maximum number of tracked files, at about 300 bytes each. Further announced files are ignored."""
 ORDER_S: Final = 600.0
 """How long a node has to fetch a file before another node may be chosen. Large files get more time."""
 REMOVAL_S: Final = 60.0
@@ -22,12 +23,12 @@ REMOVAL_S: Final = 60.0
 ORDERS_AT_ONCE: Final = 64
 FAULTS_KEPT: Final = 20
 SWEPT_AT_ONCE: Final = 500
-"""One slice of a sweep takes about a millisecond."""
+"""Files that ``sweep`` processes between two yields, which takes about a millisecond."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One file. Entries are replaced instead of changed, so another thread can read a list of them."""
+    """The size and holders of one file. Entries are immutable, so another thread can read a list of them."""
 
     size_bytes: int
     holders: frozenset[str]
@@ -45,7 +46,7 @@ class NodeReport:
     at_s: float
     room_bytes: int = 0
     is_all: bool = False
-    """The node has announced its whole inventory."""
+    """True once the node has announced its whole inventory."""
     files: set[str] = field(default_factory=set)
     size_bytes: int = 0
 
@@ -62,7 +63,7 @@ class Catalog:
     """The files and orders of one leader's epoch."""
 
     def __init__(self, catalog_id: str, now_s: float, *, link_bytes_per_s: int, link_bytes: int) -> None:
-        """``link_bytes`` is the burst size of a link that has been idle."""
+        """``link_bytes`` is the burst size of the rate limit between two nodes."""
         self.catalog_id = catalog_id
         self.begun_s = now_s
         self.nodes: dict[str, NodeReport] = {}
@@ -77,7 +78,7 @@ class Catalog:
         self._removals: dict[str, dict[str, tuple[Removal, float]]] = {}
         """By node and file: the removal, and the deadline for delivering it."""
         self._leaving: dict[str, set[str]] = {}
-        """By forgotten node, the files that ``sweep`` has yet to drop. A node may have a hundred thousand."""
+        """For each forgotten node, the files that ``sweep`` has yet to drop. A node may have a hundred thousand."""
 
     # Announcements.
 
@@ -178,7 +179,7 @@ class Catalog:
         return list(self._files.items())
 
     def coming(self, now_s: float) -> dict[str, frozenset[str]]:
-        """By file, the nodes that have an order to fetch it. Drops expired orders."""
+        """Return the nodes that have an order to fetch each file. Drops expired orders."""
         found: dict[str, set[str]] = {}
         for node_id, orders in self._orders.items():
             for sha256 in [name for name, order in orders.items() if order.until_s <= now_s]:
@@ -188,7 +189,7 @@ class Catalog:
         return {sha256: frozenset(nodes) for sha256, nodes in found.items()}
 
     def links(self, now_s: float) -> dict[Link, int]:
-        """The remaining byte budget of each link that has been used recently."""
+        """Return the remaining byte budget of each recently used (source, target) pair of nodes."""
         for link, (left, at_s) in list(self._links.items()):
             left += int((now_s - at_s) * self._rate)
             if left >= self._link_bytes:
@@ -236,7 +237,11 @@ class Catalog:
 def files_of(
     rows: Iterable[tuple[str, Entry]], coming: Mapping[str, frozenset[str]], now_s: float, *, is_lone: bool = False
 ) -> list[File]:
-    """Convert catalog rows to the planner's input. With ``is_lone``, the only voter's clock cannot expire a file."""
+    """Convert catalog rows to the planner's input.
+
+    ``is_lone`` means that there is only one voter. File ages then come from the newest copy on any node, so that this
+    voter's clock alone cannot expire a file.
+    """
     nobody: frozenset[str] = frozenset()
     return [
         File(

@@ -3,9 +3,9 @@
 Each such file starts with a line that names its item and the save that created it. Its hash therefore never equals that
 of an artifact or an upload with the same content, and deleting it early affects nothing else.
 
-A save refers only to files of the save before it and to new ones. So a file is garbage once the item's checkpoint is at
-least as new as the file and does not list it, or the item is completed. That stays true forever: the rule needs no
-clock, and a stale read of the item is safe.
+A save refers only to new files and to files of the previous save. So a file is garbage once the item is completed, or
+once the item's checkpoint is at least as new as the file and does not list it. A garbage file never becomes live again,
+so the rule needs no clock, and a stale read of the item is safe.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ HEADER: Final = re.compile(re.escape(CHECKPOINT_MAGIC) + rb"([A-Za-z0-9][A-Za-z0
 HEADER_BYTES_MAX: Final = 256
 SWEEP_S: Final = 2.0
 RECHECK_S_MAX: Final = 60.0
-"""An item whose files stay the same is read ever less often, down to this interval."""
+"""Maximum interval between two reads of an item. The interval grows while the item's files stay the same."""
 FINAL_RECHECK_S: Final = 3600.0
-"""The same for a failed or cancelled item, which keeps its checkpoint for a retry."""
+"""Maximum interval between two reads of a failed or cancelled item, which keeps its checkpoint for a retry."""
 
 
 class Origin(NamedTuple):
-    """The save that created a file."""
+    """Identifies the checkpoint save that created a file: the item, the attempt's fencing token, and a counter."""
 
     work_id: str
     token: int
@@ -46,7 +46,7 @@ class Origin(NamedTuple):
     def read(cls, file: BinaryIO) -> Origin:
         """Read the header, leaving the file at its content. Raises ValueError."""
         if (found := HEADER.fullmatch(file.readline(HEADER_BYTES_MAX))) is None:
-            raise ValueError("it is not a checkpoint file")
+            raise ValueError("the file has no checkpoint header")
         return cls(found[1].decode(), int(found[2]), int(found[3]))
 
 
@@ -82,7 +82,7 @@ class CheckpointSweeper:
         self._watches: dict[str, _Watch] = {}
 
     async def run(self) -> None:
-        """One round. It makes no request on a node without checkpoint files."""
+        """Run one sweep. A node without checkpoint files makes no request."""
         try:
             self._origins = await self._files.on_disk(self._list)
         except OSError as error:

@@ -22,7 +22,7 @@ PIECE_BYTES: Final = 4 * CHUNK_BYTES
 SOURCES_MAX: Final = 4
 """Peers used in parallel for one file. More would only compete for this node's link."""
 WINDOW_PIECES: Final = 2 * SOURCES_MAX
-"""How many pieces may be requested or buffered beyond the first missing one."""
+"""Maximum pieces that may be requested or buffered beyond the first missing one."""
 LATE_S: Final = 3.0
 """After this time, an idle peer is asked for a piece that another peer has not delivered yet."""
 
@@ -36,7 +36,7 @@ class Peer:
 
     @property
     def label(self) -> str:
-        """The name of the peer in API answers."""
+        """The name of the peer in API responses."""
         return self.node_id or self.url
 
 
@@ -60,7 +60,7 @@ class Download:
         ask: Callable[[Peer, int], Awaitable[bytes]],
         name: FileName | None = None,
     ) -> None:
-        """``ask`` returns one piece from a peer, starting at an offset. It raises one of FAULTS."""
+        """``ask`` fetches the piece at an offset from a peer. It raises one of ``FAULTS`` on failure."""
         self._files = files
         self._sha256 = sha256
         self._size = size

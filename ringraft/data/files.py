@@ -18,9 +18,9 @@ from ringraft.data.store import NoRoom, Store, Stored, StoreError
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
-"""How many of its newest files a node advertises by gossip. New files are the ones in demand."""
+"""The number of newest files that a node advertises by gossip. New files are the most requested."""
 THREADS: Final = 2
-"""Two threads keep a disk busy; more would slow every transfer down."""
+"""Threads for disk work. Two keep a disk busy, and more would slow every transfer down."""
 
 
 class Busy(StoreError):
@@ -136,7 +136,7 @@ class Files:
     ) -> Appended:
         """Write the piece at ``offset`` of a file of ``size_bytes``. Raises StoreError.
 
-        Concurrent transfers of one file take turns. The later one gets ``Gap`` or finds the file complete.
+        Concurrent transfers of one file are serialised. The later one gets ``Gap`` or finds the file complete.
         """
         lock = self._writing.setdefault(sha256, asyncio.Lock())
         async with lock:

@@ -12,7 +12,7 @@ from ringraft.data.store import IDLE_S, Store
 RACY_S: Final = 2.0
 """A directory that changed this recently is reread next time, since a later change may get the same timestamp."""
 SINCE: Final = "since"
-"""A marker file whose timestamp is that of the store's first inventory."""
+"""A marker file whose modification time is the time of the store's first scan."""
 
 
 class FileInfo(NamedTuple):
@@ -32,7 +32,7 @@ class Inventory:
     """By directory name: its modification time and its files."""
 
     def look(self) -> dict[str, FileInfo]:
-        """All complete files by hash."""
+        """Scan the store and return all complete files by hash."""
         now_s, found, since_s = time.time(), {}, self._since_s()
         for name, changed_s in self.store.folders().items():
             known = self._folders.get(name)
@@ -48,7 +48,10 @@ class Inventory:
         return known is not None and sha256 in known[1]
 
     def _since_s(self) -> float:
-        """The earliest time that a file counts as stored. Earlier releases had no expiry, so users pinned nothing."""
+        """Return the time of the store's first scan.
+
+        No file counts as older than that, because earlier releases had no expiry, so their users have pinned nothing.
+        """
         path = self.store.root / SINCE
         if not path.exists():
             path.touch(0o600)

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 OUTPUT_FILE: Final = "output.db"
 CURVE_POINTS_MAX: Final = 4000
-"""A series that spans several attempts is thinned further for reading, to about this many points."""
+"""A series that spans several attempts is downsampled to about this many points when it is read."""
 CURVE_BYTES_MAX: Final = 4 << 20
 EVICTED_AT_ONCE: Final = 64
 
@@ -51,18 +51,18 @@ CREATE TABLE IF NOT EXISTS points (
 CREATE TABLE IF NOT EXISTS cursors (node_id TEXT PRIMARY KEY, store_id TEXT NOT NULL, seq INTEGER NOT NULL);
 """
 OWN: Final = ""
-"""The row of ``cursors`` that holds this store's own id and its count of changes."""
+"""The key of the row in ``cursors`` that holds this store's own id and its change counter."""
 COLUMNS: Final = "id, work_id, created_at, token, node_id, rank, size, points, is_closed, strides, updated_s, seq"
 
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """What one process of one attempt has written. A gang has a stream for each rank."""
+    """The output and metrics of one process of one attempt. A gang has a stream for each rank."""
 
     id: int
     work_id: str
     created_at: str
-    """Of the item. It tells apart two items that had the same id one after the other."""
+    """The item's creation time. It distinguishes items that reused the same id."""
     token: int
     node_id: str
     rank: int
@@ -79,7 +79,7 @@ class Stream:
 
 
 class OutputStore:
-    """Holds at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` on the disk."""
+    """Stores at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` free."""
 
     def __init__(self, path: Path, *, bytes_max: int, retention_s: float, free_bytes_min: int) -> None:
         self._path = path
@@ -134,7 +134,7 @@ class OutputStore:
         return [Stream.of(row) for row in rows]
 
     def cursor(self, node_id: str = OWN) -> tuple[str, int]:
-        """The id of a voter's store, and the last of its changes that this store has; by default its own."""
+        """Return the id of a voter's store and the last change copied from it. By default, return this store's own."""
         rows = self._select("SELECT store_id, seq FROM cursors WHERE node_id = ?", node_id)
         return (rows[0][0], rows[0][1]) if rows else ("", 0)
 
@@ -194,7 +194,7 @@ class OutputStore:
             ({"stream": stream_id, "series": n, "stride": step} for n, step in enumerate(update.strides) if step > 1),
         )
         [[size]] = self._select("SELECT total(length(text)) FROM points WHERE stream = ?", stream_id)
-        if size > 2 * METRICS_BYTES_MAX:  # The sender does not thin its points.
+        if size > 2 * METRICS_BYTES_MAX:  # The sender is not downsampling its points.
             db.execute("DELETE FROM points WHERE stream = ? AND number >= ?", (stream_id, have))
 
     def evict(self) -> None:
@@ -206,7 +206,7 @@ class OutputStore:
         delete, count = f"DELETE FROM streams WHERE id IN ({oldest})", 0
         with self._db as db:
             count += db.execute(delete, (time.time() - self._retention_s, EVICTED_AT_ONCE)).rowcount
-            # A nearly full disk is rarely this store's doing: the newest output is worth its few megabytes.
+            # This store rarely causes a full disk, so it may always keep 16 MiB of the newest output.
             while self._used_bytes() > max(allowed, min(self._bytes_max, 16 << 20)):
                 if not db.execute(delete, (float("inf"), 1)).rowcount:
                     break
@@ -224,7 +224,7 @@ class OutputStore:
     def read(
         self, work_id: str, token: int, start: Position, *, with_points: bool = True
     ) -> tuple[Stream, Update] | None:
-        """A stream, and all that it has beyond ``start``."""
+        """Return a stream and its data after ``start``, or None if the stream is unknown."""
         stream = self.stream(work_id, token)
         if stream is None:
             return None
@@ -239,7 +239,7 @@ class OutputStore:
         return stream, Update(work_id, token, stream.node_id, stream.rank, start, end, data, points, stream.strides)
 
     def points(self, streams: Sequence[Stream]) -> list[list[Point]]:
-        """The points of each stream, thinned so that all streams together stay within the bounds of a curve."""
+        """Return each stream's points, downsampled to fit ``CURVE_POINTS_MAX`` and ``CURVE_BYTES_MAX`` in total."""
         query = "SELECT series, count(*), total(length(text)), max(place) FROM points WHERE stream = ? GROUP BY series"
         summaries = [self._select(query, stream.id) for stream in streams]
         counts, sizes = Counter[int](), Counter[int]()

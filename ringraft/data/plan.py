@@ -13,10 +13,10 @@ from typing import Final
 VOTER_COPIES_MIN: Final = 2
 """Copies on voters. With two, a file survives the loss of one voter's disk, as the Raft log does."""
 COPIES_PLANNED_MAX: Final = 10_000
-"""The most copies in one plan. The rest is left to the next plan."""
+"""Maximum copies in one plan. The rest is left to the next plan."""
 
 Link = tuple[str, str]
-"""(from, to)"""
+"""A (source, target) pair of node ids. Each link has its own rate limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Site:
     is_voter: bool = False
     is_trainer: bool = False
     is_up: bool = True
-    """The copies on a node that went down recently still count, but the node gets no orders."""
+    """False for a node that went down recently. Its copies still count, but it gets no orders."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ def plan(
     links: Mapping[Link, int],
     kept: Set[str] | None = None,
 ) -> Plan:
-    """Plan the next round. ``links`` has the remaining budget of the links that were used recently.
+    """Plan the next replication round. ``links`` has the remaining byte budget of each recently used link.
 
     ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is deleted,
     and files past their retention are not copied.
@@ -139,7 +139,7 @@ class _Placer:
         return len(there) < self._copies or len(there & self._voters) < self._voter_copies
 
     def copies(self, file: File) -> Iterable[Copy]:
-        """The copies of a file that space and link budget allow now."""
+        """Yield the new copies of a file that free space and the link budgets allow now."""
         holders = file.holders | file.coming
         sources = [name for name in file.holders if name in self._room]
         while sources and self.lacks(file, holders):
@@ -172,7 +172,7 @@ class _Placer:
 
 
 def are_enough(holders: Set[str], sites: Mapping[str, Site], rules: Rules) -> bool:
-    """Whether the copies on ``holders``, which must all be up, satisfy the rules."""
+    """Whether the copies on ``holders``, which must all be up, satisfy the replication settings."""
     on_voters = sum(sites[name].is_voter for name in holders)
     return len(holders) >= rules.copies and on_voters >= min(rules.copies, VOTER_COPIES_MIN)
 
@@ -186,7 +186,7 @@ def _expired(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kep
 
 
 def _surplus(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kept: Set[str]) -> Iterable[Removal]:
-    """Surplus copies on nodes that are short of space: unreferenced files first, then the oldest.
+    """Yield removals of surplus copies on nodes that are short of space: unreferenced files first, then the oldest.
 
     Referenced files may be deleted too. A running item has already read its inputs, and a later one fetches them again.
     """

@@ -25,26 +25,26 @@ from ringraft.base.filenames import FileName
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 CHUNK_BYTES: Final = 1 << 20
 FILE_BYTES_MAX: Final = 16 << 30
-"""Training sets consist of many files, so a single file of this size is most likely a mistake."""
+"""Maximum size of one file. Training sets consist of many files, so a larger one is most likely a mistake."""
 FREE_BYTES_MIN: Final = 512 << 20
 """Disk space reserved for the Raft log."""
 PARTIAL: Final = "partial"
 NAMES: Final = "names"
 PARTIALS_MAX: Final = 1024
-"""The most incomplete files at a time, so that abandoned uploads cannot fill the disk."""
+"""Maximum number of incomplete files, so that abandoned uploads cannot fill the disk."""
 PARTIAL_KEPT_S: Final = 86_400.0
 """An incomplete file that was not written to for this long is deleted."""
 CHECKPOINT_PARTIAL_KEPT_S: Final = 900.0
-"""The same for a checkpoint's file: they are large, and a worker that vanished never resumes its upload."""
+"""An incomplete checkpoint file is deleted sooner: it is large, and a vanished worker never resumes its upload."""
 IDLE_S: Final = 3600.0
 """A file that was used this recently is not deleted: the item that needs it may not have opened it yet."""
 OWN: Final = re.compile(r"own-(\d{1,9})-[0-9a-f]+\Z")
 """The name of a temporary file of a local process, with its process id."""
 CHECKPOINT_MAGIC: Final = b"ringraft-checkpoint "
 CHECKPOINTS: Final = "checkpoints"
-"""Holds an empty file for each stored file that starts with ``CHECKPOINT_MAGIC``; see ``data.checkpoints``."""
+"""A directory with an empty marker for each stored file that starts with ``CHECKPOINT_MAGIC``; see ``checkpoints``."""
 SYNC_BYTES: Final = 16 << 20
-"""A large file is fsynced in steps of this size. One fsync of gigabytes would stall the Raft log's on the same disk."""
+"""A large file is fsynced in steps of this size. One fsync of gigabytes would stall the Raft log on the same disk."""
 FILE_MODE: Final = 0o440
 
 
@@ -111,7 +111,7 @@ class Store:
             return None
 
     def set_name(self, sha256: str, name: FileName | None) -> None:
-        """Record the original name of a file, durably. An earlier name stays unless ``name.renames``."""
+        """Durably record the original name of a file. An existing name is replaced only if ``name.renames`` is set."""
         known = self.name(sha256)
         if name is None or (known is not None and (known.text == name.text or not name.renames)):
             return
@@ -176,7 +176,7 @@ class Store:
         return True
 
     def room_bytes(self) -> int:
-        """The space available for files; negative when the reserve is already in use."""
+        """Return the space available for files. It is negative if less than the reserved space is free."""
         usage = os.statvfs(self.root)
         return usage.f_bavail * usage.f_frsize - self._free_bytes_min
 
@@ -196,7 +196,7 @@ class Store:
             return self.put(chunks, os.fstat(file.fileno()).st_size, source.name, FileName.of(source.name))
 
     def put(self, chunks: Iterable[bytes], size_bytes: int, label: str, name: FileName | None = None) -> Stored:
-        """Store a new file of about ``size_bytes``. Errors call it ``label``. Raises StoreError."""
+        """Store a new file of about ``size_bytes``. ``label`` names it in error messages. Raises StoreError."""
         self.sweep(time.time())
         self.check_room(size_bytes, label)
         digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
@@ -286,7 +286,7 @@ class Partial:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         self._file = os.fdopen(descriptor, "r+b")
         if os.fstat(descriptor).st_size > size_bytes:
-            self._file.truncate(0)  # An earlier transfer declared a larger size. Start again; the hash decides.
+            self._file.truncate(0)  # An earlier transfer declared a larger size, so start again.
         self._file.seek(0, os.SEEK_END)
 
     @property
@@ -312,10 +312,12 @@ class Partial:
         if digest.hexdigest() != self._sha256:
             size = self.offset
             self.discard()
-            raise HashMismatch(f"the {size} bytes received for {self._sha256} hash to {digest.hexdigest()}")
+            raise HashMismatch(
+                f"the {size} bytes received for {self._sha256} hash to {digest.hexdigest()} instead, and were discarded"
+            )
         if not self._is_mine():
             self._file.close()
-            raise HashMismatch(f"{self._sha256} was restarted by another transfer")
+            raise HashMismatch(f"another transfer restarted the upload of file {self._sha256}; try again")
         self._file.close()
         self._store.set_name(self._sha256, name)
         return self._store._name(self._path, self._sha256)

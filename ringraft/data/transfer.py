@@ -34,13 +34,13 @@ PIECE_TIMEOUT_S: Final = 30.0
 VERIFIED_BYTES_PER_S: Final = 20 << 20
 """The last piece of an upload gets extra time at this rate, for the peer to hash the whole file."""
 BAD_S: Final = 3600.0
-"""How long a peer that sent corrupt data is tried last."""
+"""Time for which a peer that sent corrupt data is tried last."""
 PATIENCE_S: Final = 30.0
-"""How long uploads to live but unresponsive nodes are retried before fewer copies are accepted."""
+"""Time for which uploads to live but unresponsive nodes are retried before fewer copies are accepted."""
 RETRY_S: Final = 1.0
 """The pause between two upload attempts."""
 RESUMES_MAX: Final = 8
-"""How often a download resumes after a concurrent upload of the same file has moved the offset."""
+"""Maximum times that a download resumes after a concurrent upload of the same file has moved the offset."""
 SEARCH_S: Final = 5.0
 """The timeout for asking all peers whether they hold a file."""
 
@@ -117,7 +117,10 @@ class Transfers:
         """Bytes transferred, by reason."""
 
     async def fetch(self, sha256: str, *, first: Sequence[Peer] = (), why: str = INPUT) -> None:
-        """Download the file unless it is stored already, trying ``first`` first. Raises TransferFailed."""
+        """Download the file unless it is already stored.
+
+        The peers in ``first`` are preferred. Raises TransferFailed.
+        """
         turn = self._fetching.setdefault(sha256, asyncio.Lock())
         async with turn:
             if not await self.files.use(sha256):
@@ -158,13 +161,15 @@ class Transfers:
         return None
 
     async def _fetch_rest(self, peers: Sequence[Peer], sha256: str, first: Piece, errors: dict[str, str]) -> bool:
-        """Download what is still missing. ``first`` is the first piece, from the first peer."""
+        """Download the rest of a file. ``first`` is its first piece, which came from ``peers[0]``."""
         size = first.file_bytes
 
         async def ask(peer: Peer, offset: int) -> bytes:
             piece = first if offset == 0 and peer is peers[0] else await self._piece(peer, sha256, offset)
             if piece.file_bytes != size:
-                raise Refused(f"reports {piece.file_bytes} bytes, but {peers[0].url} reports {size}")
+                raise Refused(
+                    f"the peer reports a file size of {piece.file_bytes} bytes, but {peers[0].url} reports {size}"
+                )
             return piece.data
 
         for _ in range(RESUMES_MAX):
@@ -315,15 +320,15 @@ class Transfers:
                 return Piece(b"", 0, name, peer)
             size = content_range.rpartition("/")[2]
             if answer.status != 206 or not (size.isascii() and size.isdigit() and len(size) <= SIZE_DIGITS_MAX):
-                raise Refused(f"answers {answer.status} with the range {content_range!r}")
+                raise Refused(f"the peer answered HTTP {answer.status} with the Content-Range {content_range!r}")
             piece = b""
             async for part in answer.content.iter_any():
                 piece += part
                 if len(piece) > length:
-                    raise Refused("sends more than was asked for")
+                    raise Refused("the peer sent more bytes than were requested")
         if len(piece) != min(length, int(size) - offset):
             # Short pieces are refused, or a peer that sends single bytes would never time out.
-            raise Refused(f"sends {len(piece)} bytes of {size} from {offset} on")
+            raise Refused(f"the peer sent only {len(piece)} bytes at offset {offset} of a file of {size} bytes")
         return Piece(piece, int(size), name, peer)
 
     async def _upload_pieces(self, peer: Peer, sha256: str, renames: bool) -> None:
@@ -338,7 +343,7 @@ class Transfers:
                 offset = await self._put(peer, sha256, offset, size, piece, name)
                 if offset >= size:
                     return
-        raise Refused("the upload makes no progress")
+        raise Refused("the upload makes no progress, because the peer keeps requesting earlier offsets")
 
     async def _put(self, peer: Peer, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None) -> int:
         """Upload one piece. Returns the next offset, or ``size`` once the peer has the complete file."""
@@ -351,7 +356,7 @@ class Transfers:
             asyncio.timeout(PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)),
             self._session.put(
                 peer.url + path,
-                data=io.BytesIO(piece),  # aiohttp warns of large plain bytes
+                data=io.BytesIO(piece),  # aiohttp warns about large bytes objects.
                 headers=headers,
                 allow_redirects=False,
                 **self._channel.towards(peer.node_id),
@@ -361,10 +366,11 @@ class Transfers:
                 body = json.loads(await answer.content.read(ANSWER_BYTES_MAX))
                 following = size if body.get("is_whole") is True else body.get("offset")
             except (ValueError, AttributeError) as fault:
-                raise Refused(f"answers {answer.status} with a body that is not a JSON object") from fault
+                raise Refused(f"the peer answered HTTP {answer.status} without a JSON object") from fault
         self.synced_bytes[RESULT] += len(piece)
         if answer.status not in (200, 409) or not isinstance(following, int) or not 0 <= following <= size:
-            raise Refused(f"answers {answer.status}: {str(body.get('detail', ''))[:ANSWER_SHOWN_MAX]}")
+            detail = str(body.get("detail", ""))[:ANSWER_SHOWN_MAX]
+            raise Refused(f"the peer answered HTTP {answer.status}: {detail}")
         return following
 
 

@@ -1,4 +1,4 @@
-"""The answers of a warm program: each line of its standard output that is a JSON object answers one item."""
+"""Parses the answers of a warm program. Each JSON object line on its standard output is the answer for one item."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import Any, Final
 from ringraft.base.endings import AttemptFailure
 
 ANSWER_BYTES_MAX: Final = 1_000_000
-"""The same limit as for a result file."""
+"""Maximum size of one answer. A result file has the same limit."""
 COMPLETION_FIELDS: Final = frozenset({"result", "artifacts", "spawn", "then"})
 _LINE: Final = re.compile(rb"[^\r\n]*[\r\n]|[^\r\n]+")
 _PADDING: Final = b" \t\xef\xbb\xbf"
@@ -31,7 +31,7 @@ class Answers:
         self._line = bytearray()
         """The start of a line that may be an answer."""
         self._is_text = False
-        """The current line is not an answer, so it is passed on as it comes."""
+        """True if the current line is not an answer, and so is forwarded to the log as it arrives."""
         self._follows_answer = False
 
     def feed(self, data: bytes) -> None:
@@ -54,7 +54,7 @@ class Answers:
             self.feed(b"\n")
 
     def _take_line(self, *, is_whole: bool) -> bytes:
-        """Decide what the buffered line is, if that is possible yet. Returns it if it is text."""
+        """Classify the buffered line as an answer or as log output, if possible yet. Return it if it is log output."""
         start = self._line.lstrip(_PADDING)
         if len(self._line) > ANSWER_BYTES_MAX:
             if start.startswith(b"{"):
@@ -77,7 +77,7 @@ class Answers:
 
 
 def unread_bytes(pipe: int) -> int:
-    """The bytes written to a pipe that its reader has not taken. Where the system does not tell, 0."""
+    """Return the number of unread bytes in a pipe, or 0 if the system cannot report it."""
     count = array.array("i", [0])
     with contextlib.suppress(OSError):
         fcntl.ioctl(pipe, termios.FIONREAD, count)
@@ -85,9 +85,9 @@ def unread_bytes(pipe: int) -> int:
 
 
 def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | AttemptFailure:
-    """The fields of the completion, or the failure, that a program's answers to one item stand for.
+    """Convert a program's answers for one item to the fields of a completion, or to a failure.
 
-    An object that is neither a completion nor an error is itself the result.
+    An object that is neither a completion nor an error is used as the result.
     """
     hint = "print one JSON object for each item, and other JSON to standard error"
     if len(answers) > 1:

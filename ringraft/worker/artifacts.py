@@ -54,7 +54,7 @@ class Found:
 
     artifacts: list[Artifact] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    """Lines for the item's log."""
+    """Messages for the item's log."""
 
 
 def find_artifacts(listed: list[Any], sources: Sources) -> Found:
@@ -109,7 +109,7 @@ def _walk(top: Path, top_name: str, sources: Sources, notes: list[str]) -> Itera
             if (count := count + 1) > FILES_MAX:
                 raise BadArtifacts(f"{top_name or 'the output'} has more than {FILES_MAX} files; write an archive")
             if not os.path.exists(path):
-                notes.append(f"{name} is not stored: it is a symbolic link to nothing")
+                notes.append(f"{name} is not stored: it is a broken symbolic link")
                 continue
             target = _target(path, name, sources)
             found = target.stat()
@@ -167,4 +167,4 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
     gone = set(map(id, packed))
     found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
     found.artifacts.append(Artifact({"name": OVERFLOW_NAME, "packed": len(packed)}, path))
-    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}; work download unpacks it")
+    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")

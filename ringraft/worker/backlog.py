@@ -1,12 +1,12 @@
-"""Items that a worker has claimed ahead, and the rule for how many to claim.
+"""Prefetching: the items that a worker has claimed ahead of free slots, and the rule for how many to claim.
 
 A claim takes longer than a short item, so a worker that claimed only for free slots would mostly wait. It therefore
 claims as many extra items as it has completed in the last ``AHEAD_S``. That number grows while short items keep coming,
 and drops to zero when they stop.
 
-The worker cannot know how long an item will run. So that it never sits on work which an idle worker could run, it
-releases at once the surplus items of a type that is not known to be short, and any item that has waited ``WAIT_S_MAX``.
-A release spends no attempt, and the item keeps its place in the queue.
+The worker cannot know how long an item will run, and must not hold work that an idle worker could run. So it
+immediately releases extra items whose type is not known to be short, and any item that has waited ``WAIT_S_MAX``. A
+release does not count as an attempt, and the item keeps its place in the queue.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any, Final
 from ringraft.worker.speeds import Speeds
 
 AHEAD_S: Final = 0.15
-"""How much work to hold, in addition to the round trip of a claim."""
+"""Seconds of work to claim ahead, in addition to the round-trip time of a claim."""
 ROUND_TRIP_S_MAX: Final = 0.25
 AHEAD_MIN: Final = 4
 """With fewer recent completions than this, nothing is claimed ahead."""
@@ -30,7 +30,7 @@ WAIT_S_MAX: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """A granted item that has not started."""
+    """A claimed item that has not started."""
 
     item: dict[str, Any]
     asked_s: float
@@ -57,7 +57,10 @@ class Backlog:
             self._completed_s.append(asyncio.get_running_loop().time())
 
     def wanted(self) -> int:
-        """How many items to claim beyond the free slots. Zero until half of the backlog is used, for large claims."""
+        """Return how many items to claim beyond the free slots.
+
+        Zero while the backlog is over half full, so that claims come in large batches.
+        """
         since_s = asyncio.get_running_loop().time() - AHEAD_S - self._round_trip_s
         while self._completed_s and self._completed_s[0] < since_s:
             self._completed_s.popleft()
@@ -65,7 +68,7 @@ class Backlog:
         return target - len(self._waiting) if target >= AHEAD_MIN and 2 * len(self._waiting) <= target else 0
 
     def add(self, items: Sequence[dict[str, Any]], *, asked: int, asked_s: float, free: int) -> None:
-        """Take the answer to a claim for ``asked`` items. ``free`` slots can start theirs at once."""
+        """Add the items from a claim for ``asked`` items. The first ``free`` of them can start at once."""
         now_s = asyncio.get_running_loop().time()
         self._round_trip_s = min(now_s - asked_s, ROUND_TRIP_S_MAX)
         if len(items) < asked:  # The queue is running out.

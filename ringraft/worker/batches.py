@@ -26,7 +26,7 @@ BATCH_BYTES_MAX: Final = 256 << 10
 DEADLINE_S: Final = 2.0
 """After this time without an answer a batch falls back to HTTP, well before the shortest lease expires."""
 PAUSE_S: Final = 30.0
-"""How long the stream stays unused after it was unreachable, for example behind a proxy without WebSockets."""
+"""The stream is not used for this long after it was unreachable, for example behind a proxy without WebSockets."""
 IDLE_S: Final = 30.0
 """The stream is closed after this time without a batch."""
 
@@ -71,7 +71,7 @@ class Batches:
     async def report(
         self, verb: str, work_id: str, token: int, body: dict[str, Any], *, after: Step | None = None
     ) -> None:
-        """Spool a report and queue it. Its batch first awaits ``after``, together with those of the other reports."""
+        """Spool a report and queue it. The batch awaits each of its reports' ``after`` before it is sent."""
         spooled = await self._reports.put_for_batch(verb, work_id, token, body)
         if after is not None:
             self._steps.append(after)
@@ -83,7 +83,7 @@ class Batches:
             self._linger()
 
     def flush(self) -> None:
-        """Send what is queued. The calls share one frame, and so usually one log entry."""
+        """Send the queued calls. They share one WebSocket frame, and so usually one log entry."""
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None
@@ -169,7 +169,8 @@ class Batches:
         stream = self._stream = self._stream or self._open_stream()
         try:
             stream.call(verb, body, deadline_s=DEADLINE_S).add_done_callback(done)
-        except (ClientError, ValueError, OverflowError):  # The latter two: a value that MessagePack cannot encode.
+        # MessagePack raises the last two for values that it cannot encode.
+        except (ClientError, ValueError, OverflowError):
             answered(None)
 
     def _close_stream(self) -> None:

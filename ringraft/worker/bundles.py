@@ -41,11 +41,11 @@ SETUP_LOG: Final = "setup.log"
 BUNDLES_MAX: Final = 32
 """The maximum number of cached bundles, and of remembered failures."""
 FAILURE_TTL_S: Final = 60.0
-"""How long a failed setup's result is reused for other items before the setup runs again."""
+"""For this long, other items reuse a setup's failure instead of running the setup again."""
 OUTPUT_KEPT_BYTES: Final = 64 << 10
-"""How much of the end of a setup's output is kept for the logs of later items."""
+"""The size of the tail of a setup's output that is kept for the logs of later items."""
 OUTPUT_SHOWN_CHARS: Final = 1500
-"""How much of the end of a setup's output appears in an item's error."""
+"""The length of the tail of a setup's output that appears in an item's error."""
 SETUP_FAILED: Final = "the bundle's setup failed"
 """The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
 
@@ -118,7 +118,10 @@ class Bundles:
                 remove_tree(entry)
 
     def _valid_for(self, entry: Path) -> list[str]:
-        """A setup is valid only for the same path, user and boot, because its files are not fsynced."""
+        """Return the path, user and boot id that a setup is valid for.
+
+        Its files are not fsynced, so a reboot invalidates them.
+        """
         user = self._context("").user
         return [str(entry), "" if user is None else user.name, boot_id()]
 
@@ -245,7 +248,7 @@ class Bundles:
         finally:
             await _uninterrupted(remove_tree, context.run)
         if is_cut_off:
-            return f"stopped after {self._setup_timeout_s:g} s (worker.setup_timeout_s)"
+            return f"timed out after {self._setup_timeout_s:g} s (worker.setup_timeout_s)"
         exit_code = ended.result()
         if exit_code < 0:
             return f"ended by signal {-exit_code}"

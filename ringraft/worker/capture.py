@@ -1,8 +1,8 @@
 """Captures the output and metrics of attempts, and uploads them to the voters.
 
-One loop sends the news of all attempts in one request, once a second and at once when an attempt ends. An attempt that
-prints nothing and writes no metrics causes no request. While the voters cannot be reached, the kept part of each
-attempt waits in memory.
+One loop sends the new data of all attempts in one request, once a second and immediately when an attempt ends. An
+attempt that prints nothing and writes no metrics causes no request. While the voters cannot be reached, the head and
+tail of each attempt's output stay in memory.
 """
 
 from __future__ import annotations
@@ -23,29 +23,29 @@ logger = logging.getLogger(__name__)
 UPLOAD_PATH: Final = "/work/output"
 UPLOAD_S: Final = 1.0
 UPLOAD_BYTES_PER_S: Final = 512 << 10
-"""After a large upload the next periodic one waits longer, so that an endless printer does not fill the link."""
+"""Rate limit of periodic uploads, so that a program that prints without pause does not saturate the network."""
 BATCH_BYTES: Final = 1 << 20
-"""A request takes no further attempt once it is this large."""
+"""No further attempt is added to a request once it is this large."""
 BATCH_UPDATES_MAX: Final = 256
 REQUEST_S: Final = 30.0
 CLOSE_S: Final = 3.0
-"""How long the report of an attempt waits for the end of its output to be stored."""
+"""Maximum time that an attempt's report waits for the end of its output to be stored."""
 UNSUPPORTED_S: Final = 30.0
 """The pause after a voter of an earlier release has refused an upload."""
 WAITING_BYTES_MAX: Final = 64 << 20
 WAITING_MAX: Final = 10_000
-"""These two limit the ended attempts that wait for the voters. Beyond them the oldest are dropped."""
+"""Limits on the ended attempts that wait for upload, in bytes and in number. Beyond them the oldest are dropped."""
 
 
 class Capture:
-    """The kept output and the metrics of one attempt."""
+    """The retained output and the metrics of one attempt."""
 
     def __init__(self, uploader: Uploader, work_id: str, token: int, rank: int) -> None:
         self.work_id = work_id
         self.token = token
         self.rank = rank
         self.stored = Position()
-        """What the voters have acknowledged."""
+        """The position up to which the voters have acknowledged the data."""
         self._uploader = uploader
         self._head = bytearray()
         self._tail = bytearray()
@@ -95,7 +95,7 @@ class Capture:
             await self._read_metrics(self._metrics, is_last=True)
 
     async def close(self) -> None:
-        """End the capture and wait briefly for the voters, so that whoever sees the attempt end can read all of it."""
+        """End the capture and wait briefly for its upload, so that the output is complete when the attempt ends."""
         if self.has_content:
             self._is_closed = True
             await self._uploader.flush(self)
@@ -115,7 +115,7 @@ class Capture:
         return len(self._head) + len(self._tail) + sum(len(point.text) for point in points)
 
     def update(self, node_id: str) -> Update:
-        """All that the voters have not acknowledged."""
+        """Return the data that the voters have not acknowledged."""
         start, tail_start = self.stored, self._size - len(self._tail)
         data = b"".join(
             self._head[first:last] if first < HEAD_BYTES else self._tail[first - tail_start :]
@@ -135,7 +135,7 @@ class Uploader:
         self._node_id = node_id
         self._cluster = cluster
         self._waiting: dict[Capture, None] = {}
-        """The captures with news, in the order of their turn."""
+        """The captures with new data, in upload order."""
         self._flushes: dict[Capture, asyncio.Event] = {}
         self._has_news = asyncio.Event()
         self._is_urgent = asyncio.Event()
@@ -164,7 +164,7 @@ class Uploader:
             del self._flushes[capture]
 
     async def drain(self) -> None:
-        """Try once more to upload what waits, before the worker stops."""
+        """Try once more to upload the pending data, before the worker stops."""
         with contextlib.suppress(TimeoutError, ClientError):
             async with asyncio.timeout(CLOSE_S):
                 while self._waiting:
@@ -206,11 +206,11 @@ class Uploader:
                 break
         if not batch:
             return 0
-        # A key makes the client try the other voters too.
+        # With an idempotency key, the client also retries on the other voters.
         answer = await self._cluster.post(UPLOAD_PATH, {"updates": updates}, key="output", deadline_s=REQUEST_S)
         for capture, stored in zip(batch, answer["items"], strict=True):
             self._waiting.pop(capture, None)
-            # None: the cluster no longer knows the attempt, and will never take its output.
+            # None means that the cluster no longer knows the attempt, and will never accept its output.
             capture.stored = capture.position if stored is None else Position(**stored)
             self.notice(capture)
             if capture not in self._waiting and capture in self._flushes:

@@ -47,7 +47,7 @@ class GroupConfig(Protocol):
 
 
 class NoGroups(Exception):
-    """Programs share the worker's control group. The message gives the reason."""
+    """Items cannot get their own control groups. The message gives the reason."""
 
 
 class Group:
@@ -167,11 +167,11 @@ def take(found: Mapping[str, Path]) -> dict[str, Path]:
         own = {name: found[""] for name in CONTROLLERS if name in offered}
     lacking = [name for name in CONTROLLERS if name not in own]
     if lacking:
-        raise NoGroups(f"there is no controller for {', '.join(lacking)}")
+        raise NoGroups(f"the worker's control group has no controller for {', '.join(lacking)}")
     for folder in set(own.values()):
         others = set((folder / PROCESSES_FILE).read_text().split()) - {str(os.getpid())}
         if others:
-            raise NoGroups(f"{folder} is shared with process {min(others, key=int)}")
+            raise NoGroups(f"the worker's control group {folder} is shared with process {min(others, key=int)}")
         if not os.access(folder, os.W_OK):
             raise NoGroups(f"{folder} is not writable by the worker")
     if has_one_tree:

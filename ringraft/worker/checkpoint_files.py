@@ -43,7 +43,7 @@ class Changed(Exception):
 
 
 class Entry(NamedTuple):
-    """What tells whether a file has changed. Of a directory only the mode counts."""
+    """The file metadata that is compared to detect a change. For a directory, only the mode is compared."""
 
     mode: int
     size: int = 0
@@ -53,12 +53,12 @@ class Entry(NamedTuple):
 
 
 Tree = Mapping[str, Entry]
-"""By relative path."""
+"""A directory's entries by relative path."""
 
 
 @dataclass(frozen=True, slots=True)
 class Separate:
-    """A large file that is stored by itself."""
+    """A large file that is stored outside the checkpoint's archive."""
 
     entry: Entry
     content: str
@@ -69,7 +69,7 @@ class Separate:
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """A directory, and the files in the store that hold it."""
+    """A packed checkpoint directory: its listing, and the files in the store that hold its content."""
 
     tree: Tree
     archive: str
@@ -77,7 +77,7 @@ class Packed:
 
     @property
     def files(self) -> list[str]:
-        """The archive first."""
+        """The hashes of the checkpoint's files, with the archive first."""
         return list(dict.fromkeys((self.archive, *(one.stored for one in self.separate.values()))))
 
     @property
@@ -105,13 +105,13 @@ def scan(directory: Path) -> dict[str, Entry]:
                     times = found.st_mtime_ns, found.st_ctime_ns
                     tree[prefix + one.name] = Entry(found.st_mode, found.st_size, found.st_ino, *times)
                 if len(tree) > ENTRIES_MAX:
-                    raise BadCheckpoint(f"it has more than {ENTRIES_MAX} files; write fewer, or one archive")
+                    raise BadCheckpoint(f"the directory has more than {ENTRIES_MAX} files; write fewer, or one archive")
     return tree
 
 
 @dataclass(frozen=True, slots=True)
 class Packer:
-    """One save of a directory."""
+    """Packs one save of a checkpoint directory into the store."""
 
     store: Store
     directory: Path
@@ -176,7 +176,7 @@ class Packer:
         for name, entry in sorted(tree.items()):
             member = tarfile.TarInfo(name)
             member.mode = entry.mode & 0o777
-            # Programs pick their newest checkpoint by its time.
+            # Preserve the mtime, because programs use it to find their newest checkpoint.
             member.pax_headers = {"mtime": f"{Decimal(entry.modified_ns).scaleb(-9):f}"}
             if stat.S_ISDIR(entry.mode):
                 member.type = tarfile.DIRTYPE
@@ -196,7 +196,7 @@ class Packer:
             raise Changed
 
     def _link_target(self, name: str) -> str:
-        """A link into the directory becomes relative, because the next attempt has another path."""
+        """Return a link's target, made relative if it is in the directory. The next attempt has another path."""
         link = self.directory / name
         target = os.readlink(link)
         if os.path.isabs(target) and Path(target).is_relative_to(self.directory):
@@ -213,13 +213,13 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
             for count, member in enumerate(tar):
                 parent, _, last = member.name.rpartition("/")
                 if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
-                    raise BadCheckpoint(f"its archive holds {member.name!r}, which is not a path inside the directory")
+                    raise BadCheckpoint(f"the archive has the path {member.name!r}, which is outside the directory")
                 path = directory / member.name
                 if member.isdir():
                     path.mkdir(mode=0o700 | member.mode & 0o777)
                     directories.add(member.name)
                 elif member.issym():
-                    links.append(member)  # Made last, so that nothing is written through one.
+                    links.append(member)  # Links are created last, so that no file is written through one.
                 elif STORED_KEY in member.pax_headers:
                     stored[member.name] = member.pax_headers
                     store.check_room(store.size(member.pax_headers[STORED_KEY]), member.name)
@@ -229,14 +229,14 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
                     _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
         for member in links:
             if member.name in directories:
-                raise BadCheckpoint(f"its archive holds {member.name!r} twice")
+                raise BadCheckpoint(f"the archive has the path {member.name!r} twice")
             (directory / member.name).symlink_to(member.linkname)
         if user is not None:
             _give(directory, scan(directory), user)
         tree = scan(directory)
         separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
     except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
-        raise BadCheckpoint(f"its archive is not valid: {error!r}") from error
+        raise BadCheckpoint(f"the archive is not valid: {error!r}") from error
     return Packed(tree, archive, separate)
 
 

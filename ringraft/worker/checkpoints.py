@@ -1,10 +1,10 @@
 """The checkpoints of one attempt: restores ``RINGRAFT_CHECKPOINT_DIR``, and stores it periodically and at the end.
 
-A checkpoint counts only when the log records it, which happens after all its files are on a voter, and only with the
-item's newest token. So a save that is cut off, or that comes from a replaced worker, is never restored.
+A checkpoint is valid only once the Raft log records it. That happens after all its files are on a voter, and only with
+the item's newest fencing token. So an interrupted save, or one from a replaced worker, is never restored.
 
-A program may also be cut off while it writes. A running program's directory is stored only when no file in it is open
-for writing and nothing has changed for ``QUIET_S``. ``_why_torn`` decides for a program that has ended.
+A program may also be interrupted while it writes. A running program's directory is stored only when no file in it is
+open for writing and nothing has changed for ``QUIET_S``. For a program that has ended, see ``_why_torn``.
 """
 
 from __future__ import annotations
@@ -46,16 +46,22 @@ logger = logging.getLogger(__name__)
 SAVE_PATH: Final = "/work/checkpoint"
 QUIET_S: Final = 1.0
 BUSY_ROUNDS_NOTED: Final = 60
-"""After so many checks in a row that found the directory in use, the item's output says so."""
+"""A warning goes to the item's output after this many consecutive checks found the directory in use."""
 REQUEST_S: Final = 10.0
 HOLD_S: Final = 15.0
-"""A stopped item is held back for this long at a time, which is the delay if its worker dies while saving."""
+"""Each hold request keeps a stopped item from being claimed for this long.
+
+That is the delay if its worker dies while saving.
+"""
 FINAL_TRIES: Final = 3
 RETRY_S: Final = 1.0
 
 
 class Checkpoints:
-    """Used by one ``Run``. For a program that writes no checkpoint it costs one empty directory and one timer."""
+    """Restores and saves the checkpoints of one ``Run``.
+
+    Without checkpoints it costs one empty directory and one timer.
+    """
 
     def __init__(
         self,
@@ -77,7 +83,10 @@ class Checkpoints:
         """In a gang, every member restores and only rank 0 saves."""
         self._serial = 0
         self._packed: Packed | None = None
-        """The newest save, recorded or not. The next one may reuse only its files (see ``data.checkpoints``)."""
+        """The newest save, whether or not the log has recorded it.
+
+        The next save may reuse only its files (see ``data.checkpoints``).
+        """
         self._packed_serial = 0
         self._recorded: Tree = {}
         self._delivered: set[str] = set()
@@ -92,8 +101,8 @@ class Checkpoints:
     async def restore(self) -> None:
         """Fill the directory from the item's checkpoint, if it has one. Raises TransferFailed, StoreError, OSError.
 
-        A checkpoint that cannot be fetched fails the attempt: starting over would replace it. Only the item's last
-        attempt starts without it.
+        If the checkpoint cannot be fetched, the attempt fails, because starting over would overwrite it. Only the
+        item's last attempt starts without it.
         """
         if (saved := self._item.get("checkpoint")) is None:
             return
@@ -134,7 +143,7 @@ class Checkpoints:
             await asyncio.sleep(every_s)
 
     async def _settled_tree(self) -> Tree | None:
-        """Wait until the directory has stopped changing. None if there is nothing new to store."""
+        """Wait until the directory has stopped changing, and return its listing. None if there is nothing new."""
         before: Tree = await asyncio.to_thread(scan, self._directory)
         replaced_before, rounds = None, 0
         while before and before != self._recorded:
@@ -178,12 +187,12 @@ class Checkpoints:
                 running.cancel()
 
     def hold(self) -> None:
-        """The cluster has ended the lease: keep it from granting the item again until ``finish``."""
+        """Ask the cluster not to grant the item again until ``finish``. Call it when the lease has ended."""
         if self._holding is None and self._may_save:
             self._holding = asyncio.create_task(self._hold())
 
     async def _hold(self) -> None:
-        # Repeated soon: at a time-out the first request may arrive just before the lease ends, and then has no effect.
+        # Repeat soon at first. On a time-out, a request that arrives just before the lease ends has no effect.
         pause_s = 0.2
         while True:
             with contextlib.suppress(ClientError):
@@ -197,7 +206,7 @@ class Checkpoints:
             self._holding.cancel()
 
     async def finish(self, progress: Any, fatal_signal: int | None) -> None:
-        """Store what a stopped or failed program has left: its directory, and its progress unless that is None."""
+        """Store the checkpoint directory of a stopped or failed program, and its last progress unless that is None."""
         if not self._may_save:
             return
         self.cancel_periodic()
@@ -218,7 +227,7 @@ class Checkpoints:
                 await self._post_last(body)
         except ClientError as error:
             logger.warning(
-                "the last progress is lost action=progress_lost work_id=%s error=%s", self._item["work_id"], error
+                "cannot store the last progress action=progress_lost work_id=%s error=%s", self._item["work_id"], error
             )
 
     async def _post_last(self, body: dict[str, Any]) -> None:
@@ -249,7 +258,7 @@ class Checkpoints:
             await asyncio.sleep(RETRY_S)
 
     def _why_torn(self, tree: Tree, fatal_signal: int | None, ended_ns: int) -> str | None:
-        """Why an ended program may have left half a checkpoint. None if there is no reason to think so."""
+        """Return the reason why an ended program's checkpoint may be incomplete, or None."""
         if fatal_signal is None:
             return None
         if self._at_sigterm is not None and fatal_signal in (signal.SIGTERM, signal.SIGKILL):
@@ -261,7 +270,7 @@ class Checkpoints:
                 return f"{cut[0]} was being written when SIGTERM ended the program"
             return None
         if ended_ns - max(entry.changed_ns for entry in tree.values()) < QUIET_S * 1e9:
-            return f"signal {fatal_signal} ended the program while it wrote there"
+            return f"signal {fatal_signal} ended the program while it was writing the checkpoint"
         return None
 
     async def _save(self, tree: Tree) -> None:
@@ -285,7 +294,7 @@ class Checkpoints:
         logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
 
     async def _post(self, body: Mapping[str, Any]) -> None:
-        # The request is idempotent. A key makes the client repeat it after a lost answer.
+        # The request is idempotent. With an idempotency key, the client retries after a lost response.
         await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
 
     def _warn(self, reason: str) -> None:

@@ -138,14 +138,14 @@ def _allowed_cpus() -> set[int]:
 
 
 def cpus() -> float:
-    """How many CPUs the process can keep busy; a quota may make that a fraction."""
+    """Return the number of CPUs that the process can keep busy. A quota may make it a fraction."""
     count, quota = len(_allowed_cpus()), cpu_quota(_folder("cpu"))
     found = count if quota is None else min(count, round(quota[0], 3))
     return int(found) if found == int(found) else found
 
 
 class CpuMeter:
-    """Measures how much of ``cpus()`` is in use."""
+    """Measures the CPU utilisation as a share of ``cpus()``."""
 
     def __init__(self) -> None:
         self._before: tuple[float, float] | None = None

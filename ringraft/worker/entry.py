@@ -26,9 +26,9 @@ from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
 from ringraft.worker.workdir import populate
 
 EXIT_S: Final = 5
-"""How long ``atexit`` functions and the interpreter's own shutdown may take after the function has ended."""
+"""Time allowed for ``atexit`` functions and the interpreter's shutdown after the function has ended."""
 CANCEL_S: Final = 2
-"""How long the asyncio tasks that an async function leaves behind may take to end."""
+"""Time allowed for cancelling the asyncio tasks that an async function leaves running."""
 
 
 def main(directory: Path, user: str) -> int:
@@ -81,7 +81,7 @@ def record_exit(directory: Path, code: int) -> int:
 
 
 def task_of(item: dict[str, Any], directory: Path) -> Task:
-    """The function's argument, from the contents of the item file."""
+    """Build the function's ``Task`` argument from the contents of the item file."""
     return Task(
         work_id=item["work_id"],
         work_type=item["work_type"],

@@ -35,7 +35,7 @@ INSTALLER: Final = frozenset({
 """Variables, in either letter case, that a bundle's setup also inherits so that it can download packages."""
 INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
-"""A directory for ``PYTHONPATH`` that offers ``ringraft`` and none of the packages installed beside it."""
+"""A directory for ``PYTHONPATH`` that provides ``ringraft`` but none of the packages installed beside it."""
 
 
 def inherited(passed: Collection[str] = ()) -> dict[str, str]:
@@ -86,7 +86,7 @@ def python_path(declared: Mapping[str, str], from_worker: Mapping[str, str]) -> 
 
 
 def thread_counts(cpus: float | None) -> dict[str, str]:
-    """One thread for each whole CPU that the item asked for, and at least one: other items run beside it.
+    """Return the variables that limit a program to one thread per whole CPU that its item requested, and at least one.
 
     PyTorch, MKL and numexpr follow ``OMP_NUM_THREADS``. Their own variables stay unset, as they would override a
     program that sets ``OMP_NUM_THREADS`` itself.

@@ -90,7 +90,7 @@ class Setup:
 
 @dataclass(frozen=True, slots=True)
 class Executor:
-    """How one type of work is run: a program with fixed arguments, or a Python function."""
+    """The definition of a work type's program: a command with fixed arguments, or a Python function."""
 
     work_type: str
     command: tuple[str, ...] | None = None
@@ -101,21 +101,24 @@ class Executor:
     inputs: tuple[str, ...] = ()
     """Config fields that hold file hashes, or agents that may be models. The files are fetched before the start."""
     collect: bool = False
-    """The output directory is new for each attempt, and every file in it becomes an artifact."""
+    """If True, each attempt gets a new output directory, and every file in it becomes an artifact."""
     grace_s: float | None = None
-    """The time between SIGTERM and SIGKILL, for items that name none themselves."""
+    """The time between SIGTERM and SIGKILL, for items that set no ``grace_s`` of their own."""
     is_declared: bool = False
-    """The executor is declared in the worker's settings."""
+    """True if the executor is declared in the worker's settings."""
     partial_input: str | None = None
     """The name of a list-valued input field. The program can run if at least one of its files is available."""
     resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
-    """Fills in the values that the item leaves open by reading from the cluster. Raises ArgumentError, ClientError."""
+    """Fills in the config fields that the item omits, by reading from the cluster.
+
+    Raises ArgumentError, ClientError.
+    """
     games: tuple[str, ...] | None = None
     """The games that this executor plays. None accepts any item of its type."""
     isolates_gpus: bool = False
-    """An item that asks for no GPU sees none."""
+    """If True, an item sees GPUs only if it requests them."""
     borrows_gpu: bool = False
-    """An item of a built-in game that requests no GPU borrows an unused one, if there is one."""
+    """If True, an item of a built-in game that requests no GPU borrows an unused one, if there is one."""
     refusal: Callable[[Mapping[str, Any]], str | None] | None = None
     """Returns the reason why an item must not run here, or None. Called before any of the item's files are fetched."""
     setup: Callable[[Path], Setup | None] | None = None
@@ -127,7 +130,7 @@ class Executor:
     bundle: str | None = None
     """The cache key of the item's bundle: its SHA-256, and a suffix if the item names the setup. Set by ``bind``."""
     bind: Callable[[Executor, Mapping[str, Any]], Executor] | None = None
-    """Returns the executor for one item's config."""
+    """Returns a copy of the executor that is specialised for one item's config."""
     secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
     """Reads the secret variables that a config asks for. Blocks on the disk. Raises SecretMissing."""
     warm: bool | Callable[[Path], bool] = False
@@ -217,7 +220,7 @@ class Executors:
         return sorted({*self.offered, *self.bundled})
 
     def games(self) -> dict[str, list[str]]:
-        """By work type, the games that the worker plays without a bundle. A type that is absent takes any game."""
+        """Return the games that the worker can run without a bundle, by work type. An absent type accepts any game."""
         named = {name: list(each.games) for name, each in self.offered.items() if each.games is not None}
         return {name: [] for name in self.bundled if name not in self.offered} | named
 

@@ -12,20 +12,20 @@ from ringraft.client import ApiError
 from ringraft.worker.reports import Cluster
 
 PORTS: Final = range(20_000, 30_000)
-"""The ports of rank 0: below the ephemeral ones of Linux, so that no outgoing connection has taken one."""
+"""The range of ``MASTER_PORT``. It is below Linux's ephemeral ports, so outgoing connections do not use it."""
 PORT_STEP: Final = 7919
 """A prime, which spreads consecutive tokens over ``PORTS``."""
 LOOKUPS_MAX: Final = 20
 LOOKUP_PAUSE_S: Final = 0.5
-"""A worker that has just started may be granted an item before every voter has heard its address."""
+"""The pause between address lookups. A new worker may get an item before every voter knows its address."""
 TORCHRUN: Final = ("MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK")
 """``torchrun`` takes the defaults of these options from ``PET_<NAME>``."""
 
 
 async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
-    """The variables of this member. ``note`` writes to the item's output. Raises ClientError.
+    """Return this gang member's variables. ``note`` writes to the item's output. Raises ClientError.
 
-    The members derive the port from rank 0's fencing token, so they need no exchange. Should the port be in use, the
+    Each member derives the port from rank 0's fencing token, so they need not negotiate it. If the port is in use, the
     next attempt has another token and so another port.
     """
     gang = item["gang"]
@@ -46,7 +46,7 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
 
 
 async def _hosts(cluster: Cluster, wanted: str) -> dict[str, str]:
-    """The advertised host of each node, by lower-case id. Waits a limited time for that of ``wanted``."""
+    """Return each node's advertised host by lower-case id. Waits a limited time for the host of ``wanted``."""
     hosts: dict[str, str] = {}
     for _ in range(LOOKUPS_MAX):
         try:

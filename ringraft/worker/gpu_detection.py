@@ -15,7 +15,7 @@ from ringraft.worker import nvml
 from ringraft.worker.nvml import Device, Gpu
 
 GPUS_MAX: Final = 64
-"""The API's limit for one node."""
+"""Maximum GPUs that the API accepts for one node."""
 OTHER_VENDOR: Final = re.compile(r"amd|radeon|instinct|intel|apple|^mi\d", re.IGNORECASE)
 """Names of GPUs that NVML does not list."""
 SAME_MEMORY_GB: Final = 1.0
@@ -32,9 +32,9 @@ class Detection:
     differences: list[str] = field(default_factory=list)
     """Mismatches between the machine and the settings or ``CUDA_VISIBLE_DEVICES``."""
     notes: list[str] = field(default_factory=list)
-    """Observations that may be intended."""
+    """Informational messages about conditions that may be intended."""
     lacks_declared: bool = False
-    """There are fewer GPUs than declared."""
+    """True if there are fewer GPUs than the settings declare."""
 
     @property
     def offered(self) -> list[dict[str, Any]]:

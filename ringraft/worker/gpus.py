@@ -16,36 +16,35 @@ Wanted = str | Mapping[str, Any] | None
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """The cards assigned to one lease."""
+    """The GPUs assigned to one lease."""
 
     ids: tuple[str, ...]
     part: int
-    """The share of each card, in units of which ``WHOLE_GPU`` make one card."""
+    """The lease's share of each GPU. ``WHOLE_GPU`` is a whole one."""
     shared_gpu: int | None
 
 
 class Gpus:
     """This worker's GPUs, and the leases that hold them.
 
-    The cluster grants only what fits, so an item normally gets its cards at once. It waits only while they are still
-    used by the process of a lost or cancelled lease, or by an item that borrowed them.
+    The cluster grants only items that fit, so an item normally gets its GPUs at once. It waits only while they are
+    still used by the process of a lost or cancelled lease, or by an item that borrowed them.
     """
 
     def __init__(
         self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False,
         recall: Callable[[int], None] = lambda token: None,
     ) -> None:  # fmt: skip
-        """``offered`` lists the GPUs as in the capabilities, and ``ids`` their ``CUDA_VISIBLE_DEVICES`` ids in that
-        order.
+        """``offered`` lists the GPUs as in the capabilities, and ``ids`` are their ``CUDA_VISIBLE_DEVICES`` ids.
 
         With ``isolate``, an item sees no GPU unless it requests one. ``recall`` stops the item with the given token
-        when a lease needs the card that the item borrowed.
+        when a lease needs the GPU that the item borrowed.
         """
         self._recall = recall
         self._gangs: set[int] = set()
         self._isolate = isolate
         self._lent: dict[int, str] = {}
-        """Cards borrowed by items that requested none, by token. The cluster does not know about them."""
+        """GPUs borrowed by items that requested none, by token. The cluster does not know about these loans."""
         self._waiting: set[int] = set()
         self._holds: dict[int, Hold] = {}
         self._freed = asyncio.Event()
@@ -57,7 +56,7 @@ class Gpus:
         self._freed.set()
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
-        """Assign cards to the items of one claim: leased cards first, then the rest to items that may borrow."""
+        """Assign GPUs to the items of one claim: first to those that request them, then to those that may borrow."""
         self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
         for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
             self.reserve(*_request(item))
@@ -68,7 +67,7 @@ class Gpus:
                 self._lent[item["lease"]["token"]] = max(free, key=self._size)
 
     def not_lent(self) -> list[Mapping[str, Any]] | None:
-        """The GPUs that a claim may offer while some are lent, or None if none is lent."""
+        """Return the GPUs that are not lent, for the next claim to offer. Return None if no GPU is lent."""
         return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
 
     async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:
@@ -79,7 +78,7 @@ class Gpus:
         if token in self._lent:
             return (self._lent[token],)
         if self._borrows(item, executor) and not self._offered:
-            return None  # Without pynvml the machine may have cards that cannot be leased.
+            return None  # Without pynvml, the machine may have GPUs that cannot be leased.
         return () if self._isolate or executor.isolates_gpus or item.get("game") else None
 
     def _borrows(self, item: Mapping[str, Any], executor: Executor | None) -> bool:
@@ -87,9 +86,9 @@ class Gpus:
         return may_borrow and not item.get("game") and _request(item)[1] is None
 
     def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
-        """Assign cards to a lease unless it has them. Returns False if they are not free yet.
+        """Assign GPUs to a lease unless it has them. Returns False if they are not free yet.
 
-        Leases with the same ``shared_gpu`` get the same card. Otherwise the smallest cards that fit are chosen.
+        Leases with the same ``shared_gpu`` get the same GPU. Otherwise the smallest GPUs that fit are chosen.
         """
         if token not in self._holds:
             ids = self._choose(wanted, shared_gpu, is_gang=token in self._gangs)
@@ -106,35 +105,35 @@ class Gpus:
         return [borrower for borrower, name in self._lent.items() if name in self._holds[token].ids]
 
     async def take(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> tuple[str, ...]:
-        """Wait until a lease's cards can be reserved, and return their ids."""
+        """Wait until a lease's GPUs can be reserved, and return their ids."""
         while not self.reserve(token, wanted, shared_gpu):
             self._freed.clear()
             await self._freed.wait()
         return self._holds[token].ids
 
     def cards_of(self, token: int) -> tuple[str, ...]:
-        """The ids of the cards that a lease holds or has borrowed."""
+        """The ids of the GPUs that a lease holds or has borrowed."""
         if token in self._lent:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
 
     def share_of(self, token: int) -> int:
-        """The share of each of its cards that an item may fill. That is all, unless it leased a fraction."""
+        """The share of each of its GPUs that an item may use: ``WHOLE_GPU`` unless it leased a fraction."""
         return self._holds[token].part if token in self._holds else WHOLE_GPU
 
     def free_share(self, name: str) -> int:
-        """The share of a card that no running item holds."""
+        """The share of a GPU that no running item holds."""
         if name in self._lent.values():
             return 0
         return WHOLE_GPU - sum(hold.part for hold in self._holds.values() if name in hold.ids)
 
     def end_loan(self, token: int) -> None:
-        """Return a borrowed card when the item's process has exited. Storing its files needs no GPU."""
+        """Take back a borrowed GPU when the item's process has exited. Storing its files needs no GPU."""
         if self._lent.pop(token, None):
             self._freed.set()
 
     def release(self, token: int) -> None:
-        """Free the cards of a lease whose run has ended."""
+        """Free the GPUs of a lease whose run has ended."""
         self.end_loan(token)
         self._gangs.discard(token)
         self._waiting.discard(token)
@@ -144,7 +143,7 @@ class Gpus:
     def _choose(self, wanted: Wanted, shared_gpu: int | None, *, is_gang: bool) -> tuple[str, ...] | None:
         fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
         count = min(max(1, int(gpu_count(wanted))), len(fitting))
-        # Claims exclude lent cards, so another card is about to be free. Gangs are placed on all registered cards.
+        # Claims exclude lent GPUs, so another GPU is about to be free. Gangs are placed on all registered GPUs.
         not_lent = [name for name in fitting if name not in self._lent.values()]
         if not is_gang and len(not_lent) >= count:
             fitting = not_lent
@@ -158,7 +157,7 @@ class Gpus:
         ]:
             usable = [name for name in joined if used[name] + part <= WHOLE_GPU]
         else:
-            # Spare room on a card of another shared GPU is not enough, because the cluster may fill both.
+            # Do not join a GPU that another ``shared_gpu`` group uses, because the cluster may fill both groups.
             usable = [name for name in fitting if not used[name]]
         return tuple(usable[:count]) if len(usable) >= count else None
 

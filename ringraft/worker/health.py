@@ -25,7 +25,7 @@ HYSTERESIS: Final = 3.0
 """A percentage or temperature must fall this far below its limit to count as healthy again."""
 
 HEALTHY_CACHE_S: Final = 2.0
-"""How long a passed check is cached, because short items are claimed many times a second."""
+"""A passed check is cached for this long, because short items are claimed many times a second."""
 
 
 class HealthConfig(Protocol):

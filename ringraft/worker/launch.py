@@ -1,8 +1,8 @@
-"""The resident launcher: a small process that forks and executes the worker's programs.
+"""The launcher: a small, long-lived process that forks and executes the worker's programs.
 
 Forking this process is ten times cheaper than starting an interpreter for each program, and unlike ``posix_spawn`` it
-lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as
-``python -I -S launch.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
+lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as ``python -I -S
+launch.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
 
 It may run as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
 isolated mode, and receives each program's variables, such as ``LD_PRELOAD``, as data.
@@ -48,7 +48,7 @@ EVENT: Final = struct.Struct("=QBi")
 STARTED: Final = 0
 EXITED: Final = 1
 EXITED_WITH_ORPHANS: Final = 2
-"""Descendants of the program may still be running."""
+"""The program has exited, but its descendants may still be running."""
 
 _prctl: Final = ctypes.CDLL(None, use_errno=True).prctl if sys.platform.startswith("linux") else None
 
@@ -104,7 +104,7 @@ def _start_next(channel: socket.socket, running: dict[int, int]) -> bool:
 def _become_program(
     channel: socket.socket, number: int, request: dict[str, Any], descriptors: list[int], parent_pid: int
 ) -> NoReturn:
-    """The forked child. Every page that it touches is copied, so it does as little as possible."""
+    """Execute the program in the forked child. It does as little as possible, because touched pages are copied."""
     command = request["command"]
     try:
         os.setsid()
@@ -143,7 +143,10 @@ def _reap(channel: socket.socket, running: dict[int, int]) -> None:
 
 
 def _may_have_orphans(running: dict[int, int]) -> bool:
-    """As a subreaper this process adopts whatever a program leaves, which spares the worker a scan of all processes."""
+    """Whether this process has adopted an orphan.
+
+    As a subreaper it adopts all of them, so the worker need not scan all processes.
+    """
     try:
         with open(f"/proc/self/task/{os.getpid()}/children", "rb", buffering=0) as file:
             return not running.keys() >= set(map(int, file.read().split()))

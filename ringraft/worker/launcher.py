@@ -1,4 +1,4 @@
-"""Starts and signals processes through the resident launcher in ``launch.py``, and reads their pipes."""
+"""Starts and signals processes through the launcher process in ``launch.py``, and reads their pipes."""
 
 from __future__ import annotations
 
@@ -42,11 +42,12 @@ class Child:
         self.code: int | None = None
         """The exit code, or the negated signal number. None while the process runs."""
         self.has_orphans = False
-        """The process has exited, and descendants of it may still run."""
+        """True if the process has exited and its descendants may still be running."""
         self.exited = asyncio.Event()
         self.on_exit: Callable[[], None] | None = None
         self._members: set[psutil.Process] = set()
-        """The descendants at SIGTERM. One in another session cannot be found once the signal has ended its parent."""
+        """The descendants at the time of SIGTERM. Those in another session cannot be found after their parent has died.
+        """
         self._deferred: list[Callable[[], None]] = []
 
     def terminate(self) -> None:
@@ -120,7 +121,7 @@ class Launcher:
                         rest, descriptors = rest[sent:], ()
             except BaseException:
                 del self._children[number]
-                if not descriptors:  # The launcher cannot recover from half a request.
+                if not descriptors:  # The launcher cannot recover from a partly sent request.
                     self._disconnect()
                 raise
         return child
@@ -173,7 +174,7 @@ class Launcher:
         except ConnectionError:
             data = b""
         if not data:
-            logger.error("the launcher died, and its programs with it action=launcher_died")
+            logger.error("the launcher process died, which killed all running programs action=launcher_died")
             self._disconnect()
             return
         data = self._received + data
@@ -207,7 +208,7 @@ class PipeReader:
         asyncio.get_running_loop().add_reader(descriptor, self._read)
 
     def drain(self) -> None:
-        """Pass on all that has been written so far."""
+        """Pass all data that has been written so far to the callback."""
         for _ in range(DRAIN_READS_MAX):
             if self._closed.is_set() or not self._read():
                 return
@@ -256,7 +257,7 @@ def is_session_alive(pid: int) -> bool:
 def session_members(pid: int) -> set[psutil.Process]:
     """The processes in the session that ``pid`` leads or led, and their descendants.
 
-    The process group is not all: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
+    The process group is not enough: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
     """
     found: set[psutil.Process] = set()
     for other in psutil.pids():

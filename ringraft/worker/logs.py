@@ -31,7 +31,7 @@ class ItemLog:
         self.path = path
         self.redactor = Redactor()
         self.copy: Callable[[bytes], None] = lambda data: None
-        """Gets all that is written, after redaction."""
+        """A callback that receives all written output, after redaction."""
         self._file: BinaryIO | None = None
         self._size = 0
 
@@ -101,7 +101,7 @@ class Logs:
         self._directory = directory
         found = sorted(directory.glob("*.log"), key=lambda path: path.stat().st_mtime_ns)
         self._names = deque(path.name for path in found)
-        """The logs, oldest first, including those that have no file."""
+        """The names of the logs, oldest first, including those that have no file yet."""
 
     def open(self, work_id: str, token: int) -> ItemLog:
         """Begin an attempt's log, and delete the oldest ones beyond ``LOGS_MAX``."""

@@ -1,4 +1,4 @@
-"""Reads the metrics file of a running program and keeps a bounded, evenly thinned sample of its points."""
+"""Reads the metrics file of a running program and keeps a bounded, evenly downsampled set of its points."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ BACKLOG_BYTES_MAX: Final = 128 << 20
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The kept points at one moment."""
+    """A snapshot of the retained points."""
 
     total: int = 0
     points: tuple[Point, ...] = ()
@@ -41,11 +41,11 @@ class _Series:
     points: list[Point] = field(default_factory=list)
     size_bytes: int = 0
     last: tuple[int, int, dict[str, Any]] | None = None
-    """The number, place and fields of the newest point, if thinning would drop it."""
+    """The number, place and fields of the newest point, if downsampling would drop it."""
 
 
 class MetricsReader:
-    """Follows one metrics file. ``read`` blocks, and must not run twice at once."""
+    """Follows one metrics file. ``read`` blocks, and must not be called concurrently."""
 
     def __init__(self, path: Path, uid: int | None, redactor: Redactor) -> None:
         self._path = path
@@ -59,17 +59,17 @@ class MetricsReader:
         self._numbers: dict[frozenset[str], int] = {}
         self.sample = Sample()
         self.first_error: str | None = None
-        """Why the first ignored line was ignored."""
+        """The reason why the first ignored line was ignored."""
 
     def has_news(self, *, is_last: bool) -> bool:
-        """Whether ``read`` would find anything. Costs one ``stat``."""
+        """Whether ``read`` would find new data. Costs one ``stat``."""
         try:
             return os.lstat(self._path).st_size != self._offset or (is_last and bool(self._rest))
         except OSError:
             return False
 
     def read(self, *, is_last: bool) -> None:
-        """Take in the new lines and update ``sample``. With ``is_last``, a line needs no line break at its end."""
+        """Parse the new lines and update ``sample``. With ``is_last``, the final line needs no line break."""
         try:
             with open_plain(self._path, self._uid) as file:
                 self._read_lines(file)

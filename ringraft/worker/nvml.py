@@ -1,4 +1,4 @@
-"""Lists the cards of this machine through NVIDIA's management library, NVML."""
+"""Lists this machine's GPUs through NVIDIA's management library, NVML. A card is a physical GPU, not a MIG slice."""
 
 from __future__ import annotations
 
@@ -131,7 +131,9 @@ def _gpu(nvml: Any, handle: Any) -> Gpu:
 
 
 def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
-    """Total and used memory. A GB10 has no memory of its own, and a MIG container may not query its card's."""
+    """Return the total and used memory, or None for a GB10 (which has none of its own) or a card seen from a MIG
+    container.
+    """
     try:
         memory = nvml.nvmlDeviceGetMemoryInfo(handle)
     except nvml.NVMLError as error:
@@ -155,7 +157,7 @@ def _optional(nvml: Any, function: str, *args: Any) -> Any:
 
 
 def _is(error: Exception, *kinds: str) -> bool:
-    """pynvml has one exception class for each of NVML's return codes."""
+    """Whether ``error`` is one of these NVML errors. pynvml has one exception class for each return code."""
     return type(error).__name__.removeprefix("NVMLError_") in kinds
 
 

@@ -14,7 +14,7 @@ from typing import Final
 MARK: Final = "user.ringraft.kept"
 """The extended attribute. Its value is the file's size and modification time when it was stored."""
 RETENTION_S: Final = 86_400.0
-"""How long a stored file stays, so that users can inspect it where it was written."""
+"""Time for which a stored file stays, so that users can inspect it where it was written."""
 
 
 def mark(path: Path) -> None:

@@ -66,10 +66,13 @@ ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
 UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
 SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
 RECORD_AFTER_S: Final = 0.2
-"""A process is recorded in ``PROCESS_FILE`` once it has run this long. The launcher alone covers shorter ones."""
+"""A process is recorded in ``PROCESS_FILE`` after it has run this long.
+
+Until then, only the launcher would kill it after a worker crash.
+"""
 SESSION_POLL_S: Final = 0.05
 SAME_START_S: Final = 0.05
-"""Two readings of one process's start time differ only by rounding."""
+"""The tolerance for rounding when two readings of a process's start time are compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +229,7 @@ class Session:
             self._group.kill()
 
     def explain(self, found: Finished | AttemptFailure) -> Finished | AttemptFailure:
-        """Add the OOM killer's part to a failure."""
+        """If the OOM killer killed one of the processes, add that to a failure's message."""
         if self._oom_message is not None and isinstance(found, AttemptFailure):
             return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
         return found
@@ -318,7 +321,7 @@ class ItemProcess:
         return self._session.explain(ending(self.context.run, code, self._log))
 
     def release(self) -> bool:
-        """Called when the artifacts are stored. Returns whether its directory is reused and must not be removed."""
+        """Call this once the artifacts are stored. Returns whether the run directory is reused and must be kept."""
         return False
 
 
@@ -523,7 +526,7 @@ def checked_result(value: Mapping[str, Any]) -> Finished | AttemptFailure:
     except NotStorable as error:
         return AttemptFailure(printable(str(error), ERROR_CHARS_MAX), False)
     if _spawns_command(fields):
-        # A worker that holds the cluster secret would lend its role to whoever controls the program's input.
+        # The worker may hold the cluster secret. Whoever controls the program's input could then run any command.
         return AttemptFailure(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
     return Finished(**fields)
 
@@ -651,7 +654,7 @@ def end_leftover(directory: Path) -> None:
     try:
         same = abs(psutil.Process(pid).create_time() - born_s) < SAME_START_S
     except psutil.NoSuchProcess:
-        # A pid is not reused while its session exists, so members that started later are its descendants.
+        # A pid is not reused while its session exists, so session members that started later are its descendants.
         same = any(_is_member(process, pid, born_s) for process in psutil.process_iter())
     if same:
         logger.warning(

@@ -13,7 +13,7 @@ PART_CHARS_MIN: Final = 8
 
 
 class Redactor:
-    """Masks secrets as they are and as JSON or Python escape them. Other encodings, such as base64, are not found."""
+    """Masks secrets, both verbatim and in their JSON or Python escapes. Other encodings, such as base64, are missed."""
 
     def __init__(self, secrets: Iterable[str] = ()) -> None:
         forms: set[str] = set()
@@ -25,7 +25,7 @@ class Redactor:
         self._held = b""
 
     def feed(self, data: bytes) -> bytes:
-        """Redact the next chunk of the output. An end that may be the start of a secret waits for the next chunk."""
+        """Redact the next chunk of output. A suffix that may be the start of a secret is held until the next chunk."""
         if self._pattern is None:
             return data
         data = self._held + data
@@ -37,7 +37,7 @@ class Redactor:
         return self._pattern.sub(MASK.encode(), data[:cut])
 
     def flush(self) -> bytes:
-        """The held end of the output, once no more follows."""
+        """Return the held suffix, redacted. Call it at the end of the output."""
         held, self._held = self._held, b""
         return self._masked(held, is_truncated=True)
 
@@ -82,7 +82,7 @@ class Redactor:
         return data
 
     def _open_end(self, data: bytes) -> int:
-        """The offset of the longest end of ``data`` that is the start of a secret, but not all of it."""
+        """Return the offset of the longest suffix of ``data`` that is a proper prefix of a secret."""
         cut = len(data)
         for form in self._forms:
             at = max(0, len(data) - len(form) + 1)

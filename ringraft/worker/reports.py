@@ -24,7 +24,7 @@ RETRY_CAP_S: Final = 5.0
 DISK_RETRY_S: Final = 5.0
 """The retry interval for a report that could not be written to disk."""
 SYNC_S: Final = 0.2
-"""The reports of short items are synced after this time, unless the cluster has acknowledged them by then."""
+"""The reports of short items are fsynced after this time, unless the cluster has acknowledged them by then."""
 FORBIDDEN_RETRY_S: Final = 60.0
 SERVER_ERROR_RETRY_CAP_S: Final = 60.0
 """The longest retry interval for a report that keeps causing server errors."""
@@ -148,7 +148,7 @@ class Reports:
             logger.error("cannot sync the spool action=spool_failed error=%s", error)
 
     async def sync_loop(self) -> None:
-        """Sync the reports of short items, until cancelled."""
+        """Periodically fsync the reports of short items, until cancelled."""
         while True:
             await self._is_unsynced.wait()
             await asyncio.sleep(SYNC_S)
@@ -261,10 +261,16 @@ class Reports:
             # Only the credential is at fault, so keep the result until an operator fixes that.
             until_s = self._clock.monotonic_s() + FORBIDDEN_RETRY_S
             self._held[spooled.number] = Held(until_s, str(error), is_forbidden=True)
-            logger.error("not allowed to report action=report_forbidden work_id=%s error=%s", report.work_id, error)
+            logger.error(
+                "the cluster rejected the worker's credential for a report action=report_forbidden work_id=%s error=%s",
+                report.work_id,
+                error,
+            )
             return True
         if error.status in UNFIT and report.verb == "complete":
-            logger.error("the result was refused action=result_refused work_id=%s error=%s", report.work_id, error)
+            logger.error(
+                "the cluster refused a result action=result_refused work_id=%s error=%s", report.work_id, error
+            )
             body = {"error": f"the cluster refused the result: {error}"[:2000], "retryable": False}
             self._replace(spooled, replace(report, verb="fail", body=body))
             return True
@@ -281,7 +287,11 @@ class Reports:
         return True
 
     def _unavailable(self, spooled: Spooled, error: ClientError) -> bool:
-        logger.info("cannot report yet action=report_waits work_id=%s error=%s", spooled.report.work_id, error)
+        logger.info(
+            "cannot deliver a report yet; retrying action=report_waits work_id=%s error=%s",
+            spooled.report.work_id,
+            error,
+        )
         self._unreachable[spooled.number] += 1
         return False
 

@@ -49,9 +49,9 @@ logger = logging.getLogger(__name__)
 START_RETRY_S: Final = 0.5
 REPLICATE_RETRY_S: Final = 1.0
 REPLACED: Final = frozenset({"stale_token", "not_found", "forbidden"})
-"""Errors of a renewal which mean that the item is no longer this worker's to save."""
+"""Renewal errors which mean that this worker may no longer save the item's checkpoint."""
 BATCHED_S_MAX: Final = 1.0
-"""An item that has run longer is worth a sync and a request of its own, even if its type is usually short."""
+"""An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
 T = TypeVar("T")
 
@@ -99,11 +99,11 @@ class Run:
         self.progress: Any = None
         self.task: asyncio.Task[None] | None = None
         self.is_passed_on = False
-        """The item was released because this worker cannot run it."""
+        """True if the item was released because this worker cannot run it."""
         self.grace_s: float | None = item.get("grace_s", executor and executor.grace_s)
-        """The grace period that the item, its stage or its executor names."""
+        """The grace period that the item, its stage or its executor sets."""
         self.is_saving = False
-        """The program has ended unfinished, and its checkpoint is being stored."""
+        """True while the checkpoint of a program that ended without finishing is being stored."""
         self._services = services
         self._batches = batches
         self._lease_safe_until_s = lease_safe_until_s
@@ -116,7 +116,7 @@ class Run:
         self._redactor = Redactor()
         self._stopper = Stopper()
         self._abandoned = asyncio.Event()
-        """Set when the run is killed without notice. Nothing is saved then."""
+        """Set when the run is killed without a grace period. Nothing is saved then."""
         self._bundle = None if executor is None else executor.bundle
         """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
         if item.get("game") and not (executor is not None and executor.is_declared):
@@ -137,7 +137,7 @@ class Run:
         self._release = False
         self._ending = False
         self._has_finished = False
-        """The program has succeeded, and only its artifacts remain to be stored."""
+        """True once the program has succeeded, and only its artifacts remain to be stored."""
         self._reported = ""
         """The verb of the spooled report. Empty until there is one."""
 
@@ -181,7 +181,7 @@ class Run:
                 self._hold()
 
     def _time_out(self) -> None:
-        """The cluster ends the lease at the same moment, but a renewal would tell that only later."""
+        """Stop the run at its time limit. The cluster ends the lease too, but a renewal would report that later."""
         if self._process is not None:
             self.stop("timeout")
             self._hold()
@@ -332,8 +332,8 @@ class Run:
     def _start_in_batch(self, cluster: Cluster) -> bool:
         """Queue the start of a short item, which then runs without waiting for the answer. False if that is unsafe.
 
-        An item that has been lost before may be what kills its workers, so its start must be recorded first: only a
-        started attempt counts against ``max_attempts``.
+        An item whose earlier lease was lost may be crashing its workers. Its start must be recorded before it runs,
+        because only a started attempt counts against ``max_attempts``.
         """
         is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
         is_leased = asyncio.get_running_loop().time() < self._lease_safe_until_s
@@ -359,11 +359,17 @@ class Run:
             except ApiError as error:
                 # A rejected credential may be about to be replaced, and the lease is still valid.
                 if not error.retryable and error.status < 500 and error.status not in CREDENTIAL:
-                    logger.warning("the lease is lost action=start_refused work_id=%s error=%s", self.work_id, error)
+                    logger.warning(
+                        "cannot start an item, because its lease is lost action=start_refused work_id=%s error=%s",
+                        self.work_id,
+                        error,
+                    )
                     return False
             except ClientError as error:
                 # Keep trying. The renewal loop stops this run if the lease is lost.
-                logger.info("cannot start yet action=start_waits work_id=%s error=%s", self.work_id, error)
+                logger.info(
+                    "cannot start an item yet; retrying action=start_waits work_id=%s error=%s", self.work_id, error
+                )
             else:
                 return True
             await asyncio.sleep(START_RETRY_S)
@@ -387,7 +393,7 @@ class Run:
             )
         for error in (await self._services.staging.fetch(named_files(self._item.get("progress")), note)).values():
             # Without its checkpoint the item starts from the beginning.
-            logger.warning("a checkpoint is lost action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
+            logger.warning("cannot fetch a checkpoint action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
         if self._executor.inline is None:
             inputs = await self._services.staging.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
             self._context = replace(self._context, inputs=inputs)
@@ -422,7 +428,7 @@ class Run:
     async def _unless_stopped(self, work: Coroutine[Any, Any, T], stop: asyncio.Event | None = None) -> T:
         """Await ``work``. If the run is stopped first, cancel it and raise _Stopped."""
         stop = stop or self._stop_event
-        # A time-out that ``stop`` triggers costs far less than a task for each wait.
+        # ``stop`` triggers this timeout, which costs far less than a task for each wait.
         wait = asyncio.timeout(0 if stop.is_set() else None)
         try:
             async with wait:
@@ -465,7 +471,7 @@ class Run:
             self._sent = progress
 
     async def _resolve(self, cluster: Cluster) -> Resolved:
-        """Let the executor fill in what the item leaves open. Raises ArgumentError, ClientError."""
+        """Let the executor fill in the config fields that the item omits. Raises ArgumentError, ClientError."""
         assert self._executor is not None
         if self._executor.resolve is None:
             return Resolved(self._item.get("config") or {})
@@ -532,7 +538,7 @@ class Run:
     async def _follow(
         self, process: ItemProcess | WarmAttempt, checkpoints: Checkpoints, log: ItemLog
     ) -> tuple[str | None, dict[str, Any]]:
-        """Wait for a started program, and store what it leaves."""
+        """Wait for a started program to exit, and store its artifacts or its checkpoint."""
         self._process = self._spawned = process
         metrics = MetricsReader(self.directory / METRICS_FILE, self._context.uid, self._redactor)
         self._capture.follow_metrics(metrics, log.note)

@@ -58,14 +58,14 @@ CLAIM_ITEMS_MAX: Final = 100
 REREGISTER_AFTER_S: Final = 2 * CLAIM_WAIT_S
 """After this long without contact the cluster may have removed this node, so the worker registers again."""
 RENEWALS_PER_LEASE: Final = 3
-"""Two renewals in a row may fail before a lease is in danger."""
+"""Renewals per lease period. Two in a row may fail before the lease can expire."""
 RENEW_TIMEOUT_MIN_S: Final = 1.0
 SAVE_S_MAX: Final = 600.0
-"""How long a stopping worker waits for a checkpoint to be stored, after the program has ended."""
+"""Maximum time that a stopping worker waits for a checkpoint to be stored, after the program has ended."""
 ANNOUNCE_S: Final = 10.0
 TIDY_S: Final = 3600.0
 FINAL_REPORT_S: Final = 3.0
-"""How long a stopping worker tries to reach the cluster. Undelivered reports stay in the spool."""
+"""Maximum time that a stopping worker tries to reach the cluster. Undelivered reports stay in the spool."""
 
 
 class WorkerConfig(HealthConfig, GroupConfig, Protocol):
@@ -231,7 +231,7 @@ class Worker:
         self._phase = "draining"
         is_abrupt = drain_s == 0
         drain_s = self._config.drain_s if drain_s is None else drain_s
-        logger.info("draining action=drain running=%d drain_s=%g", len(self._runs), drain_s)
+        logger.info("the worker is draining action=drain running=%d drain_s=%g", len(self._runs), drain_s)
         if self._claiming is not None:
             self._claiming.cancel()
             await asyncio.gather(self._claiming, return_exceptions=True)
@@ -256,7 +256,7 @@ class Worker:
         await self._reports.close()
         self._disk.shutdown()
         self._phase = "stopped"
-        logger.info("stopped action=worker_stopped spooled=%d", len(self._reports))
+        logger.info("the worker has stopped action=worker_stopped spooled=%d", len(self._reports))
 
     def log_path(self, work_id: str) -> Path | None:
         """The output of the latest attempt of an item that ran here."""
@@ -306,7 +306,7 @@ class Worker:
 
     async def _work(self) -> None:
         if self._admitted is not None:
-            # Wait for admission first: a copied data directory names the processes and results of another worker.
+            # Wait for admission first. A copied data directory lists another worker's processes and results.
             self._phase = "registering"
             await self._admitted()
         await self._clear_leftovers()
@@ -394,14 +394,14 @@ class Worker:
                 answer = await self._send_registration(body)
                 break
             except ClientError as error:
-                logger.warning("cannot register yet action=register_waits error=%s", error)
+                logger.warning("cannot register the worker; retrying action=register_waits error=%s", error)
                 await asyncio.sleep(self._poll_s)
         self._registered = incarnation
         self._last_contact_s = self._clock.monotonic_s()
         self._must_reregister = False
         self._on_registered(answer)
         freed = answer.get("freed") if isinstance(answer, dict) else None
-        logger.info("registered action=registered incarnation=%d freed=%s", incarnation, freed)
+        logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _send_registration(self, body: dict[str, Any]) -> Any:
         """Register, including the games that this worker plays if the cluster supports games. Raises ClientError."""
@@ -418,7 +418,7 @@ class Worker:
         return answer
 
     async def _announce_games(self) -> None:
-        """Voters record a worker's games only once all of them are upgraded: register again until they do."""
+        """Register again until the voters record this worker's games, which they do once all are upgraded."""
         while self._are_games_unknown:
             await asyncio.sleep(ANNOUNCE_S)
             if self._phase == "working":
@@ -440,7 +440,8 @@ class Worker:
                 logger.error("the spool is full; claims are paused action=spool_full spooled=%d", len(self._reports))
                 await asyncio.sleep(self._poll_s)
             elif not await self._is_healthy():
-                self._services.processes.end_idle()  # Their memory may be what the machine lacks.
+                # Idle warm processes may be using the memory that the machine lacks.
+                self._services.processes.end_idle()
                 await asyncio.sleep(self._poll_s)
             else:
                 if self._must_reregister:
@@ -495,7 +496,7 @@ class Worker:
     async def _claim(self, count: int) -> None:
         """Claim up to ``count`` items into the backlog.
 
-        A claim for more than the free slots does not wait, because what arrives later may be long.
+        A claim for more than the free slots does not long-poll, because items that arrive later may be long-running.
         """
         not_lent = self._gpus.not_lent()
         wait_s = CLAIM_WAIT_S if not_lent is None else LENT_CLAIM_WAIT_S
@@ -518,7 +519,7 @@ class Worker:
             try:
                 answer = await self._client.post("/work/claim", body, key=key, wait_s=wait_s)
             except ClientError as error:
-                logger.warning("cannot claim yet action=claim_failed error=%s", error)
+                logger.warning("cannot claim work; retrying action=claim_failed error=%s", error)
                 await asyncio.sleep(self._poll_s)
                 if error.outcome == "unknown":
                     continue  # the claim may have succeeded, so retry with the same key
@@ -569,12 +570,12 @@ class Worker:
         run = Run(item, executor, context, self._services, since_s, batches, lease_safe_until_s)
         self._runs[token] = run
         level = logging.DEBUG if is_short else logging.INFO
-        logger.log(level, "claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, work_type)
+        logger.log(level, "claimed an item action=claimed work_id=%s token=%d type=%s", run.work_id, token, work_type)
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
         run.task.add_done_callback(lambda task: self._ended(token, task))
 
     def _recall_gpu(self, token: int) -> None:
-        """Release the item that has borrowed a card which a lease now needs."""
+        """Release the item that borrowed a GPU which a lease now needs."""
         self._runs[token].stop("gpu_leased", release=True)
 
     def _ended(self, token: int, task: asyncio.Task[None]) -> None:
@@ -585,7 +586,7 @@ class Worker:
             self._speeds.note(run.work_type, run.completed_in_s)
             self._backlog.note_completed(run.work_type)
         if not self._backlog:
-            self._batches.flush()  # No further item is at hand to share the batch.
+            self._batches.flush()  # No further item is waiting that could join the batch.
         self._dispatch()
         if self._claim_size() > 0:
             self._slot_free.set()
@@ -632,7 +633,7 @@ class Worker:
         except ApiError as error:
             if error.status not in UNFIT or not any("progress" in lease for lease in leases):
                 raise
-            logger.warning("progress was refused action=progress_refused error=%s", error)
+            logger.warning("the cluster refused an item's progress action=progress_refused error=%s", error)
             bare = [{"work_id": lease["work_id"], "token": lease["token"]} for lease in leases]
             answer = await self._client.post(
                 "/work/renew", {"node_id": self._node_id, "leases": bare}, deadline_s=timeout_s
@@ -644,7 +645,10 @@ class Worker:
         """Handle a failed renewal. Runs continue for up to ``orphan_s``, because their results may still count."""
         silent_s = self._clock.monotonic_s() - self._last_contact_s
         logger.warning(
-            "cannot renew action=renew_failed running=%d silent_s=%.1f error=%s", len(self._runs), silent_s, error
+            "cannot renew leases action=renew_failed running=%d silent_s=%.1f error=%s",
+            len(self._runs),
+            silent_s,
+            error,
         )
         if isinstance(error, ApiError) and error.status in (401, 403):
             self._last_contact_s = self._clock.monotonic_s()  # the cluster is reachable
@@ -654,7 +658,10 @@ class Worker:
                 run.orphan()
 
     async def _end_run(self, run: Run, drain_s: float, *, is_abrupt: bool) -> None:
-        """Let an item finish or save. One that names a grace period gets SIGTERM at once, others near the end."""
+        """Let an item finish or save during a drain.
+
+        An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends.
+        """
         assert run.task is not None
         grace_s, left_s = run.grace_s, drain_s
         if grace_s is None:

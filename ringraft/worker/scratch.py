@@ -22,9 +22,9 @@ DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLO
 
 
 def make_short_link(directory: Path) -> Path | None:
-    """A new symbolic link to ``directory``; None when none of ``LINK_DIRECTORIES`` is writable.
+    """Create a symbolic link with a short path to ``directory``. None if none of ``LINK_DIRECTORIES`` is writable.
 
-    The path of a Unix socket has at most 107 bytes, and ``multiprocessing`` and PyTorch make sockets in ``TMPDIR``.
+    The path of a Unix socket has at most 107 bytes, and ``multiprocessing`` and PyTorch create sockets in ``TMPDIR``.
     """
     for parent in LINK_DIRECTORIES:
         link = parent / f"{LINK_PREFIX}{secrets.token_hex(5)}"
@@ -51,7 +51,7 @@ def remove_short_links(runs: Path) -> None:
 
 
 def has_entries(directory: Path) -> bool:
-    """Whether ``directory`` is anything but an empty directory."""
+    """Return False if ``directory`` is an empty directory, and True otherwise, including on errors."""
     try:
         with os.scandir(directory) as entries:
             return next(entries, None) is not None
@@ -84,10 +84,10 @@ def remove_if_small(path: Path) -> bool:
 
 
 def remove_tree(path: Path) -> bool:
-    """Remove ``path`` and all below it; whether it is gone. Never raises, and never follows a symbolic link.
+    """Remove ``path`` recursively and return whether it is gone. Never raises, and never follows a symbolic link.
 
-    Unlike ``shutil.rmtree`` it removes read-only directories and trees of any depth. What cannot be removed (a mount
-    point, an immutable file) is logged and stays.
+    Unlike ``shutil.rmtree`` it removes read-only directories and trees of any depth. An entry that cannot be removed (a
+    mount point, an immutable file) is logged and left in place.
     """
     try:
         parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -103,14 +103,14 @@ def remove_tree(path: Path) -> bool:
 
 
 def _remove(parent: int, name: str) -> None:
-    """Raises the first OSError, after removing all that can be removed."""
+    """Remove as much of a tree as possible, then raise the first OSError, if any."""
     if not stat.S_ISDIR(os.lstat(name, dir_fd=parent).st_mode):
         os.unlink(name, dir_fd=parent)
         return
     errors: list[OSError] = []
     top = _open_directory(parent, name)
     try:
-        # Each subdirectory is moved up into ``top`` before it is emptied, so no depth costs stack or descriptors.
+        # Each subdirectory is moved up into ``top`` before it is emptied, so depth costs no stack or descriptors.
         pending = _empty(top, top, errors)
         while pending:
             moved = pending.pop()
@@ -132,7 +132,7 @@ def _remove(parent: int, name: str) -> None:
 
 
 def _empty(directory: int, top: int, errors: list[OSError]) -> list[str]:
-    """Unlink the files in ``directory`` and move its subdirectories to ``top``; their new names.
+    """Unlink the files in ``directory``, move its subdirectories to ``top``, and return their new names.
 
     A mount point cannot be moved, so the files of another file system are never touched.
     """

@@ -1,8 +1,8 @@
 """Passes an item to another worker when this worker cannot set up its bundle.
 
-While some capable worker has not tried the item, it spends at most one attempt, which records the setup's output.
-Further failures release it. Once all capable workers have tried, every failure spends an attempt, so the item soon ends
-FAILED.
+While some capable worker has not tried the item, setup failures use up at most one attempt, which records the setup's
+output. Further failures release the item. Once all capable workers have tried, every failure uses up an attempt, so the
+item soon ends as FAILED.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ringraft.worker.reports import Cluster
 PAUSE_S: Final = 1.0
 """After passing an item on, a worker pauses its claims for this long so that another worker gets the item."""
 IDLE_TIMEOUT_S: Final = 30.0
-"""How long an item is left for workers that appear capable and idle but do not claim it."""
+"""Maximum time that an item is left for workers that appear capable and idle but do not claim it."""
 ITEMS_MAX: Final = 4096
 
 

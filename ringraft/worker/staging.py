@@ -94,7 +94,7 @@ class Staging:
     async def stage(self, names: Iterable[str], directory: Path) -> dict[str, Path]:
         """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
 
-        A link would let a program that runs as root, or as the worker's user, change the store's copy.
+        They are copied because a link would let a program that runs as root, or as the worker's user, modify the store.
         """
         staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory) for sha256 in names}
         return {sha256: path for sha256, path in staged.items() if path is not None}

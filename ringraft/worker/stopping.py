@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 GRACE_S: Final = 2.0
-"""The grace period unless the item, its stage or its executor names one."""
+"""The default grace period, used unless the item, its stage or its executor sets one."""
 
 
 class Process(Protocol):
@@ -38,7 +38,7 @@ class Stopper:
             self._signal(process)
 
     def detach(self) -> None:
-        """The process has ended, and its id may be reused."""
+        """Forget the process once it has ended, because its pid may be reused."""
         self._process = None
         if self._timer is not None:
             self._timer.cancel()

@@ -29,7 +29,7 @@ CHECKPOINT_DIRECTORY: Final = "checkpoint"
 SURROUNDINGS_FILE: Final = "surroundings.json"
 HASH_CHUNK_BYTES: Final = 1 << 20
 has_warned: Final = threading.Event()
-"""A training loop reports at every step, and one warning about its progress is enough."""
+"""Set after the first warning about progress or metrics. A training loop reports at every step, so one is enough."""
 
 
 class FileMissing(Exception):
@@ -71,9 +71,9 @@ class Task:
     campaign: str | None = None
     """The name of the campaign that created the item."""
     bundle: Path | None = None
-    """The working directory of this attempt, with the bundle's files and what its setup made; None without a bundle."""
+    """The attempt's working directory, with the bundle's files and those from its setup. None without a bundle."""
     inputs: Mapping[str, Path] = field(default_factory=dict)
-    """By SHA-256, each input file: read-only and under its original name."""
+    """The path of each input file by SHA-256. The files are read-only and have their original names."""
     run_dir: Path | None = None
     """The directory of the files exchanged with the worker. None means ``directory``."""
 
@@ -92,12 +92,12 @@ class Task:
 
     def keep(self, path: Path) -> str:
         """Copy a file into this node's store while the item runs, and return its hash. Raises StoreError."""
-        assert self.files is not None, "there is no store"
+        assert self.files is not None, "this task has no content store (Task.files is None)"
         return Store(self.files).keep(path).sha256
 
     def forget(self, sha256: str) -> None:
         """Remove a file from this node's store."""
-        assert self.files is not None, "there is no store"
+        assert self.files is not None, "this task has no content store (Task.files is None)"
         Store(self.files).remove(sha256)
 
     def dependencies(self) -> dict[str, dict[str, Any]]:
@@ -106,7 +106,7 @@ class Task:
         return found
 
     def best(self) -> str | None:
-        """The promoted model of this item's config when the item started. None unless the executor requests it."""
+        """The SHA-256 of the game's best model when the item started. None unless the executor requests it."""
         found: str | None = self._surroundings().get("best")
         return found
 

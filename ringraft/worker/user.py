@@ -37,7 +37,9 @@ class User:
         try:
             found = pwd.getpwnam(name)
         except KeyError:
-            raise NoSuchUser(f"worker.user {name}: this machine has no such user; useradd --system {name}") from None
+            raise NoSuchUser(
+                f"worker.user {name}: this machine has no such user; run useradd --system {name}"
+            ) from None
         if found.pw_uid == 0:
             raise NoSuchUser(f"worker.user {name}: this user is root; name another user, or remove the setting")
         if os.geteuid() != 0:

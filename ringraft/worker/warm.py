@@ -4,8 +4,8 @@ A warm process has its own directory ``runs/warm-{id}.process``, with its ``TMPD
 control group. It reads one JSON line for each item and answers with one. ``warm_entry.py`` does that for entry points.
 Each item still has its own run directory and log.
 
-A process is reused only for an item that a new process would be started for in the same way: the same executor,
-bundle, GPUs, thread count and variables. It is never reused after a signal or a malformed exchange.
+A process is reused only for an item with the same executor, bundle, GPUs, thread count and variables. It is never
+reused after a signal or a malformed exchange.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY, C
 
 @dataclass(frozen=True, slots=True)
 class _Recipe:
-    """All that determines how a warm process is started."""
+    """The parameters that a warm process is started with."""
 
     key: Hashable
     executor: Executor
@@ -84,7 +84,7 @@ class _Process:
         """The log of the current item. Output between items is dropped."""
         self.answers = Answers(self._write_log)
         self.changed = asyncio.Event()
-        """Set by an answer and by the exit."""
+        """Set when the process answers or exits."""
         self.spare: Path | None = None
         """The last item's run directory if the item left it empty. Renaming it is cheaper than making a new one."""
         self.idle_since_s = 0.0
@@ -97,7 +97,7 @@ class _Process:
 
     @classmethod
     async def start(cls, recipe: _Recipe) -> _Process:
-        """Raises OSError."""
+        """Start a warm process. Raises OSError."""
         executor, directory = recipe.executor, recipe.context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
         context = replace(recipe.context, run=directory)
 
@@ -129,7 +129,7 @@ class _Process:
         return self.session.child.code is None and not self.answers.found and not self._unsent
 
     def send(self, line: bytes, log: ItemLog) -> None:
-        """Give the process an item."""
+        """Send an item's JSON line to the process."""
         self.log, self._unsent = log, line
         if not self._write_request():
             asyncio.get_running_loop().add_writer(self._requests, self._write_rest)
@@ -163,7 +163,7 @@ class _Process:
             await asyncio.to_thread(remove_tree, directory)
 
     def _write_request(self) -> bool:
-        """Returns whether there is nothing left to write."""
+        """Write as much of the pending request as the pipe takes. Returns True if nothing is left to write."""
         try:
             self._unsent = self._unsent[os.write(self._requests, self._unsent) :]
         except BlockingIOError:
@@ -217,7 +217,7 @@ class WarmAttempt:
         return replace(self._item_context, workdir=self._process.context.scratch)
 
     async def wait(self) -> int:
-        """Wait for the answer, or for the process to exit without one. Returns an exit code that stands for either."""
+        """Wait until the process answers or exits, and return an exit code: 0 for a result, non-zero for a failure."""
         while True:
             process = self._process
             await process.changed.wait()
@@ -287,7 +287,7 @@ class WarmAttempt:
         found = interpret(answers, self._item["work_id"])
         if isinstance(found, AttemptFailure):
             self._outcome = replace(found, error=printable(found.error, ERROR_CHARS_MAX))
-            # An error that the program reports leaves it usable. One that the worker detects does not.
+            # The process is reusable after an error that it reported itself, but not after a protocol error.
             self._may_reuse = len(answers) == 1 and found.error == answers[0].get("error")
             return 1
         self._outcome, self._may_reuse = checked_result(found), True
@@ -312,7 +312,7 @@ class WarmPool:
         self._idle_max = IDLE_PER_SLOT * slots
         self._idle_s = idle_s
         self._idle: list[_Process] = []
-        """The least recently used first."""
+        """The idle processes, least recently used first."""
         self._ending: dict[asyncio.Task[None], _Process] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -335,7 +335,7 @@ class WarmPool:
         surroundings: Mapping[str, Any] | None,
         gpus: Sequence[str] | None,
     ) -> ItemProcess | WarmAttempt:
-        """Start an attempt, in a warm process if the executor has them. See ``ItemProcess.spawn``. Raises OSError."""
+        """Start an attempt, in a warm process if the executor is warm. See ``ItemProcess.spawn``. Raises OSError."""
         if not executor.is_warm(None if context.bundle is None else context.bundle.directory):
             await self._free_gpus(gpus, None)
             return await ItemProcess.spawn(executor, item, context, log, surroundings, gpus)
@@ -401,7 +401,7 @@ class WarmPool:
         return None
 
     async def _free_gpus(self, gpus: Sequence[str] | None, key: Hashable) -> None:
-        """End the idle processes that do not fit on these cards beside the running items, and wait until they are gone.
+        """End the idle processes that do not fit on these GPUs beside the running items, and wait until they are gone.
 
         A process keeps its GPU memory while it is idle. Those with ``key`` stay, because they are about to be reused.
         """

@@ -1,8 +1,8 @@
-"""Calls an entry point for item after item. Run as ``python -m ringraft.worker.warm_entry DIRECTORY USER``.
+"""Calls an entry point once per item in a warm process. Run as ``python -m ringraft.worker.warm_entry DIR USER``.
 
 Items arrive as JSON lines on standard input, and answers leave on standard output. The function sees neither: its
 standard input is empty and its standard output is the log. After an unexpected exception the process exits as
-``entry.py`` does, because state such as a CUDA context may be broken for good.
+``entry.py`` does, because state such as a CUDA context may be permanently broken.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def _take_streams() -> tuple[BinaryIO, BinaryIO]:
 
 
 def _flush_output() -> None:
-    """Buffered output would otherwise appear in the next item's log."""
+    """Flush standard output and error, so that buffered output does not appear in the next item's log."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError, AttributeError):
             stream.flush()

@@ -1,7 +1,7 @@
 """The working directory of one attempt at an item with a bundle.
 
-It is a copy of the cached bundle, so a program may write anywhere in it. Only what would be slow to copy is shared by
-symbolic links: virtual environments, and large files and directories that the setup made.
+It is a copy of the cached bundle, so a program may write anywhere in it. Only the parts that would be slow to copy are
+shared by symbolic links: virtual environments, and large files and directories that the setup created.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ COPIED_BYTES_MAX: Final = 64 << 20
 COPIED_ENTRIES_MAX: Final = 1000
 """A directory created by a setup is shared if it has more entries than this."""
 FICLONE: Final = 0x40049409
-"""The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl`` has its name from Python 3.12 on."""
+"""The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl.FICLONE`` exists only from Python 3.12."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,11 +94,12 @@ def populate(workdir: Path, directory: Path, shared: Collection[str]) -> None:
                     pending.append(f"{name}/")
                 elif entry.is_file():
                     copy_file(Path(entry), workdir / name, found.st_mode & 0o777)
-                    os.utime(workdir / name, ns=(found.st_atime_ns, found.st_mtime_ns))  # make compares times
+                    # The make tool compares mtimes.
+                    os.utime(workdir / name, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
 def copy_file(source: Path, target: Path, mode: int) -> None:
-    """Make an independent copy, which costs no time or space where the file system can share blocks."""
+    """Copy a file, as a copy-on-write clone if the file system supports that."""
     try:
         with source.open("rb") as original, target.open("xb") as copy:
             fcntl.ioctl(copy, FICLONE, original.fileno())

@@ -90,7 +90,7 @@ def test_bad_lines_of_metrics_are_skipped_with_a_reason(tmp_path):
     lines = [b'\xef\xbb\xbf{"a": 1}\r', b"", b"[1]", b"{cut", b"[" * 5000, b" " + b"x" * 200_000, b'{"a": 1e999}']
     reader = read_metrics(tmp_path, b"\n".join([*lines, b'{"a": "hunter22"}']))
     assert [point.text for point in reader.sample.points] == ['{"a":1}', '{"a":"Infinity"}', '{"a":"***"}']
-    assert reader.first_error == "it is not a JSON object"
+    assert reader.first_error == "the line is not a JSON object"
 
 
 def test_wide_points_and_ever_new_fields_stay_within_the_limit(tmp_path):

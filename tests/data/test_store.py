@@ -79,7 +79,7 @@ def test_what_somebody_began_anew_does_not_get_the_name_of_what_was_verified(sto
     first.write(data)
     store.discard(sha256(data))
     second = store.begin(sha256(data), len(data))
-    with pytest.raises(HashMismatch, match="restarted by another"):
+    with pytest.raises(HashMismatch, match="another transfer restarted"):
         first.finish()
     assert not store.has(sha256(data))
     second.write(data)

@@ -132,7 +132,7 @@ async def test_a_setup_that_hangs_is_killed(start, bundle, cluster, tmp_path, wh
     await start(setup_timeout_s=3 if why == "timeout" else 600)
     if why == "timeout":
         [report] = await until(lambda: cluster.reports["fail"])
-        assert "stopped after 3 s (worker.setup_timeout_s)" in report["error"]
+        assert "timed out after 3 s (worker.setup_timeout_s)" in report["error"]
     else:
         await until((tmp_path / "pid").exists)
         cluster.cancel("a")

@@ -342,7 +342,7 @@ async def test_one_that_sends_byte_by_byte_or_an_endless_size_is_left(own: Files
     await server.start_server()
     try:
         async with aiohttp.ClientSession() as session:
-            with pytest.raises(TransferFailed, match=r"206|sends 1 bytes"):
+            with pytest.raises(TransferFailed, match=r"206|sent only 1 bytes"):
                 await a_courier(own, session, f"http://127.0.0.1:{server.port}").fetch(sha256(DATA))
     finally:
         await server.close()

@@ -137,7 +137,7 @@ async def test_files_beyond_the_size_of_the_list_are_packed_and_come_back(queue,
     listed = (await Staging(nodes["n2"].files).keep(None, sources, notes.append)).artifacts
     assert len(json.dumps(listed, separators=(",", ":"))) <= 1000
     assert "z/model.pt" in [one["name"] for one in listed] and listed[-1]["packed"] == len(made) - len(listed) + 1
-    assert "work download unpacks it" in notes[0]
+    assert "which 'work download' unpacks" in notes[0]
     assert await fetch(queue, listed, tmp_path / "to") == made
 
 
