@@ -134,7 +134,7 @@ class Announcer:
         A worker omits its new checkpoints, because the leader would order copies that compete with the worker's own
         upload.
         """
-        present = self._inventory.look()
+        present = self._inventory.scan()
         if not self.transfers.is_durable:
             for sha256 in self._files.store.checkpoint_files():
                 if sha256 in present and time.time() - present[sha256].used_wall_s < IDLE_S:

@@ -169,7 +169,7 @@ class Catalog:
         known = self._files.get(sha256)
         return None if known is None else (known.size_bytes, known.holders)
 
-    def staying(self, sha256: str) -> set[str]:
+    def remaining_holders(self, sha256: str) -> set[str]:
         """The nodes that hold a file and have no order to delete it."""
         known = self._files.get(sha256)
         return {name for name in known.holders if sha256 not in self._removals.get(name, {})} if known else set()
@@ -178,7 +178,7 @@ class Catalog:
         """A snapshot of all files that is safe to read in another thread."""
         return list(self._files.items())
 
-    def coming(self, now_s: float) -> dict[str, frozenset[str]]:
+    def in_transit(self, now_s: float) -> dict[str, frozenset[str]]:
         """Return the nodes that have an order to fetch each file. Drops expired orders."""
         found: dict[str, set[str]] = {}
         for node_id, orders in self._orders.items():
@@ -223,7 +223,7 @@ class Catalog:
         report = self.nodes.get(node_id)
         return report is not None and sha256 in report.files
 
-    def recall(self) -> None:
+    def cancel_removals(self) -> None:
         """Cancel all pending removals."""
         self._removals.clear()
 
@@ -235,21 +235,25 @@ class Catalog:
 
 
 def files_of(
-    rows: Iterable[tuple[str, Entry]], coming: Mapping[str, frozenset[str]], now_s: float, *, is_lone: bool = False
+    rows: Iterable[tuple[str, Entry]],
+    in_transit: Mapping[str, frozenset[str]],
+    now_s: float,
+    *,
+    has_one_voter: bool = False,
 ) -> list[File]:
     """Convert catalog rows to the planner's input.
 
-    ``is_lone`` means that there is only one voter. File ages then come from the newest copy on any node, so that this
-    voter's clock alone cannot expire a file.
+    With ``has_one_voter``, a file's age comes from its newest copy on any node, so that the only voter's clock cannot
+    expire the file by itself.
     """
     nobody: frozenset[str] = frozenset()
     return [
         File(
             sha256,
             known.size_bytes,
-            now_s - (known.since_s if is_lone or known.voter_since_s is None else known.voter_since_s),
+            now_s - (known.since_s if has_one_voter or known.voter_since_s is None else known.voter_since_s),
             known.holders,
-            coming.get(sha256, nobody),
+            in_transit.get(sha256, nobody),
         )
         for sha256, known in rows
     ]

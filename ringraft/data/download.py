@@ -57,25 +57,25 @@ class Download:
         sha256: str,
         size: int,
         offset: int,
-        ask: Callable[[Peer, int], Awaitable[bytes]],
+        fetch_piece: Callable[[Peer, int], Awaitable[bytes]],
         name: FileName | None = None,
     ) -> None:
-        """``ask`` fetches the piece at an offset from a peer. It raises one of ``FAULTS`` on failure."""
+        """``fetch_piece`` fetches the piece at an offset from a peer. It raises one of ``FAULTS`` on failure."""
         self._files = files
         self._sha256 = sha256
         self._size = size
-        self._ask = ask
+        self._fetch_piece = fetch_piece
         self._name = name
         self._written = offset
         self._next = offset
         """The offset of the first piece that has not been requested."""
         self._failed_offsets: list[int] = []
         """A heap of the offsets of pieces whose requests failed."""
-        self._open: dict[int, int] = {}
+        self._in_flight: dict[int, int] = {}
         """By offset, the number of requests in flight for the piece."""
         self._buffered: dict[int, bytes] = {}
         """Pieces that wait for an earlier piece."""
-        self._moved = asyncio.Condition()
+        self._progress = asyncio.Condition()
         self.sources: set[Peer] = set()
         self.faults: dict[Peer, str] = {}
 
@@ -101,15 +101,15 @@ class Download:
         return self._written >= self._size
 
     async def _until_whole(self) -> None:
-        async with self._moved:
-            await self._moved.wait_for(lambda: self._is_whole)
+        async with self._progress:
+            await self._progress.wait_for(lambda: self._is_whole)
 
     async def _download_from(self, peers: Iterator[Peer]) -> None:
         """Download pieces from one peer, and move on to the next unused peer when it fails."""
         for peer in peers:
             while (start := await self._next_offset()) is not None:
                 try:
-                    piece = await self._ask(peer, start)
+                    piece = await self._fetch_piece(peer, start)
                 except FAULTS as fault:
                     self.faults[peer] = str(fault) or type(fault).__name__
                     await self._failed(start)
@@ -122,15 +122,15 @@ class Download:
     async def _next_offset(self) -> int | None:
         """Wait for a piece to request and return its offset; None when the file is complete."""
         is_late = False
-        async with self._moved:
+        async with self._progress:
             while not self._is_whole:
                 start = self._wanted(is_late=is_late)
                 if start is not None:
-                    self._open[start] = self._open.get(start, 0) + 1
+                    self._in_flight[start] = self._in_flight.get(start, 0) + 1
                     return start
                 try:
                     async with asyncio.timeout(LATE_S):
-                        await self._moved.wait()
+                        await self._progress.wait()
                 except TimeoutError:
                     is_late = True
         return None
@@ -141,23 +141,23 @@ class Download:
         if self._next < min(self._size, self._written + WINDOW_PIECES * PIECE_BYTES):
             self._next += PIECE_BYTES
             return self._next - PIECE_BYTES
-        return min((start for start, asked in self._open.items() if asked == 1), default=None) if is_late else None
+        return min((start for start, asked in self._in_flight.items() if asked == 1), default=None) if is_late else None
 
     async def _failed(self, start: int) -> None:
-        async with self._moved:
-            if start in self._open:
-                self._open[start] -= 1
-                if not self._open[start]:
-                    del self._open[start]
+        async with self._progress:
+            if start in self._in_flight:
+                self._in_flight[start] -= 1
+                if not self._in_flight[start]:
+                    del self._in_flight[start]
                     heapq.heappush(self._failed_offsets, start)
-            self._moved.notify_all()
+            self._progress.notify_all()
 
     async def _take(self, start: int, piece: bytes) -> None:
-        async with self._moved:
-            if self._open.pop(start, None) is None:
+        async with self._progress:
+            if self._in_flight.pop(start, None) is None:
                 return  # Another peer delivered this piece first.
             self._buffered[start] = piece
             while (following := self._buffered.pop(self._written, None)) is not None:
                 taken = await self._files.append(self._sha256, self._written, self._size, following, self._name)
                 self._written = taken.offset
-            self._moved.notify_all()
+            self._progress.notify_all()

@@ -57,7 +57,7 @@ class Files:
         self._newest: dict[str, int] = {}
         """The sizes of the newest files, oldest first."""
 
-    async def look(self) -> None:
+    async def load_newest(self) -> None:
         """Load the list of the newest files from disk. Raises OSError."""
         for stored in await self.on_disk(self.store.newest, NEWEST_MAX):
             self._note(stored)

@@ -31,7 +31,7 @@ class Inventory:
     _folders: dict[str, tuple[float, dict[str, FileInfo]]] = field(default_factory=dict)
     """By directory name: its modification time and its files."""
 
-    def look(self) -> dict[str, FileInfo]:
+    def scan(self) -> dict[str, FileInfo]:
         """Scan the store and return all complete files by hash."""
         now_s, found, since_s = time.time(), {}, self._since_s()
         for name, changed_s in self.store.folders().items():

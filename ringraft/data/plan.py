@@ -20,7 +20,7 @@ Link = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ReplicationRules:
     """The replication settings."""
 
     copies: int
@@ -33,7 +33,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class StorageNode:
     """A node that can hold files."""
 
     node_id: str
@@ -53,7 +53,7 @@ class File:
     size_bytes: int
     age_s: float
     holders: frozenset[str]
-    coming: frozenset[str] = frozenset()
+    in_transit: frozenset[str] = frozenset()
     """Nodes that have an order to fetch the file."""
 
 
@@ -93,8 +93,8 @@ class Plan:
 
 def plan(
     files: Collection[File],
-    sites: Mapping[str, Site],
-    rules: Rules,
+    sites: Mapping[str, StorageNode],
+    rules: ReplicationRules,
     *,
     links: Mapping[Link, int],
     kept: Set[str] | None = None,
@@ -105,26 +105,26 @@ def plan(
     and files past their retention are not copied.
     """
     placer = _Placer(sites, rules, links)
-    living = [file for file in files if file.age_s <= rules.retention_s or (kept is not None and file.sha256 in kept)]
-    lacking = [file for file in living if placer.lacks(file, file.holders)]
+    live = [file for file in files if file.age_s <= rules.retention_s or (kept is not None and file.sha256 in kept)]
+    lacking = [file for file in live if placer.lacks(file, file.holders)]
     lacking.sort(key=lambda file: (len(file.holders), file.age_s, file.sha256))
     copies: list[Copy] = []
     waiting = 0
     for file in lacking:
         found = list(placer.copies(file)) if len(copies) < COPIES_PLANNED_MAX else []
         copies += found
-        waiting += not found and not file.coming
+        waiting += not found and not file.in_transit
     removals: list[Removal] = []
     if kept is not None:
         removals += _expired(files, sites, rules, kept)
-        removals += _surplus(living, sites, rules, kept)
+        removals += _surplus(live, sites, rules, kept)
     return Plan(tuple(copies), tuple(removals), len(lacking), waiting)
 
 
 class _Placer:
     """Places copies, and tracks the space and link budget that remain."""
 
-    def __init__(self, sites: Mapping[str, Site], rules: Rules, links: Mapping[Link, int]) -> None:
+    def __init__(self, sites: Mapping[str, StorageNode], rules: ReplicationRules, links: Mapping[Link, int]) -> None:
         self._sites = sites
         self._rules = rules
         self._links = dict(links)
@@ -135,12 +135,12 @@ class _Placer:
 
     def lacks(self, file: File, holders: Set[str]) -> bool:
         """Whether the file needs more copies than those on ``holders``."""
-        there = holders & self._sites.keys()
-        return len(there) < self._copies or len(there & self._voters) < self._voter_copies
+        present = holders & self._sites.keys()
+        return len(present) < self._copies or len(present & self._voters) < self._voter_copies
 
     def copies(self, file: File) -> Iterable[Copy]:
         """Yield the new copies of a file that free space and the link budgets allow now."""
-        holders = file.holders | file.coming
+        holders = file.holders | file.in_transit
         sources = [name for name in file.holders if name in self._room]
         while sources and self.lacks(file, holders):
             found = None
@@ -160,8 +160,8 @@ class _Placer:
         self, file: File, holders: Set[str], sources: Collection[str], allowed: Collection[str]
     ) -> tuple[str, str] | None:
         """The source and target of the next copy. Trainers are preferred, then the node with the most space."""
-        open_to = [name for name in allowed if name not in holders and self._room.get(name, -1) >= file.size_bytes]
-        for to in sorted(open_to, key=lambda name: (not self._sites[name].is_trainer, -self._room[name], name)):
+        candidates = [name for name in allowed if name not in holders and self._room.get(name, -1) >= file.size_bytes]
+        for to in sorted(candidates, key=lambda name: (not self._sites[name].is_trainer, -self._room[name], name)):
             source = max(sources, key=lambda name: (self._left((name, to)), name))
             if self._left((source, to)) > 0:
                 return source, to
@@ -171,13 +171,15 @@ class _Placer:
         return self._links.get(link, self._rules.link_bytes)
 
 
-def are_enough(holders: Set[str], sites: Mapping[str, Site], rules: Rules) -> bool:
+def has_enough_copies(holders: Set[str], sites: Mapping[str, StorageNode], rules: ReplicationRules) -> bool:
     """Whether the copies on ``holders``, which must all be up, satisfy the replication settings."""
     on_voters = sum(sites[name].is_voter for name in holders)
     return len(holders) >= rules.copies and on_voters >= min(rules.copies, VOTER_COPIES_MIN)
 
 
-def _expired(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kept: Set[str]) -> Iterable[Removal]:
+def _expired(
+    files: Iterable[File], sites: Mapping[str, StorageNode], rules: ReplicationRules, kept: Set[str]
+) -> Iterable[Removal]:
     for file in files:
         if file.age_s > rules.retention_s and file.sha256 not in kept:
             for name in sorted(file.holders):
@@ -185,7 +187,9 @@ def _expired(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kep
                     yield Removal(file.sha256, file.size_bytes, name, "expired")
 
 
-def _surplus(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kept: Set[str]) -> Iterable[Removal]:
+def _surplus(
+    files: Iterable[File], sites: Mapping[str, StorageNode], rules: ReplicationRules, kept: Set[str]
+) -> Iterable[Removal]:
     """Yield removals of surplus copies on nodes that are short of space: unreferenced files first, then the oldest.
 
     Referenced files may be deleted too. A running item has already read its inputs, and a later one fetches them again.
@@ -195,9 +199,9 @@ def _surplus(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kep
     if not short:
         return
     for file in sorted(files, key=lambda file: (file.sha256 in kept, -file.age_s, file.sha256)):
-        there = {name for name in file.holders if name in sites and sites[name].is_up}
-        for name in sorted(there & short.keys()):
-            if short[name] > 0 and are_enough(there - {name}, sites, rules):
-                there.discard(name)
+        present = {name for name in file.holders if name in sites and sites[name].is_up}
+        for name in sorted(present & short.keys()):
+            if short[name] > 0 and has_enough_copies(present - {name}, sites, rules):
+                present.discard(name)
                 short[name] -= file.size_bytes
                 yield Removal(file.sha256, file.size_bytes, name, "surplus")

@@ -137,7 +137,7 @@ class Store:
     def newest(self, count: int) -> list[Stored]:
         """The most recently stored files, oldest first."""
         found = heapq.nlargest(
-            count, ((self.path(each.sha256).stat().st_mtime_ns, each) for each in self.files()), key=_when
+            count, ((self.path(each.sha256).stat().st_mtime_ns, each) for each in self.files()), key=_modified_ns
         )
         return [stored for _, stored in reversed(found)]
 
@@ -208,7 +208,7 @@ class Store:
                 target.flush()
                 os.fsync(target.fileno())
             self.set_name(digest.hexdigest(), name)
-            return self._name(temporary, digest.hexdigest())
+            return self._install(temporary, digest.hexdigest())
         finally:
             temporary.unlink(missing_ok=True)
 
@@ -241,8 +241,8 @@ class Store:
         for path in (self.root / PARTIAL).iterdir():
             with contextlib.suppress(FileNotFoundError):  # completed meanwhile, or deleted by another sweep
                 own = OWN.match(path.name)
-                is_left = not _is_running(int(own[1])) if own else _is_abandoned(path, now_s)
-                if is_left:
+                is_stale = not _is_running(int(own[1])) if own else _is_abandoned(path, now_s)
+                if is_stale:
                     path.unlink()
 
     def check_room(self, size_bytes: int, name: str) -> None:
@@ -259,7 +259,7 @@ class Store:
                 "free disk space"
             )
 
-    def _name(self, temporary: Path, sha256: str) -> Stored:
+    def _install(self, temporary: Path, sha256: str) -> Stored:
         """Rename a complete, fsynced file into place, durably."""
         path = self.path(sha256)
         folder_is_new = not path.parent.exists()
@@ -320,7 +320,7 @@ class Partial:
             raise HashMismatch(f"another transfer restarted the upload of file {self._sha256}; try again")
         self._file.close()
         self._store.set_name(self._sha256, name)
-        return self._store._name(self._path, self._sha256)
+        return self._store._install(self._path, self._sha256)
 
     def _is_mine(self) -> bool:
         """Whether the path still refers to the file that was verified."""
@@ -359,7 +359,7 @@ def _write_paced(file: BinaryIO, chunk: bytes) -> None:
         os.fsync(file.fileno())
 
 
-def _when(entry: tuple[int, Stored]) -> int:
+def _modified_ns(entry: tuple[int, Stored]) -> int:
     return entry[0]
 
 

@@ -12,7 +12,7 @@ from ringraft.client import ClientError
 WORK_TYPE: Final = "sync"
 WAIT_S: Final = 600.0
 WAIT_S_MAX: Final = 86_400.0
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 FILES_MAX: Final = 4096
 
 ARGUMENTS: Final = schema.Object(
@@ -65,4 +65,4 @@ async def run(cluster: Cluster, config: Mapping[str, Any]) -> dict[str, Any]:
                     "copies": first["copies_count"],
                     "removals": first["removals_count"],
                 }
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)

@@ -33,7 +33,7 @@ PIECE_TIMEOUT_S: Final = 30.0
 """The timeout for one piece. A retry resumes after the last complete piece."""
 VERIFIED_BYTES_PER_S: Final = 20 << 20
 """The last piece of an upload gets extra time at this rate, for the peer to hash the whole file."""
-BAD_S: Final = 3600.0
+DISTRUST_S: Final = 3600.0
 """Time for which a peer that sent corrupt data is tried last."""
 PATIENCE_S: Final = 30.0
 """Time for which uploads to live but unresponsive nodes are retried before fewer copies are accepted."""
@@ -121,8 +121,8 @@ class Transfers:
 
         The peers in ``first`` are preferred. Raises TransferFailed.
         """
-        turn = self._fetching.setdefault(sha256, asyncio.Lock())
-        async with turn:
+        lock = self._fetching.setdefault(sha256, asyncio.Lock())
+        async with lock:
             if not await self.files.use(sha256):
                 self.synced_bytes[why] += await self._fetch(sha256, first)
 
@@ -174,20 +174,20 @@ class Transfers:
 
         for _ in range(RESUMES_MAX):
             offset = await self.files.arrived(sha256, size)
-            coming = Download(self.files, sha256, size, offset, ask, first.name)
+            incoming = Download(self.files, sha256, size, offset, ask, first.name)
             try:
                 if offset == size:
                     return (await self.files.append(sha256, size, size, b"", first.name)).is_whole
-                is_whole = await coming.run(peers)
+                is_whole = await incoming.run(peers)
             except Gap:
                 continue  # A concurrent upload has moved the offset; resume from there.
             except HashMismatch:
-                if offset == 0 and len(coming.sources) == 1:
-                    self._distrust(coming.sources.pop(), sha256)
+                if offset == 0 and len(incoming.sources) == 1:
+                    self._distrust(incoming.sources.pop(), sha256)
                 raise
-            errors |= {peer.url: fault for peer, fault in coming.faults.items()}
+            errors |= {peer.url: fault for peer, fault in incoming.faults.items()}
             if is_whole:
-                log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(coming.sources))
+                log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(incoming.sources))
             return is_whole
         return False
 
@@ -232,7 +232,7 @@ class Transfers:
 
     def _distrust(self, peer: Peer, sha256: str) -> None:
         log.warning("a peer sent corrupt data action=bad_source url=%s sha256=%s", peer.url, sha256)
-        self._bad[peer.url] = self._clock.monotonic_s() + BAD_S
+        self._bad[peer.url] = self._clock.monotonic_s() + DISTRUST_S
 
     def _is_bad(self, peer: Peer) -> bool:
         return self._bad.get(peer.url, 0.0) > self._clock.monotonic_s()

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.data.catalog import Catalog, by_copies, files_of
-from ringraft.data.plan import Plan, Removal, Rules, Site, are_enough, plan
+from ringraft.data.plan import Plan, Removal, ReplicationRules, StorageNode, has_enough_copies, plan
 from ringraft.duties.file_references import referenced
 from ringraft.duties.gpu_throughput import speeds, vram_gb
 from ringraft.membership.base import Member, MemberState
@@ -82,7 +82,7 @@ class FileReplicator:
         self.last_s: float | None = None
         self.by_copies: Mapping[str, int] = {}
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
-        self._rules = Rules(settings.copies, settings.retention_s, settings.spare_bytes, link_bytes)
+        self._rules = ReplicationRules(settings.copies, settings.retention_s, settings.spare_bytes, link_bytes)
 
     @property
     def catalog(self) -> Catalog:
@@ -112,7 +112,7 @@ class FileReplicator:
             catalog, newest = self.catalog, self._replica.machine.tables.items.newest_seq
             if collect_garbage:
                 # Cancel older deletions first: they could remove a replica that the new plan counts on.
-                catalog.recall()
+                catalog.cancel_removals()
             found = await self._plan(collect_garbage=collect_garbage)
             if collect_garbage:
                 self._collected_s, self._collected_seq = self._clock.monotonic_s(), newest
@@ -135,12 +135,12 @@ class FileReplicator:
             catalog.forget(node_id)
         for _ in catalog.sweep():
             await asyncio.sleep(0)
-        rows, coming, links, sites = catalog.rows(), catalog.coming(now_s), catalog.links(now_s), self.sites()
+        rows, in_transit, links, sites = catalog.rows(), catalog.in_transit(now_s), catalog.links(now_s), self.sites()
 
-        is_lone = len(self._replica.machine.tables.voters) < 2
+        has_one_voter = len(self._replica.machine.tables.voters) < 2
 
         def make() -> tuple[Plan, Mapping[str, int]]:
-            files = files_of(rows, coming, now_s, is_lone=is_lone)
+            files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter)
             return plan(files, sites, self._rules, links=links, kept=kept), by_copies(rows)
 
         # Planning a million files takes seconds, so it runs in a thread.
@@ -171,13 +171,13 @@ class FileReplicator:
         waited_s = self._clock.monotonic_s() - catalog.begun_s
         return is_up <= announced or waited_s >= SETTLE_ROUNDS * self._settings.sync_s
 
-    def sites(self) -> dict[str, Site]:
+    def sites(self) -> dict[str, StorageNode]:
         """Return the nodes that have announced their files."""
         tables, members = self._replica.machine.tables, self._members()
         is_up = {name.lower() for name, member in members.items() if member.state is MemberState.ALIVE}
         trainers = {name.lower() for name in self.trainers()}
         return {
-            name: Site(
+            name: StorageNode(
                 name,
                 announced.room_bytes,
                 is_voter=name.lower() in tables.voters,
@@ -210,7 +210,7 @@ class FileReplicator:
             "copies": self._rules.copies,
             "lacking": self.last.lacking,
             "waiting": self.last.waiting,
-            "coming": sum(len(nodes) for nodes in catalog.coming(now_s).values()),
+            "coming": sum(len(nodes) for nodes in catalog.in_transit(now_s).values()),
             "planned_s": None if self.last_s is None else round(now_s - self.last_s, 3),
             "nodes": [
                 {
@@ -240,7 +240,7 @@ class FileReplicator:
             one.sha256
             for one in removals
             if (
-                are_enough(self.catalog.staying(one.sha256) & is_up, sites, self._rules)
+                has_enough_copies(self.catalog.remaining_holders(one.sha256) & is_up, sites, self._rules)
                 if one.why == "surplus"
                 else one.sha256 not in kept
             )

@@ -153,7 +153,7 @@ class _Trial:
             step = Step("setup", "failed", self._explained(error, setup.command))
         else:
             step = Step("setup", "ok", " ".join(setup.command))
-            self._shared = workdir.survey(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS).shared
+            self._shared = workdir.choose_shared(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS).shared
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
 

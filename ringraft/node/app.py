@@ -357,7 +357,7 @@ class Node:
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)
         self._files = Files(store)
-        await self._files.look()
+        await self._files.load_newest()
         peers = PeersFile(directory.path)
         self.book = open_book(self.clock, self._advertised, peers.kept)
         if settings.node.is_voter:

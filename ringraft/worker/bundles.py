@@ -29,7 +29,7 @@ from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.process import ItemProcess, RunContext, boot_id, read_json
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.staging import Staging
-from ringraft.worker.workdir import Prepared, list_tree, survey
+from ringraft.worker.workdir import Prepared, choose_shared, list_tree
 
 logger = logging.getLogger(__name__)
 
@@ -255,7 +255,7 @@ class Bundles:
         return f"exit code {exit_code}" if exit_code else None
 
     def _finish(self, entry: Path, unpacked: set[str]) -> Prepared:
-        prepared = survey(entry / CODE, unpacked, ENVIRONMENT_MARKERS)
+        prepared = choose_shared(entry / CODE, unpacked, ENVIRONMENT_MARKERS)
         record = {"valid_for": self._valid_for(entry), "shared": prepared.shared, "size_bytes": prepared.size_bytes}
         (entry / READY_FILE).write_text(json.dumps(record))
         return prepared

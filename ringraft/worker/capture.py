@@ -71,7 +71,7 @@ class Capture:
         self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
 
     def _poll_metrics(self, reader: MetricsReader) -> None:
-        if (self._reading is None or self._reading.done()) and reader.has_news(is_last=False):
+        if (self._reading is None or self._reading.done()) and reader.has_new_data(is_last=False):
             self._reading = asyncio.create_task(self._read_metrics(reader, is_last=False))
         self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
 
@@ -91,7 +91,7 @@ class Capture:
         self.stop_following()
         if self._reading is not None:
             await self._reading
-        if self._metrics is not None and self._metrics.has_news(is_last=True):
+        if self._metrics is not None and self._metrics.has_new_data(is_last=True):
             await self._read_metrics(self._metrics, is_last=True)
 
     async def close(self) -> None:
@@ -137,7 +137,7 @@ class Uploader:
         self._waiting: dict[Capture, None] = {}
         """The captures with new data, in upload order."""
         self._flushes: dict[Capture, asyncio.Event] = {}
-        self._has_news = asyncio.Event()
+        self._has_new_data = asyncio.Event()
         self._is_urgent = asyncio.Event()
         self._is_failing = False
 
@@ -149,7 +149,7 @@ class Uploader:
         """Include a capture in the next upload."""
         if capture not in self._waiting and capture.stored.lacks(capture.position):
             self._waiting[capture] = None
-            self._has_news.set()
+            self._has_new_data.set()
 
     async def flush(self, capture: Capture) -> None:
         """Upload a capture now. Waits at most ``CLOSE_S``, and not at all while uploads fail."""
@@ -174,7 +174,7 @@ class Uploader:
         """Upload until cancelled."""
         pause_s = UPLOAD_S / 10
         while True:
-            await self._has_news.wait()
+            await self._has_new_data.wait()
             await _wait(self._is_urgent, pause_s)
             self._is_urgent.clear()
             try:
@@ -191,7 +191,7 @@ class Uploader:
                 await asyncio.sleep(UNSUPPORTED_S if is_unsupported else UPLOAD_S)
                 pause_s = 0.0
             if not self._waiting:
-                self._has_news.clear()
+                self._has_new_data.clear()
             elif not self._waiting.keys().isdisjoint(self._flushes):
                 self._is_urgent.set()
 

@@ -232,7 +232,7 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
                 raise BadCheckpoint(f"the archive has the path {member.name!r} twice")
             (directory / member.name).symlink_to(member.linkname)
         if user is not None:
-            _give(directory, scan(directory), user)
+            _chown(directory, scan(directory), user)
         tree = scan(directory)
         separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
     except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
@@ -255,6 +255,6 @@ def _write(source: BinaryIO, path: Path, member: tarfile.TarInfo) -> None:
     os.utime(path, ns=(modified_ns, modified_ns))
 
 
-def _give(directory: Path, names: Iterable[str], user: User) -> None:
+def _chown(directory: Path, names: Iterable[str], user: User) -> None:
     for name in names:
         os.chown(directory / name, user.uid, user.gid, follow_symlinks=False)

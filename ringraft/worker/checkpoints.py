@@ -148,7 +148,7 @@ class Checkpoints:
         replaced_before, rounds = None, 0
         while before and before != self._recorded:
             await asyncio.sleep(QUIET_S)
-            tree, writing = await asyncio.to_thread(self._look)
+            tree, writing = await asyncio.to_thread(self._inspect)
             changed = [name for name in tree.keys() | before.keys() if tree.get(name) != before.get(name)]
             # A single file that is replaced by rename again and again is complete at every moment.
             is_single = len(changed) == 1 and changed[0] in tree and changed[0] in before
@@ -161,7 +161,7 @@ class Checkpoints:
                 self._warn(f"{name} is always open or changing; keep logs outside RINGRAFT_CHECKPOINT_DIR")
         return None
 
-    def _look(self) -> tuple[Tree, list[str]]:
+    def _inspect(self) -> tuple[Tree, list[str]]:
         writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
         return scan(self._directory), writing
 
@@ -179,7 +179,7 @@ class Checkpoints:
         self._at_sigterm = {}, []
         if self._may_save and self.has_files():
             with contextlib.suppress(BadCheckpoint, OSError):
-                self._at_sigterm = self._look()
+                self._at_sigterm = self._inspect()
 
     def cancel_periodic(self) -> None:
         for running in (self._timer, self._saving):
@@ -252,8 +252,10 @@ class Checkpoints:
                     raise BadCheckpoint(f"it may be incomplete, because {reason}")
                 return await self._save(tree)
             except (Changed, BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
-                may_pass = isinstance(error, Changed | TransferFailed | ClientError) and not isinstance(error, ApiError)
-                if not (tries_left and may_pass):
+                is_transient = isinstance(error, Changed | TransferFailed | ClientError) and not isinstance(
+                    error, ApiError
+                )
+                if not (tries_left and is_transient):
                     return self._warn(str(error) or "its files keep changing")
             await asyncio.sleep(RETRY_S)
 

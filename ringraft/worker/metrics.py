@@ -61,7 +61,7 @@ class MetricsReader:
         self.first_error: str | None = None
         """The reason why the first ignored line was ignored."""
 
-    def has_news(self, *, is_last: bool) -> bool:
+    def has_new_data(self, *, is_last: bool) -> bool:
         """Whether ``read`` would find new data. Costs one ``stat``."""
         try:
             return os.lstat(self._path).st_size != self._offset or (is_last and bool(self._rest))

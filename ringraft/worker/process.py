@@ -382,7 +382,7 @@ async def prepare_item(
             await asyncio.to_thread(context.user.grant_read, context.files / name[:2] / name)
         # In this order: once the user owns the run directory, it could replace the output directory by a link.
         os.chown(context.output, context.user.uid, context.user.gid)
-        context.user.give(context.run)
+        context.user.chown_entries(context.run)
 
 
 def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None:

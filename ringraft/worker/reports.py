@@ -36,7 +36,7 @@ SHOWN_MAX: Final = 20
 """The maximum number of held reports shown in the status."""
 UNAVAILABLE_CODES: Final = frozenset({"no_leader", "no_quorum", "starting", "shutting_down", "disk_full"})
 """Error codes which mean that the cluster accepts no reports at the moment."""
-CREDENTIAL: Final = frozenset({401, 403})
+CREDENTIAL_STATUSES: Final = frozenset({401, 403})
 T = TypeVar("T")
 
 
@@ -257,7 +257,7 @@ class Reports:
         if error.retryable or error.status >= 500 or error.status == 429:
             self._back_off(spooled, error)
             return True
-        if error.status in CREDENTIAL:
+        if error.status in CREDENTIAL_STATUSES:
             # Only the credential is at fault, so keep the result until an operator fixes that.
             until_s = self._clock.monotonic_s() + FORBIDDEN_RETRY_S
             self._held[spooled.number] = Held(until_s, str(error), is_forbidden=True)

@@ -36,7 +36,7 @@ from ringraft.worker.process import (
     read_progress,
 )
 from ringraft.worker.redaction import Redactor
-from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
+from ringraft.worker.reports import CREDENTIAL_STATUSES, Cluster, Reports
 from ringraft.worker.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.setup_failover import SetupFailover
 from ringraft.worker.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
@@ -48,7 +48,7 @@ logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
 REPLICATE_RETRY_S: Final = 1.0
-REPLACED: Final = frozenset({"stale_token", "not_found", "forbidden"})
+REPLACED_CODES: Final = frozenset({"stale_token", "not_found", "forbidden"})
 """Renewal errors which mean that this worker may no longer save the item's checkpoint."""
 BATCHED_S_MAX: Final = 1.0
 """An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
@@ -176,7 +176,7 @@ class Run:
         is_waiting = code in ("wrong_state", "preempted")
         # After expiry or preemption a finished result still counts, unless another worker has claimed the item.
         if not (self._has_finished and is_waiting):
-            self.stop(f"lease_gone:{code}", at_once=code in REPLACED)
+            self.stop(f"lease_gone:{code}", at_once=code in REPLACED_CODES)
             if is_waiting:
                 self._hold()
 
@@ -358,7 +358,7 @@ class Run:
                 await cluster.post("/work/start", {"work_id": self.work_id, "token": self.token})
             except ApiError as error:
                 # A rejected credential may be about to be replaced, and the lease is still valid.
-                if not error.retryable and error.status < 500 and error.status not in CREDENTIAL:
+                if not error.retryable and error.status < 500 and error.status not in CREDENTIAL_STATUSES:
                     logger.warning(
                         "cannot start an item, because its lease is lost action=start_refused work_id=%s error=%s",
                         self.work_id,

@@ -206,8 +206,8 @@ class Worker:
             raise ExecutorError(str(error)) from None
         self._output_dir.mkdir(exist_ok=True)
         self._bundles_dir.mkdir(exist_ok=True)
-        ways = (self._runs_dir, self._output_dir, self._bundles_dir, self._staging.root)
-        user.grant_data_dir(data_dir, [way.name for way in ways])
+        allowed = (self._runs_dir, self._output_dir, self._bundles_dir, self._staging.root)
+        user.grant_data_dir(data_dir, [path.name for path in allowed])
         return user
 
     async def start(self) -> None:

@@ -76,11 +76,11 @@ class Staging:
         return missing
 
     async def _fetch(self, names: Iterable[str]) -> dict[str, str]:
-        transfer, turns, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
+        transfer, semaphore, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
         assert transfer is not None
 
         async def fetch(name: str) -> None:
-            async with turns:
+            async with semaphore:
                 try:
                     await transfer.fetch(name)
                 except (TransferFailed, StoreError) as fault:

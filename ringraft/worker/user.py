@@ -66,7 +66,7 @@ class User:
             self.grant_traverse(file.parent)
             os.chown(file, -1, self.gid)
 
-    def give(self, folder: Path) -> None:
+    def chown_entries(self, folder: Path) -> None:
         """Make the user the owner of ``folder`` and its direct entries."""
         for path in (*folder.iterdir(), folder):
             os.chown(path, self.uid, self.gid, follow_symlinks=False)

@@ -62,7 +62,7 @@ REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY, C
 
 
 @dataclass(frozen=True, slots=True)
-class _Recipe:
+class _StartSpec:
     """The parameters that a warm process is started with."""
 
     key: Hashable
@@ -76,8 +76,8 @@ class _Recipe:
 class _Process:
     """One warm process and its three pipes."""
 
-    def __init__(self, recipe: _Recipe, context: RunContext, session: Session, pipes: Sequence[int]) -> None:
-        self.recipe = recipe
+    def __init__(self, spec: _StartSpec, context: RunContext, session: Session, pipes: Sequence[int]) -> None:
+        self.spec = spec
         self.context = context
         self.session = session
         self.log: ItemLog | None = None
@@ -96,14 +96,14 @@ class _Process:
         session.child.on_exit = self.changed.set
 
     @classmethod
-    async def start(cls, recipe: _Recipe) -> _Process:
+    async def start(cls, spec: _StartSpec) -> _Process:
         """Start a warm process. Raises OSError."""
-        executor, directory = recipe.executor, recipe.context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
-        context = replace(recipe.context, run=directory)
+        executor, directory = spec.executor, spec.context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
+        context = replace(spec.context, run=directory)
 
         def variables(link: Path | None) -> dict[str, str]:
-            gpus = given_gpus() if recipe.gpus is None else recipe.gpus
-            found = environment(executor, context, gpus, cpus=recipe.cpus, link=link)
+            gpus = given_gpus() if spec.gpus is None else spec.gpus
+            found = environment(executor, context, gpus, cpus=spec.cpus, link=link)
             per_item = file_variables(context).keys() - ({"RINGRAFT_OUTPUT_DIR"} if not executor.collect else set())
             return {name: value for name, value in found.items() if name not in per_item}
 
@@ -111,7 +111,7 @@ class _Process:
             on_error.callback(remove_tree, directory)
             prepare_process(context)
             if context.user is not None:
-                context.user.give(directory)
+                context.user.chown_entries(directory)
             theirs, ours = [], []
             for is_input in (True, False, False):
                 readable, writable = os.pipe()
@@ -122,7 +122,7 @@ class _Process:
             session = await Session.start(executor, context, variables, theirs, "ringraft.worker.warm_entry")
             on_error.pop_all()
         logger.info("started a warm process action=warm_started work_type=%s", executor.work_type)
-        return cls(recipe, context, session, ours)
+        return cls(spec, context, session, ours)
 
     @property
     def is_reusable(self) -> bool:
@@ -212,7 +212,7 @@ class WarmAttempt:
     @property
     def context(self) -> RunContext:
         """The item's context, with the working directory that relative paths in the result refer to."""
-        if self._process.recipe.executor.command is None and self._item_context.bundle is None:
+        if self._process.spec.executor.command is None and self._item_context.bundle is None:
             return self._item_context
         return replace(self._item_context, workdir=self._process.context.scratch)
 
@@ -234,7 +234,7 @@ class WarmAttempt:
             # The process was already exiting when it got the item, which is not the item's fault.
             self._is_reused = False
             try:
-                self._process = await _Process.start(process.recipe)
+                self._process = await _Process.start(process.spec)
             except OSError as error:
                 self._outcome = AttemptFailure(f"cannot start the executor: {error}", True)
                 return 1
@@ -263,13 +263,13 @@ class WarmAttempt:
             self._pool.end(process)
             return False
         # The worker must not prepare a directory that another user can already write to.
-        is_kept = context.user is None and _is_untouched(context.run, collects=process.recipe.executor.collect)
+        is_kept = context.user is None and _is_untouched(context.run, collects=process.spec.executor.collect)
         process.spare = context.run if is_kept else None
         self._pool.put(process)
         return is_kept
 
     def _request(self) -> bytes:
-        executor, context = self._process.recipe.executor, self._item_context
+        executor, context = self._process.spec.executor, self._item_context
         line, variables = describe(executor, self._item, context), file_variables(context)
         del variables["RINGRAFT_ITEM_FILE"]
         if executor.command is None:
@@ -294,7 +294,7 @@ class WarmAttempt:
         return 0
 
     def _exit_code(self, code: int) -> int:
-        if self._process.recipe.executor.command is None:
+        if self._process.spec.executor.command is None:
             recorded = entry_point_code(self._item_context.run)
             return code if recorded is None else recorded
         if code == 0:
@@ -320,7 +320,7 @@ class WarmPool:
         """The idle processes, for the worker's status."""
         return [
             {
-                "work_type": process.recipe.executor.work_type,
+                "work_type": process.spec.executor.work_type,
                 "pid": process.session.child.pid,
             }
             for process in self._idle
@@ -348,7 +348,7 @@ class WarmPool:
             if process is None or not _reuse_directory(process, context):
                 make_directories(context)
             await prepare_item(executor, item, context, surroundings)
-            process = process or await _Process.start(_Recipe(key, executor, context, gpus, cpus, share))
+            process = process or await _Process.start(_StartSpec(key, executor, context, gpus, cpus, share))
         except BaseException:
             if process is not None:
                 self.end(process)
@@ -390,7 +390,7 @@ class WarmPool:
 
     def _take(self, key: Hashable) -> _Process | None:
         for process in self._idle[::-1]:
-            if process.recipe.key != key:
+            if process.spec.key != key:
                 continue
             if not process.is_reusable:
                 self.end(process)
@@ -410,14 +410,14 @@ class WarmPool:
         room = {name: self._gpus.free_share(name) for name in gpus}
 
         def cards_of(process: _Process) -> list[str]:
-            return [name for name in room if process.recipe.gpus is None or name in process.recipe.gpus]
+            return [name for name in room if process.spec.gpus is None or name in process.spec.gpus]
 
         for process in self._idle[::-1]:
-            if process.recipe.key != key:
-                if any(room[name] < process.recipe.gpu_share for name in cards_of(process)):
+            if process.spec.key != key:
+                if any(room[name] < process.spec.gpu_share for name in cards_of(process)):
                     self.end(process)
                 else:
-                    room |= {name: room[name] - process.recipe.gpu_share for name in cards_of(process)}
+                    room |= {name: room[name] - process.spec.gpu_share for name in cards_of(process)}
         if tasks := {task for task, process in self._ending.items() if cards_of(process)}:
             await asyncio.wait(tasks)
 

@@ -47,7 +47,7 @@ def list_tree(directory: Path) -> dict[str, os.stat_result]:
     return found
 
 
-def survey(directory: Path, unpacked: Collection[str], markers: Collection[str]) -> Prepared:
+def choose_shared(directory: Path, unpacked: Collection[str], markers: Collection[str]) -> Prepared:
     """Decide which paths attempts share.
 
     ``unpacked`` are the bundle's own paths, which are always copied. A directory that contains one of ``markers`` is a

@@ -81,7 +81,7 @@ def test_a_single_voter_whose_clock_is_wrong_makes_nothing_old() -> None:
     catalog = a_catalog()
     catalog.take(said("n1", None, "a", age_s=1e9), 0.0, is_voter=True)
     catalog.take(said("w1", None, "a", age_s=5), 0.0, is_voter=False)
-    [file] = files_of(catalog.rows(), {}, 10.0, is_lone=True)
+    [file] = files_of(catalog.rows(), {}, 10.0, has_one_voter=True)
     assert file.age_s == 15.0
     assert files_of(catalog.rows(), {}, 10.0)[0].age_s == 1e9 + 10, "among several a worker's word does not count"
 
@@ -99,8 +99,8 @@ def test_an_order_stands_until_it_is_done_failed_or_late() -> None:
     catalog.take(said("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_voter=True)
     assert [copy.sha256 for copy in catalog.orders("n2", 1.0)[0]] == ["c"]
     assert catalog.faults == [{"node_id": "n2", "sha256": "b", "detail": "no"}]
-    assert catalog.coming(1.0) == {"c": frozenset({"n2"})}
-    assert catalog.coming(ORDER_S + 1) == {}
+    assert catalog.in_transit(1.0) == {"c": frozenset({"n2"})}
+    assert catalog.in_transit(ORDER_S + 1) == {}
 
 
 def test_nothing_is_asked_for_that_a_node_has_done_while_the_plan_was_made() -> None:

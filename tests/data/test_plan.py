@@ -7,18 +7,18 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.data.plan import VOTER_COPIES_MIN, File, Plan, Rules, Site, plan
+from ringraft.data.plan import VOTER_COPIES_MIN, File, Plan, ReplicationRules, StorageNode, plan
 from tests.breadth import examples
 
-RULES = Rules(copies=3, retention_s=100, spare_bytes=10, link_bytes=50)
+RULES = ReplicationRules(copies=3, retention_s=100, spare_bytes=10, link_bytes=50)
 NAMES = ["n1", "n2", "n3", "w1", "w2", "w3"]
 
 
-def site(name: str, room: int = 1000, **fields: bool) -> Site:
-    return Site(name, room, is_voter=name.startswith("n"), is_trainer=name == "w3", **fields)
+def site(name: str, room: int = 1000, **fields: bool) -> StorageNode:
+    return StorageNode(name, room, is_voter=name.startswith("n"), is_trainer=name == "w3", **fields)
 
 
-def sites(*names: str, room: int = 1000) -> dict[str, Site]:
+def sites(*names: str, room: int = 1000) -> dict[str, StorageNode]:
     return {name: site(name, room) for name in names or NAMES}
 
 
@@ -39,7 +39,7 @@ def test_a_file_goes_to_two_voters_and_a_trainer_and_no_further() -> None:
 
 
 def test_what_is_on_its_way_is_not_sent_again_and_still_lacks() -> None:
-    file = replace(a_file("a", "w1"), coming=frozenset({"n1", "n2"}))
+    file = replace(a_file("a", "w1"), in_transit=frozenset({"n1", "n2"}))
     assert plan([file], sites(), RULES, links={}) == Plan(lacking=1)
 
 

@@ -140,9 +140,9 @@ def test_what_nobody_goes_on_with_is_swept_away(store: Store, tmp_path: Path) ->
     partial = tmp_path / "files" / "partial"
     old, new = sha256(b"old"), sha256(b"new")
     for name in (old, new):
-        coming = store.begin(name, 3)
-        coming.write(b"n")
-        coming.close()
+        in_transit = store.begin(name, 3)
+        in_transit.write(b"n")
+        in_transit.close()
     os.utime(partial / old, (1, 1))
     with subprocess.Popen(["true"]) as ended:
         pass

@@ -107,7 +107,7 @@ def test_only_large_products_of_a_setup_are_shared(tmp_path, monkeypatch):
     for name in ("own", "build/small", "build/large", "deps/1", "deps/2", "deps/3"):
         (tmp_path / "code" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "code" / name).write_text("x" * (20 if name in ("own", "build/large") else 1))
-    prepared = workdir.survey(tmp_path / "code", {"own"}, ())
+    prepared = workdir.choose_shared(tmp_path / "code", {"own"}, ())
     (tmp_path / "work").mkdir()
     workdir.populate(tmp_path / "work", prepared.directory, prepared.shared)
     assert {path.name for path in (tmp_path / "work").rglob("*") if path.is_symlink()} == {"large", "deps"}

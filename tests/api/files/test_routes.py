@@ -406,6 +406,6 @@ async def test_the_newest_files_are_what_a_node_tells_of(tmp_path: Path, monkeyp
     assert list(files.newest()) == last
     files.close()
     again = Files(Store(tmp_path / "files", free_bytes_min=0))
-    await again.look()
+    await again.load_newest()
     assert list(again.newest().items()) == [(name, 1) for name in last]
     again.close()

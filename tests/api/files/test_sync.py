@@ -247,10 +247,10 @@ def test_what_an_earlier_release_has_left_is_as_old_as_the_first_inventory(tmp_p
     path = store.path(store.keep(tmp_path / "made").sha256)
     os.utime(path, (1, 1))
     began_s = time.time()
-    [first] = Inventory(store).look().values()
+    [first] = Inventory(store).scan().values()
     assert first.used_wall_s > began_s - 1
     os.utime(store.root / SINCE, (2, 2))
-    [later] = Inventory(store).look().values()
+    [later] = Inventory(store).scan().values()
     assert later.used_wall_s == 2
 
 
