@@ -1,4 +1,4 @@
-"""What a leader remembers of files, against a dictionary of who has what."""
+"""The leader's file catalog, compared with a simple model of which node holds which file."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ from tests.breadth import examples
 NODES = ("n1", "n2", "w1")
 
 
-def a_catalog() -> Catalog:
+def new_catalog() -> Catalog:
     return Catalog("1-1", 0.0, link_bytes_per_s=10, link_bytes=100)
 
 
-def said(node_id: str, catalog: str | None = "1-1", *files: str, gone: tuple[str, ...] = (), age_s: float = 0) -> Any:
+def announcement(
+    node_id: str, catalog: str | None = "1-1", *files: str, gone: tuple[str, ...] = (), age_s: float = 0
+) -> Any:
     return {
         "node_id": node_id, "catalog": catalog, "is_all": True, "room_bytes": 9, "gone": list(gone),
         "files": [{"sha256": name, "size_bytes": 7, "age_s": age_s} for name in files],
@@ -38,14 +40,14 @@ steps = st.lists(
 
 @settings(max_examples=examples(200), deadline=None, derandomize=True)
 @given(steps)
-def test_it_knows_who_has_what_as_told_last(drawn: list[tuple[str, str, set[str], set[str]]]) -> None:
-    catalog, truth = a_catalog(), dict[str, set[str]]()
+def test_holders_match_the_latest_announcements(drawn: list[tuple[str, str, set[str], set[str]]]) -> None:
+    catalog, truth = new_catalog(), dict[str, set[str]]()
     for node_id, verb, new, gone in drawn:
         if verb == "anew":
-            assert catalog.take(said(node_id, None, *sorted(new)), 1.0, is_voter=False)
+            assert catalog.take(announcement(node_id, None, *sorted(new)), 1.0, is_voter=False)
             truth[node_id] = set(new)
         elif verb == "more":
-            is_known = catalog.take(said(node_id, "1-1", *sorted(new), gone=tuple(gone)), 1.0, is_voter=False)
+            is_known = catalog.take(announcement(node_id, "1-1", *sorted(new), gone=tuple(gone)), 1.0, is_voter=False)
             assert is_known == (node_id in truth)
             if is_known:
                 truth[node_id] = (truth[node_id] | new) - gone
@@ -59,64 +61,66 @@ def test_it_knows_who_has_what_as_told_last(drawn: list[tuple[str, str, set[str]
     expected = {name: frozenset(node for node, files in truth.items() if name in files) for name in "abcde"}
     assert found == {name: nodes for name, nodes in expected.items() if nodes}
     assert sum(by_copies(catalog.rows()).values()) == len(catalog)
-    assert all(told.size_bytes == 7 * len(told.files) for told in catalog.nodes.values())
+    assert all(report.size_bytes == 7 * len(report.files) for report in catalog.nodes.values())
 
 
-def test_what_was_told_to_another_leader_is_asked_for_anew() -> None:
-    catalog = a_catalog()
-    assert not catalog.take(said("n1", "1-0", "a"), 0.0, is_voter=True)
+def test_delta_for_another_leaders_catalog_is_rejected() -> None:
+    catalog = new_catalog()
+    assert not catalog.take(announcement("n1", "1-0", "a"), 0.0, is_voter=True)
     assert len(catalog) == 0
 
 
-def test_a_file_is_as_old_as_its_youngest_copy_at_a_voter() -> None:
-    catalog = a_catalog()
-    catalog.take(said("w1", None, "a", "b", age_s=1e9), 0.0, is_voter=False)
-    catalog.take(said("n1", None, "a", age_s=5), 0.0, is_voter=True)
-    catalog.take(said("n2", None, "a", age_s=1e9), 0.0, is_voter=True)
+def test_file_age_is_that_of_the_newest_copy_on_a_voter() -> None:
+    catalog = new_catalog()
+    catalog.take(announcement("w1", None, "a", "b", age_s=1e9), 0.0, is_voter=False)
+    catalog.take(announcement("n1", None, "a", age_s=5), 0.0, is_voter=True)
+    catalog.take(announcement("n2", None, "a", age_s=1e9), 0.0, is_voter=True)
     ages = {file.sha256: file.age_s for file in files_of(catalog.rows(), {}, 10.0)}
     assert ages == {"a": 15.0, "b": 1e9 + 10}
 
 
-def test_a_single_voter_whose_clock_is_wrong_makes_nothing_old() -> None:
-    catalog = a_catalog()
-    catalog.take(said("n1", None, "a", age_s=1e9), 0.0, is_voter=True)
-    catalog.take(said("w1", None, "a", age_s=5), 0.0, is_voter=False)
+def test_wrong_clock_of_the_only_voter_expires_no_file() -> None:
+    catalog = new_catalog()
+    catalog.take(announcement("n1", None, "a", age_s=1e9), 0.0, is_voter=True)
+    catalog.take(announcement("w1", None, "a", age_s=5), 0.0, is_voter=False)
     [file] = files_of(catalog.rows(), {}, 10.0, has_one_voter=True)
     assert file.age_s == 15.0
-    assert files_of(catalog.rows(), {}, 10.0)[0].age_s == 1e9 + 10, "among several a worker's word does not count"
+    assert files_of(catalog.rows(), {}, 10.0)[0].age_s == 1e9 + 10, "with several voters, a worker's age is ignored"
 
 
-def test_an_order_stands_until_it_is_done_failed_or_late() -> None:
-    catalog = a_catalog()
+def test_order_is_repeated_until_it_is_done_fails_or_expires() -> None:
+    catalog = new_catalog()
     for name in NODES:
-        catalog.take(said(name, None, *("abc" if name == "n1" else "")), 0.0, is_voter=True)
+        catalog.take(announcement(name, None, *("abc" if name == "n1" else "")), 0.0, is_voter=True)
     copies = tuple(Copy(name, 7, "n1", "n2") for name in "abc")
     removal = Removal("a", 7, "n1", "expired")
     catalog.order(Plan(copies, (removal,)), 0.0)
     assert catalog.orders("n2", 1.0) == (list(copies), [])
     assert catalog.orders("n1", 1.0) == ([], [removal])
-    assert catalog.orders("n1", REMOVAL_S + 1) == ([], []), "by now an item may name it"
-    catalog.take(said("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_voter=True)
+    assert catalog.orders("n1", REMOVAL_S + 1) == ([], []), (
+        "the removal expired, since an item may refer to the file by now"
+    )
+    catalog.take(announcement("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_voter=True)
     assert [copy.sha256 for copy in catalog.orders("n2", 1.0)[0]] == ["c"]
     assert catalog.faults == [{"node_id": "n2", "sha256": "b", "detail": "no"}]
     assert catalog.in_transit(1.0) == {"c": frozenset({"n2"})}
     assert catalog.in_transit(ORDER_S + 1) == {}
 
 
-def test_nothing_is_asked_for_that_a_node_has_done_while_the_plan_was_made() -> None:
-    catalog = a_catalog()
-    catalog.take(said("n1", None, "a", "b"), 0.0, is_voter=True)
-    catalog.take(said("n2", None), 0.0, is_voter=True)
+def test_orders_already_carried_out_during_planning_are_skipped() -> None:
+    catalog = new_catalog()
+    catalog.take(announcement("n1", None, "a", "b"), 0.0, is_voter=True)
+    catalog.take(announcement("n2", None), 0.0, is_voter=True)
     plan = Plan((Copy("a", 7, "n1", "n2"),), (Removal("b", 7, "n1", "expired"),))
-    catalog.take(said("n2", "1-1", "a"), 1.0, is_voter=True)
-    catalog.take(said("n1", "1-1", gone=("b",)), 1.0, is_voter=True)
+    catalog.take(announcement("n2", "1-1", "a"), 1.0, is_voter=True)
+    catalog.take(announcement("n1", "1-1", gone=("b",)), 1.0, is_voter=True)
     catalog.order(plan, 2.0)
     assert catalog.orders("n2", 2.0) == catalog.orders("n1", 2.0) == ([], [])
     assert catalog.links(2.0) == {}
 
 
-def test_a_link_that_was_used_up_recovers_at_its_rate() -> None:
-    catalog = a_catalog()
+def test_exhausted_link_budget_refills_at_its_rate() -> None:
+    catalog = new_catalog()
     catalog.order(Plan((Copy("a", 150, "n1", "n2"),)), 0.0)
     assert catalog.links(1.0) == {("n1", "n2"): -40}
     assert catalog.links(5.0) == {("n1", "n2"): 0}

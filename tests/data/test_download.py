@@ -1,4 +1,4 @@
-"""A file on its way from several places."""
+"""Downloading one file from several peers."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from ringraft.data.download import Download, Peer
 from ringraft.data.store import StoreError
 
 
-async def test_a_disk_that_refuses_ends_what_others_are_still_asked_for() -> None:
+async def test_disk_error_cancels_outstanding_requests() -> None:
     ended = []
 
     async def refuse(*_: object) -> None:
         raise StoreError("full")
 
-    async def ask(place: Peer, start: int) -> bytes:
-        if place.url == "quick":
+    async def ask(peer: Peer, start: int) -> bytes:
+        if peer.url == "quick":
             return b"x"
         try:
             await asyncio.Event().wait()
         finally:
-            ended.append(place.url)
+            ended.append(peer.url)
         return b""
 
     files: Any = SimpleNamespace(append=refuse)

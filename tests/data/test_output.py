@@ -1,4 +1,4 @@
-"""Output and metrics on their way from a worker's capture into the voters' stores."""
+"""The transfer of output and metrics from a worker's capture to the voters' stores."""
 
 import json
 import random
@@ -53,7 +53,7 @@ async def test_stores_agree_whichever_updates_reach_them(open_store, tmp_path, s
         with (tmp_path / "m").open("a") as file:
             file.write('{"loss": 1}\n' * rng.choice([1, 900]) + '{"elo": 2}\n')
         reader.read(is_last=False)
-        if rng.random() < 0.8:  # Else the upload is lost.
+        if rng.random() < 0.8:  # Otherwise the upload is lost.
             stored = send(rng.choice(stores), capture.update("w1"))
             capture.stored = stored if rng.random() < 0.8 else capture.stored
     while capture.stored.lacks(capture.position) or stores[0].stream("a", 1).position.lacks(capture.position):
@@ -93,7 +93,7 @@ def test_bad_lines_of_metrics_are_skipped_with_a_reason(tmp_path):
     assert reader.first_error == "the line is not a JSON object"
 
 
-def test_wide_points_and_ever_new_fields_stay_within_the_limit(tmp_path):
+def test_large_points_and_many_series_stay_within_the_size_limit(tmp_path):
     lines = (json.dumps({f"field{n % 100}": "x" * 4000, "step": n}) for n in range(2000))
     points = read_metrics(tmp_path, "\n".join(lines).encode()).sample.points
     assert sum(len(point.text) for point in points) < 1.2 * METRICS_BYTES_MAX
@@ -101,7 +101,7 @@ def test_wide_points_and_ever_new_fields_stay_within_the_limit(tmp_path):
 
 
 @pytest.mark.long
-def test_a_million_points_are_thinned_evenly(tmp_path):
+def test_a_million_points_are_downsampled_evenly(tmp_path):
     points = read_metrics(tmp_path, b"".join(b'{"step":%d}\n' % n for n in range(1_000_000))).sample.points
     assert [json.loads(point.text)["step"] for point in points] == [*range(0, 1_000_000, 512), 999_999]
 

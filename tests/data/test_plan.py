@@ -1,4 +1,4 @@
-"""The sync plan, carried out round after round on nodes that are a dictionary."""
+"""The replication planner, including repeated rounds on simulated nodes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_file_goes_to_two_voters_and_a_trainer_and_no_further() -> None:
     assert plan([a_file("a", "n1", "n2", "w1")], sites(), RULES, links={}) == Plan()
 
 
-def test_what_is_on_its_way_is_not_sent_again_and_still_lacks() -> None:
+def test_copy_in_transit_is_not_reordered_and_the_file_is_still_under_replicated() -> None:
     file = replace(a_file("a", "w1"), in_transit=frozenset({"n1", "n2"}))
     assert plan([file], sites(), RULES, links={}) == Plan(lacking=1)
 
@@ -51,13 +51,13 @@ def test_the_rarest_file_goes_first_where_a_link_is_used_up() -> None:
     assert plan(files, here, replace(RULES, copies=2), links={("n1", "n2"): 0}).copies == ()
 
 
-def test_a_node_that_went_away_keeps_its_copies_for_a_while_and_is_asked_nothing() -> None:
+def test_copies_on_a_down_node_count_but_it_gets_no_orders() -> None:
     here = sites() | {"n2": site("n2", is_up=False)}
     assert plan([a_file("a", "n1", "n2", "w1")], here, RULES, links={}) == Plan()
     assert plan([a_file("a", "n2")], here, RULES, links={}) == Plan(lacking=1, waiting=1)
 
 
-def test_what_nothing_keeps_goes_everywhere_when_it_is_old() -> None:
+def test_expired_unreferenced_file_is_deleted_on_every_node() -> None:
     old = [a_file("a", "n1", "w1", age_s=101), a_file("b", "n1", age_s=101), a_file("c", "n1", "n2", "w1", age_s=99)]
     found = plan(old, sites(), RULES, links={}, kept={"b"})
     assert [(removal.sha256, removal.at, removal.why) for removal in found.removals] == [
@@ -65,10 +65,10 @@ def test_what_nothing_keeps_goes_everywhere_when_it_is_old() -> None:
         ("a", "w1", "expired"),
     ]
     assert {copy.sha256 for copy in found.copies} == {"b"}
-    assert plan(old, sites(), RULES, links={}) == Plan(), "nobody has looked what is kept"
+    assert plan(old, sites(), RULES, links={}) == Plan(), "nothing is deleted while the references are unknown"
 
 
-def test_a_full_node_gives_away_what_enough_others_have() -> None:
+def test_full_node_deletes_its_surplus_copies() -> None:
     here = sites() | {"n1": site("n1", 4)}
     files = [
         a_file("a", "n1", "n2", "n3", "w1", age_s=5),
@@ -80,7 +80,7 @@ def test_a_full_node_gives_away_what_enough_others_have() -> None:
     assert [(removal.sha256, removal.at) for removal in found.removals] == [("b", "n1"), ("a", "n1")]
 
 
-def test_a_node_that_is_still_short_gives_away_what_items_name_as_well() -> None:
+def test_node_that_is_still_full_also_deletes_surplus_copies_of_referenced_files() -> None:
     here = sites() | {"n1": site("n1", 0)}
     files = [
         a_file("a", "n1", "n2", "n3", "w1", age_s=5),
@@ -91,7 +91,7 @@ def test_a_node_that_is_still_short_gives_away_what_items_name_as_well() -> None
     assert [(removal.sha256, removal.at) for removal in found.removals] == [("a", "n1"), ("c", "n1")]
 
 
-def test_what_only_rented_nodes_claim_to_have_is_taken_from_no_voter() -> None:
+def test_voter_keeps_a_file_whose_other_copies_are_on_workers() -> None:
     here = sites() | {"n1": site("n1", 0)}
     found = plan([a_file("a", "n1", "w1", "w2", "w3")], here, RULES, links={}, kept=set())
     assert found.removals == () and ("a", "n2") in targets(found)
@@ -106,7 +106,7 @@ rooms = st.fixed_dictionaries({name: st.integers(0, 300) for name in NAMES})
 
 @settings(max_examples=examples(150), deadline=None, derandomize=True)
 @given(files_drawn, rooms, st.integers(1, 5), st.sets(st.sampled_from("abcdefgh")))
-def test_carried_out_round_after_round_a_plan_keeps_its_word_and_comes_to_an_end(
+def test_repeated_plans_obey_the_rules_and_converge(
     drawn: dict[str, tuple[int, float, set[str]]], room: dict[str, int], copies: int, kept: set[str]
 ) -> None:
     rules = replace(RULES, copies=copies)
@@ -136,11 +136,11 @@ def test_carried_out_round_after_round_a_plan_keeps_its_word_and_comes_to_an_end
             else:
                 assert drawn[removal.sha256][1] > rules.retention_s and removal.sha256 not in kept
     else:
-        raise AssertionError("copies are made and taken away for ever")
+        raise AssertionError("the plans never converge")
     for name, (size, age_s, before) in drawn.items():
         is_kept = age_s <= rules.retention_s or name in kept
         assert is_kept == bool(holders[name])
         if is_kept:
-            assert len(holders[name] - before) <= copies + VOTER_COPIES_MIN, "more was copied than is wanted"
+            assert len(holders[name] - before) <= copies + VOTER_COPIES_MIN, "too many copies were made"
             could = [other for other in NAMES if other not in holders[name] and left[other] - size >= rules.spare_bytes]
-            assert len(holders[name]) >= copies or not could, "there was room for a copy that is lacking"
+            assert len(holders[name]) >= copies or not could, "there was room for a missing copy"

@@ -1,4 +1,4 @@
-"""The content store: what has a name is whole and is what the name says, whatever came before."""
+"""The content store: a stored file is always complete and matches its hash, even after failed transfers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def leftovers(tmp_path: Path) -> list[str]:
     return os.listdir(tmp_path / "files" / "partial")
 
 
-def test_a_kept_file_is_found_by_its_content(store: Store, tmp_path: Path) -> None:
+def test_stored_file_is_found_by_its_hash(store: Store, tmp_path: Path) -> None:
     (tmp_path / "game.npz").write_bytes(b"games")
     kept = store.keep(tmp_path / "game.npz")
     assert kept == Stored(sha256(b"games"), 5) == store.keep(tmp_path / "game.npz")
@@ -44,9 +44,9 @@ def test_a_kept_file_is_found_by_its_content(store: Store, tmp_path: Path) -> No
         store.open(kept.sha256)
 
 
-@settings(deadline=None)  # it waits for the disk
+@settings(deadline=None)  # The test waits for the disk.
 @given(st.lists(st.binary(max_size=50), max_size=8), st.integers(0, 8))
-def test_a_broken_transfer_goes_on_where_it_stopped(pieces: list[bytes], stop: int) -> None:
+def test_interrupted_transfer_resumes_at_its_offset(pieces: list[bytes], stop: int) -> None:
     with tempfile.TemporaryDirectory() as folder:
         store, data = Store(Path(folder), free_bytes_min=0), b"".join(pieces)
         partial = store.begin(sha256(data), len(data))
@@ -62,7 +62,7 @@ def test_a_broken_transfer_goes_on_where_it_stopped(pieces: list[bytes], stop: i
             assert file.read() == data
 
 
-def test_other_content_gets_no_name(store: Store, tmp_path: Path) -> None:
+def test_content_with_a_wrong_hash_is_discarded(store: Store, tmp_path: Path) -> None:
     partial = store.begin(sha256(b"model"), 5)
     partial.write(b"virus")
     with pytest.raises(HashMismatch, match="hash to"):
@@ -73,7 +73,7 @@ def test_other_content_gets_no_name(store: Store, tmp_path: Path) -> None:
     assert list(store.files()) == [] and leftovers(tmp_path) == []
 
 
-def test_what_somebody_began_anew_does_not_get_the_name_of_what_was_verified(store: Store) -> None:
+def test_transfer_fails_if_another_restarted_its_partial_file(store: Store) -> None:
     data = b"whole"
     first = store.begin(sha256(data), len(data))
     first.write(data)
@@ -86,7 +86,7 @@ def test_what_somebody_began_anew_does_not_get_the_name_of_what_was_verified(sto
     assert second.finish().size_bytes == len(data)
 
 
-def test_a_wrong_size_said_before_does_not_stand_in_the_way(store: Store) -> None:
+def test_earlier_wrong_size_does_not_block_a_transfer(store: Store) -> None:
     first = store.begin(sha256(b"model"), 500)
     first.write(b"x" * 400)
     first.close()
@@ -136,7 +136,7 @@ def test_links_and_devices_are_not_followed(store: Store, tmp_path: Path) -> Non
         store.begin(name, 6)
 
 
-def test_what_nobody_goes_on_with_is_swept_away(store: Store, tmp_path: Path) -> None:
+def test_abandoned_partial_files_are_deleted(store: Store, tmp_path: Path) -> None:
     partial = tmp_path / "files" / "partial"
     old, new = sha256(b"old"), sha256(b"new")
     for name in (old, new):
@@ -153,20 +153,20 @@ def test_what_nobody_goes_on_with_is_swept_away(store: Store, tmp_path: Path) ->
     assert sorted(leftovers(tmp_path)) == sorted([new, f"own-{os.getpid()}-7f"])
 
 
-def test_beginning_ever_new_files_has_an_end(store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_partial_files_is_limited(store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringraft.data.store.PARTIALS_MAX", 3)
     names = [sha256(bytes([number])) for number in range(4)]
     for name in names[:3]:
         store.begin(name, 1).close()
     with pytest.raises(NoRoom, match="3 uploads are incomplete"):
         store.begin(names[3], 1)
-    going_on = store.begin(names[0], 1)
-    going_on.write(bytes([0]))
-    going_on.finish()
+    resumed = store.begin(names[0], 1)
+    resumed.write(bytes([0]))
+    resumed.finish()
     store.begin(names[3], 1).close()
 
 
-def test_a_file_forgotten_while_they_are_listed_is_left_out(store: Store, tmp_path: Path) -> None:
+def test_file_removed_during_a_listing_is_skipped(store: Store, tmp_path: Path) -> None:
     first, second = itertools.islice(
         (data for data in (str(n).encode() for n in range(10_000)) if sha256(data)[:2] == "ab"), 2
     )

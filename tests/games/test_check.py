@@ -1,4 +1,4 @@
-"""``game init`` and ``game check``, and that the game of ``init`` learns."""
+"""``game init`` and ``game check``, and training of the template game."""
 
 import json
 import runpy
@@ -21,7 +21,7 @@ def cli(monkeypatch, capsys):
     return run
 
 
-def test_the_game_of_init_passes_the_check_and_is_left_unchanged(cli, tmp_path):
+def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     directory = tmp_path / "my game"
     assert cli("init", directory, "--name", "stones")[0] == 0
     code, out, _ = cli("check", directory, "--json", "--games", "6", "--param", "sweeps=1")
@@ -46,13 +46,13 @@ def test_init_overwrites_nothing_and_checks_the_name(cli, tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_generation_of_the_game_of_init_beats_the_one_before(cli, tmp_path, seed):
+def test_each_generation_of_the_template_game_beats_the_previous_one(cli, tmp_path, seed):
     cli("init", tmp_path)
     nim, params = Namespace(**runpy.run_path(str(tmp_path / "nim.py"))), manifest.load(tmp_path).params
     models, files = [""], []
     for generation in range(3):
         files.append(tmp_path / f"games{generation}")
-        player = models[max(0, generation - 1)]  # The loop plays a generation while the one before is trained.
+        player = models[max(0, generation - 1)]  # The loop plays a generation while the previous one is trained.
         nim.selfplay(Namespace(model=player, games=200, seed=3 * seed + generation, out=files[-1], **params))
         models.append(str(tmp_path / f"model{generation}"))
         nim.train(Namespace(model=models[-2], files=files, out=tmp_path / models[-1], **params))
@@ -81,7 +81,7 @@ def test_each_generation_of_the_game_of_init_beats_the_one_before(cli, tmp_path,
         ),
     ],
 )
-def test_check_says_what_breaks_the_contract(cli, tmp_path, files, words):
+def test_check_reports_contract_violations(cli, tmp_path, files, words):
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     code, _, err = cli("check", tmp_path)
@@ -90,7 +90,7 @@ def test_check_says_what_breaks_the_contract(cli, tmp_path, files, words):
     assert (code, json.loads(out)["ok"]) == (1, False)
 
 
-def test_check_gives_stages_what_a_worker_would(cli, tmp_path, monkeypatch):
+def test_check_gives_stages_the_same_environment_as_a_worker(cli, tmp_path, monkeypatch):
     monkeypatch.setenv("ONLY_IN_MY_SHELL", "1")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3")
     (tmp_path / "play.sh").write_text('echo "$(cat built) [$ONLY_IN_MY_SHELL] [$CUDA_VISIBLE_DEVICES]" | tee "$1/a"')
@@ -104,7 +104,7 @@ def test_check_gives_stages_what_a_worker_would(cli, tmp_path, monkeypatch):
     assert not (tmp_path / "built").exists()
 
 
-def test_training_gets_every_file_of_a_selfplay_that_leaves_more_than_an_item_lists(cli, tmp_path):
+def test_training_gets_selfplay_files_that_were_packed_into_an_archive(cli, tmp_path):
     (tmp_path / "play.sh").write_text('for n in $(seq 700); do echo "$2 $n" > "$1/$n.sgf"; done')
     (tmp_path / "train.sh").write_text('cat "$2"/*.sgf > "$1/m"; echo "{\\"games\\": $(sort -u "$1/m" | wc -l)}"')
     (tmp_path / "game.yaml").write_text(

@@ -27,7 +27,7 @@ def results(name, num_games, **params):
 
 
 @pytest.mark.parametrize("name", ["alphazero", "uci"])
-def test_only_game_yaml_knows_of_the_orchestrator(name):
+def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
     assert files and [path.name for path in files if b"ringraft" in path.read_bytes().lower()] == []
@@ -35,7 +35,7 @@ def test_only_game_yaml_knows_of_the_orchestrator(name):
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_alphazero_keeps_the_contract():
+def test_alphazero_passes_the_game_check():
     need_module("torch")
     found = results("alphazero", 3, simulations=8, match_simulations=4, epochs=1)
     assert found["train from a model"]["positions"] > found["train"]["positions"] > 0

@@ -1,4 +1,4 @@
-"""game.yaml: what it may say, as people save it, and what a wrong one is told."""
+"""Parsing game.yaml: its fields, its encodings, and the error messages for invalid files."""
 
 import pytest
 from hypothesis import given, settings
@@ -96,7 +96,7 @@ def test_a_string_is_split_as_a_shell_would(text, arguments):
     assert command_of(text) == arguments
 
 
-def test_a_value_fills_its_argument_and_is_not_read_again():
+def test_placeholder_values_are_inserted_literally():
     values = {"model": "", "out": "a b/{seed}", "files": ["x y", "z"]}
     filled = command.fill(["{model}", "-o={out}", "{files}", "{{out}}", "{{{out}}}"], values)
     assert filled == ["", "-o=a b/{seed}", "x y", "z", "{out}", "{a b/{seed}}"]
@@ -144,7 +144,7 @@ def test_a_value_fills_its_argument_and_is_not_read_again():
     ],
     ids=lambda value: str(value)[:24],
 )
-def test_a_fault_names_the_file_the_field_and_the_fix(old, new, words):
+def test_error_names_the_file_the_field_and_the_fix(old, new, words):
     with pytest.raises(ManifestError) as caught:
         parse(FULL.replace(old, new).encode())
     (fault,) = caught.value.faults
@@ -152,7 +152,7 @@ def test_a_fault_names_the_file_the_field_and_the_fix(old, new, words):
     assert [word for word in words if word not in fault] == [], fault
 
 
-def test_all_faults_come_at_once():
+def test_all_errors_are_reported_together():
     with pytest.raises(ManifestError) as caught:
         parse(b"players: 1\nagent: [a]\ntrain: {command: 'x {modle}'}")
     assert [fault.split(": ")[1] for fault in caught.value.faults] == ["agent", "name", "players", "train.command"]

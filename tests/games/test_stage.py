@@ -28,7 +28,7 @@ CONFIGS = {"training": {"files": [A]}, "evaluation": PAIR | {"num_games": 4}, "c
 
 @pytest.fixture
 def task(tmp_path_factory):
-    """Makes a task whose stage is a shell script with these arguments. A and B are inputs of the same name."""
+    """Return a factory for tasks whose stage is a shell script. A and B are input files with the same file name."""
 
     def make(work_type, script, *arguments, config=None, work_id="w1", **fields):
         root = tmp_path_factory.mktemp("item")
@@ -63,7 +63,7 @@ def test_placeholders_fill_one_argument_each_and_pass_through_no_shell(task):
     assert (outcome.result["games"], outcome.artifacts) == (100, ())
 
 
-def test_the_command_has_the_variables_and_no_input_and_its_output_is_passed_on(task, capfd, monkeypatch):
+def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(task, capfd, monkeypatch):
     monkeypatch.setenv("OWN", "own")
     monkeypatch.setenv("RINGRAFT_RESULT_FILE", "the-item's")
     script = 'echo "$OWN $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; touch "$out/a"'
@@ -99,7 +99,7 @@ def test_an_overlong_line_is_not_replaced_by_an_earlier_result():
     assert (kept.json_object, kept.is_object_too_long) == (None, True)
 
 
-def test_training_gets_the_files_that_are_here_under_their_names(task):
+def test_training_gets_the_available_files_under_their_original_names(task):
     script = f'{RECORD}; (cd "$1"; grep . *) > "$out/dir"; mkdir "$out/m"; printf net > "$out/m/net.pt"\n'
     script += """echo '{"model": "m/net.pt", "loss": 0.5}'"""
     made = task("training", script, "{files_dir}", "{model}", "{files}", config={"files": [A, C, B, A], "model": B})
@@ -124,7 +124,7 @@ def test_the_model_is_the_only_file_or_is_named_by_its_path(task, more):
 
 
 @pytest.mark.parametrize(("work_type", "config"), [("training", {"files": [C]}), ("selfplay", {"model": C})])
-def test_a_file_that_is_not_here_is_left_to_another_attempt(task, work_type, config):
+def test_missing_input_file_is_a_retryable_error(task, work_type, config):
     with pytest.raises(FileMissing):
         stage.run(task(work_type, "", config=config))
 
@@ -222,7 +222,7 @@ def test_seeds_fit_31_bits_differ_between_items_and_repeat_between_attempts(task
         ("cmaes", "", """echo '{"artifacts": [{"path": "run.sh"}]}' > "$RINGRAFT_RESULT_FILE" """, "artifact 'run.sh'"),
     ],
 )
-def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_type, argument, script, words):
+def test_wrong_result_fails_permanently_and_says_what_was_expected(task, work_type, argument, script, words):
     with pytest.raises(ArgumentError, match="; expected ") as caught:
         stage.run(task(work_type, script, argument))
     assert words in str(caught.value)
@@ -239,7 +239,7 @@ def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_typ
         ("tournament", {"seats": [A, B, "random"]}, "needs {agents}"),
     ],
 )
-def test_a_wrong_config_fails_for_good(task, work_type, config, words):
+def test_wrong_config_fails_permanently(task, work_type, config, words):
     with pytest.raises(ArgumentError) as caught:
         stage.run(task(work_type, "", "{params.a}", config=config, players=3, params={"a": 1}))
     assert words in str(caught.value)
@@ -255,20 +255,20 @@ def test_a_wrong_config_fails_for_good(task, work_type, config, words):
         (["./run.sh"], "chmod +x"),
     ],
 )
-def test_a_failing_command_may_be_tried_again(task, command, words):
+def test_failing_command_is_retryable(task, command, words):
     with pytest.raises(ProgramFailed) as caught:
         stage.run(task("selfplay", "", selfplay={"command": command}))
     assert words in str(caught.value)
 
 
-def test_a_background_process_that_holds_the_pipes_does_not_hold_the_item(task):
+def test_background_process_that_holds_the_pipes_does_not_block_the_item(task):
     made = task("selfplay", 'sleep 300 & echo $! > "$out/pid"')
     stage.run(made)
-    os.kill(int(lines(made, "pid")[0]), signal.SIGKILL)  # Raises if the item has waited for its end.
+    os.kill(int(lines(made, "pid")[0]), signal.SIGKILL)  # Raises if the item waited for the process to exit.
 
 
 def start(made):
-    """The runner in a process group of its own, as on a worker."""
+    """Start the stage runner in its own process group, as a worker does."""
     code = (
         "import sys; from pathlib import Path; from ringraft.games import stage; root = Path(sys.argv[1]);"
         "stage.run(stage.Task('w', 'selfplay', 1, {}, root, root / 'out', bundle=root / 'bundle'))"
@@ -279,7 +279,7 @@ def start(made):
     )  # fmt: skip
 
 
-def test_sigterm_leaves_the_command_time_to_save_and_its_part_does_not_count(task):
+def test_sigterm_lets_the_command_save_but_does_not_complete_the_item(task):
     script = """trap 'sleep 0.3; echo saved; touch "$out/a"; exit 0' TERM; echo ready; while :; do sleep 0.1; done"""
     with start(task("selfplay", script)) as runner:
         assert runner.stdout.readline() == "ready\n"

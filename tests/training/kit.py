@@ -16,20 +16,22 @@ SCHEMAS = {"selfplay": ARGUMENTS, "training": TRAINING, "evaluation": EVALUATION
 RUNS = {"selfplay": selfplay.run, "training": trainer.run, "evaluation": evaluation.run}
 
 
-class Bench:
-    """One node's executors and store."""
+class LocalNode:
+    """Runs built-in executors against one node's content store."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         self.store = Store(root / "files", free_bytes_min=0)
-        self.said: list[Any] = []
+        self.reports: list[Any] = []
 
     def run(self, work_type: str, work_id: str = "item", reported: Any = None, **config: Any) -> Outcome:
         assert Checker(SCHEMAS[work_type]).faults(config) == []
         scratch = self.root / "scratch"
         scratch.mkdir(exist_ok=True)
         output = self.root / "out"
-        task = Said(work_id, work_type, 1, config, scratch, output, self.store.root, reported, said=self.said)
+        task = RecordingTask(
+            work_id, work_type, 1, config, scratch, output, self.store.root, reported, reports=self.reports
+        )
         outcome = RUNS[work_type](task)
         for artifact in outcome.artifacts:
             self.store.keep(Path(artifact["path"]))
@@ -37,16 +39,16 @@ class Bench:
 
 
 @dataclass(frozen=True)
-class Said(Task):
-    """Remembers what it said of its progress."""
+class RecordingTask(Task):
+    """A task that records its progress reports."""
 
-    said: list[Any] = field(default_factory=list)
+    reports: list[Any] = field(default_factory=list)
 
     def progress(self, value: Any) -> None:
         super().progress(value)
-        self.said.append(value)
+        self.reports.append(value)
 
 
-def games(bench: Bench, board: str = "hex5", count: int = 6, **config: Any) -> str:
-    outcome = bench.run("selfplay", f"games-{board}", board_type=board, num_games=count, simulations=16, **config)
+def games(node: LocalNode, board: str = "hex5", count: int = 6, **config: Any) -> str:
+    outcome = node.run("selfplay", f"games-{board}", board_type=board, num_games=count, simulations=16, **config)
     return str(outcome.result["sha256"])

@@ -1,4 +1,4 @@
-"""A queue in a dictionary that runs plans to their end: what the cluster does, without the cluster."""
+"""An in-memory work queue that runs plans to completion without a cluster."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ RESULT_CHARS_MAX = 65_536
 
 @dataclass
 class PlanQueue:
-    """Items by id. ``play`` ends those that are no plans."""
+    """A queue of items by id. ``play`` produces the outcome of each item that is not a plan."""
 
     play: Play
-    chance: random.Random = field(default_factory=lambda: random.Random(0))
+    rng: random.Random = field(default_factory=lambda: random.Random(0))
     items: dict[str, dict[str, Any]] = field(default_factory=dict)
     ended: dict[str, FinishedItem] = field(default_factory=dict)
     planned: int = 0
@@ -37,9 +37,12 @@ class PlanQueue:
         self.items[item["work_id"]] = {**item, "after": after}
 
     def run(self, *, repeats: bool = False) -> None:
-        """Until nothing waits, in any order. ``repeats``: every plan is worked out twice before it counts."""
+        """Run ready items in random order until none is left.
+
+        With ``repeats``, check that each plan is deterministic.
+        """
         while waiting := [name for name in self.items if name not in self.ended and self._is_ready(name)]:
-            name = self.chance.choice(waiting)
+            name = self.rng.choice(waiting)
             item = self.items[name]
             if item["work_type"] == WORK_TYPE:
                 step = self._plan(name, item)
@@ -69,6 +72,6 @@ class PlanQueue:
         return planner(name, {**item["config"], "promoted": self.best}, done)
 
     def last(self) -> Any:
-        """What the newest plan said."""
+        """Return the result of the newest plan."""
         plans = [name for name, item in self.items.items() if item["work_type"] == WORK_TYPE]
         return self.ended[plans[-1]].result

@@ -1,4 +1,4 @@
-"""Evolution: it finds better weights, goes on anywhere with the same numbers, and outlives what fails."""
+"""The CMA-ES planner: convergence, exact resumption from stored state, and failed evaluations."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TARGET = (3.0, 1.0, 0.0, -2.0, -1.0, 0.0, 1.0, -1.0)
 
 
 def near(item: Mapping[str, Any]) -> FinishedItem:
-    """The nearer the weights are to the target, the higher the score."""
+    """Score a candidate by how close its weights are to ``TARGET``."""
     assert Checker(cmaes.ARGUMENTS).faults(item["config"]) == []
     away = sum((a - b) ** 2 for a, b in zip(item["config"]["weights"], TARGET, strict=True))
     return FinishedItem("COMPLETED", {"score": 1 / (1 + away)})
@@ -42,7 +42,7 @@ def search(play: Any = near, seed: int = 1, **body: Any) -> tuple[PlanQueue, dic
     return queue, queue.last()
 
 
-def test_it_finds_the_best_weights() -> None:
+def test_search_converges_to_the_best_weights() -> None:
     queue, report = search()
     assert (report["state"], report["generation"]) == ("done", 40)
     assert report["best"]["score"] > 0.8 > 4 * report["history"][0]["best"]
@@ -50,7 +50,7 @@ def test_it_finds_the_best_weights() -> None:
     assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 40 * 12
 
 
-def test_the_state_travels_as_plain_numbers_without_loss() -> None:
+def test_optimiser_state_survives_json_and_msgpack() -> None:
     state = cmaes.begin(cmaes.Search.of({}, "x"))
     state = cmaes.tell(state, cmaes.ask(state, cmaes.Search.of({}, "x"), 0), [0.1 * n for n in range(10)])
     for again in (json.loads(json.dumps(state)), msgpack.unpackb(msgpack.packb(state))):
@@ -58,37 +58,37 @@ def test_the_state_travels_as_plain_numbers_without_loss() -> None:
         assert cmaes.ask(again, cmaes.Search.of({}, "x"), 1) == cmaes.ask(state, cmaes.Search.of({}, "x"), 1)
 
 
-def without_points(value: Any) -> Any:
-    """As it comes out of the log, where 1.0 and 1 are one number."""
+def whole_floats_as_ints(value: Any) -> Any:
+    """Convert whole floats to ints, as the Raft log's encoding does."""
     if isinstance(value, dict):
-        return {name: without_points(each) for name, each in value.items()}
+        return {name: whole_floats_as_ints(each) for name, each in value.items()}
     if isinstance(value, list):
-        return [without_points(each) for each in value]
+        return [whole_floats_as_ints(each) for each in value]
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def test_whole_numbers_without_a_point_are_the_same_numbers() -> None:
+def test_optimiser_state_survives_whole_floats_becoming_ints() -> None:
     asked = cmaes.Search.of({}, "x")
     state = cmaes.begin(asked)
     for generation in range(3):
         candidates = cmaes.ask(state, asked, generation)
-        assert cmaes.ask(without_points(state), asked, generation) == candidates
+        assert cmaes.ask(whole_floats_as_ints(state), asked, generation) == candidates
         scores = [0.5 * (place % 3) for place in range(len(candidates))]
-        told = cmaes.tell(state, candidates, scores)
-        assert cmaes.tell(without_points(state), candidates, scores) == told
-        state = told
+        updated = cmaes.tell(state, candidates, scores)
+        assert cmaes.tell(whole_floats_as_ints(state), candidates, scores) == updated
+        state = updated
 
 
-def test_the_same_seed_gives_the_same_numbers() -> None:
+def test_same_seed_gives_the_same_search() -> None:
     one, two, other = search(seed=1)[1], search(seed=1)[1], search(seed=2)[1]
     assert one == two != other
 
 
-def test_what_fails_is_played_again_and_then_counts_as_the_worst() -> None:
-    chance = random.Random(0)
+def test_failed_evaluation_is_retried_and_then_gets_the_worst_score() -> None:
+    rng = random.Random(0)
 
     def flaky(item: Mapping[str, Any]) -> FinishedItem:
-        return FinishedItem("FAILED") if chance.random() < 0.3 else near(item)
+        return FinishedItem("FAILED") if rng.random() < 0.3 else near(item)
 
     _, report = search(flaky, generations=15)
     assert report["state"] == "done" and report["best"]["score"] > report["history"][0]["best"]
@@ -97,7 +97,7 @@ def test_what_fails_is_played_again_and_then_counts_as_the_worst() -> None:
     assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 12 * (1 + cmaes.REPLAYS)
 
 
-def test_features_are_what_the_board_shows() -> None:
+def test_features_match_the_board() -> None:
     state = pyspiel.load_game("connect_four").new_initial_state()
     for action in (3, 0, 3, 0, 3):
         state.apply_action(action)
@@ -105,7 +105,7 @@ def test_features_are_what_the_board_shows() -> None:
     assert first[0] == second[3] == 1, "three in the middle column, open above"
     assert first[6] == second[7] == 3
     assert first[4] == second[1] > 0
-    assert LinearPlayer(BASELINE, 1).step(state) == 3, "the second player has to stop the column"
+    assert LinearPlayer(BASELINE, 1).step(state) == 3, "the second player must block the column"
     state.apply_action(1)
     assert LinearPlayer(BASELINE, 1).step(state) == 3, "a win is taken"
 
@@ -116,7 +116,7 @@ def play(directory: Path, weights: Any, **config: Any) -> Mapping[str, Any]:
     return cmaes.run(Task("item", "cmaes", 1, config, directory, directory)).result
 
 
-def test_games_tell_weights_apart(tmp_path: Path) -> None:
+def test_better_weights_score_higher(tmp_path: Path) -> None:
     nothing = play(tmp_path, [0.0] * 8)
     assert nothing["score"] < 0.3
     equal = play(tmp_path, BASELINE)
@@ -125,7 +125,7 @@ def test_games_tell_weights_apart(tmp_path: Path) -> None:
     assert play(tmp_path, [-each for each in BASELINE])["score"] < 0.1
 
 
-def test_the_optimiser_goes_from_step_to_step_as_a_file(tmp_path: Path) -> None:
+def test_optimiser_state_passes_between_steps_as_a_file(tmp_path: Path) -> None:
     output, scratch, store = tmp_path / "output", tmp_path / "scratch", Store(tmp_path / "files")
     for directory in (output, scratch):
         directory.mkdir()
@@ -136,7 +136,7 @@ def test_the_optimiser_goes_from_step_to_step_as_a_file(tmp_path: Path) -> None:
         assert outcome.then is not None and inline.then is not None
         (made,) = outcome.artifacts
         assert outcome.then["config"] == {**inline.then["config"], OPTIMISER_FIELD: made["sha256"]}, (
-            "again the same name"
+            "a repeated step stores the same file"
         )
 
     done = {item["work_id"]: {"state": "COMPLETED", "result": near(item).result} for item in outcome.spawn}
@@ -163,7 +163,7 @@ def tune(dimensions, fitness, **body):
 
 
 @pytest.mark.parametrize("dimensions", [1, 3])
-def test_a_game_of_ones_own_is_tuned_in_any_number_of_weights_and_on_any_scale(dimensions):
+def test_registered_game_is_tuned_with_any_number_and_scale_of_weights(dimensions):
     def fitness(weights):
         return FinishedItem("COMPLETED", {"fitness": -sum((weight - 900) ** 2 for weight in weights)})
 

@@ -1,4 +1,4 @@
-"""Who moves the weights: NumPy or PyTorch, which take each other's place within rounding."""
+"""The NumPy and PyTorch training backends, which must agree up to rounding."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytest.importorskip("pyspiel")
 from ringraft.training import learner  # noqa: E402 - need the extra
 from ringraft.training.learner import NumpyLearner, learner_for  # noqa: E402
 from ringraft.training.network import Adam, Network, Shape, softmax  # noqa: E402
-from tests.training.kit import Bench, games  # noqa: E402
+from tests.training.kit import LocalNode, games  # noqa: E402
 
 needs_torch = pytest.mark.skipif(not learner.has_torch(), reason="needs PyTorch (the extra torch)")
 SHAPE = Shape("any", 2, 40, 9, (32, 16))
@@ -22,39 +22,39 @@ ROUNDING = 2e-5
 
 
 def batches(count: int, rows: int = 24) -> list[Any]:
-    chance = np.random.default_rng(7)
+    rng = np.random.default_rng(7)
     found = []
     for _ in range(count):
-        legal = chance.random((rows, SHAPE.actions)) < 0.6
+        legal = rng.random((rows, SHAPE.actions)) < 0.6
         legal[:, 0] = True
-        policies = softmax(chance.standard_normal((rows, SHAPE.actions)).astype(np.float32), legal)
-        observations = (chance.random((rows, SHAPE.inputs)) < 0.3).astype(np.float32)
-        found.append((observations, policies, legal, np.sign(chance.standard_normal((rows, 2))).astype(np.float32)))
+        policies = softmax(rng.standard_normal((rows, SHAPE.actions)).astype(np.float32), legal)
+        observations = (rng.random((rows, SHAPE.inputs)) < 0.3).astype(np.float32)
+        found.append((observations, policies, legal, np.sign(rng.standard_normal((rows, 2))).astype(np.float32)))
     return found
 
 
 def fresh() -> tuple[Network, Adam]:
     network = Network.fresh(SHAPE, 3)
-    chance = np.random.default_rng(1)
+    rng = np.random.default_rng(1)
     for name, array in network.weights.items():
-        network.weights[name] = array + (chance.standard_normal(array.shape) / 5).astype(np.float32)
+        network.weights[name] = array + (rng.standard_normal(array.shape) / 5).astype(np.float32)
     return network, Adam(network)
 
 
-def test_without_the_extra_numpy_learns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_numpy_is_used_without_pytorch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(learner, "has_torch", lambda: False)
     assert learner_for(*fresh(), force_numpy=False).name == "numpy"
 
 
-def test_numpy_learns_where_the_item_says_so(tmp_path: Path) -> None:
+def test_numpy_is_used_when_the_item_requests_it(tmp_path: Path) -> None:
     assert learner_for(*fresh(), force_numpy=True).name == "numpy"
-    bench = Bench(tmp_path)
-    result = bench.run("training", board_type="hex5", files=[games(bench, count=2)], epochs=1, engine="numpy").result
+    node = LocalNode(tmp_path)
+    result = node.run("training", board_type="hex5", files=[games(node, count=2)], epochs=1, engine="numpy").result
     assert result["engine"] == "numpy"
 
 
 @needs_torch
-def test_both_say_the_same_of_a_position() -> None:
+def test_backends_predict_the_same() -> None:
     from ringraft.training.torchnet import TorchLearner
 
     network, adam = fresh()
@@ -65,7 +65,7 @@ def test_both_say_the_same_of_a_position() -> None:
 
 
 @needs_torch
-def test_both_make_the_same_steps() -> None:
+def test_backends_take_the_same_optimiser_steps() -> None:
     from ringraft.training.torchnet import TorchLearner
 
     plain, other = fresh(), fresh()
@@ -81,7 +81,7 @@ def test_both_make_the_same_steps() -> None:
 
 @needs_torch
 def test_an_epoch_changes_no_array_before_its_end() -> None:
-    """A checkpoint that is being written holds what the last epoch left."""
+    """A checkpoint that is written during an epoch must hold the previous epoch's weights."""
     from ringraft.training.torchnet import TorchLearner
 
     network, adam = fresh()
@@ -99,16 +99,16 @@ def test_an_epoch_changes_no_array_before_its_end() -> None:
 
 @needs_torch
 @pytest.mark.parametrize(("first", "then"), [("numpy", "auto"), ("auto", "numpy")])
-def test_each_goes_on_from_the_others_checkpoint(tmp_path: Path, first: str, then: str) -> None:
-    bench = Bench(tmp_path / "one")
-    file = games(bench)
+def test_each_backend_resumes_from_the_others_checkpoint(tmp_path: Path, first: str, then: str) -> None:
+    node = LocalNode(tmp_path / "one")
+    file = games(node)
     config: dict[str, Any] = {"board_type": "hex5", "files": [file], "seed": 5}
-    whole = bench.run("training", epochs=4, engine=first, **config).result
-    bench.run("training", epochs=2, engine=first, **config)
-    other = Bench(tmp_path / "two")
-    shutil.copytree(bench.store.root, other.store.root, dirs_exist_ok=True)
-    rest = other.run("training", reported=bench.said[-1], epochs=4, engine=then, **config).result
-    assert [said["epoch"] for said in other.said] == [3, 4]
+    whole = node.run("training", epochs=4, engine=first, **config).result
+    node.run("training", epochs=2, engine=first, **config)
+    other = LocalNode(tmp_path / "two")
+    shutil.copytree(node.store.root, other.store.root, dirs_exist_ok=True)
+    rest = other.run("training", reported=node.reports[-1], epochs=4, engine=then, **config).result
+    assert [report["epoch"] for report in other.reports] == [3, 4]
     assert {whole["engine"].partition("-")[0], rest["engine"].partition("-")[0]} == {"numpy", "torch"}
     assert np.abs(np.array(whole["losses"]) - np.array(rest["losses"])).max() < 1e-3
     played = other.run("selfplay", board_type="hex5", model=rest["model"], num_games=1, simulations=8)

@@ -1,4 +1,4 @@
-"""The training loop as plans: what follows from what, whatever fails; and once in small with real games."""
+"""The training loop planner, with simulated executors and injected failures."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def content(*parts: object) -> str:
 
 
 class Players:
-    """Ends every item as its executor would: a model is as strong as the number of trainings behind it."""
+    """Simulates the executors. A model's strength is the number of trainings that led to it."""
 
     def __init__(self, seed: int = 0, fails: float = 0.0, edge: float = 0.7) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.fails, self.edge = fails, edge
         self.strength: dict[str, int] = {"random": 0}
         self.trained: list[tuple[str, ...]] = []
@@ -37,7 +37,7 @@ class Players:
     def __call__(self, item: Mapping[str, Any]) -> FinishedItem:
         kind, config = item["work_type"], item["config"]
         assert Checker(SCHEMAS[kind]).faults(config) == []
-        if self.chance.random() < self.fails:
+        if self.rng.random() < self.fails:
             return FinishedItem("FAILED", None, "no GPU")
         if kind == "selfplay":
             assert "model" not in config or config["model"] in self.strength
@@ -49,7 +49,7 @@ class Players:
             return FinishedItem("COMPLETED", {"model": model, "policy_loss": 1.0, "value_loss": 0.5, "positions": 100})
         is_stronger = self.strength[config["candidate"]] > self.strength[config["opponent"]]
         odds = self.edge if is_stronger else 1 - self.edge
-        wins = sum(self.chance.random() < odds for _ in range(config["num_games"]))
+        wins = sum(self.rng.random() < odds for _ in range(config["num_games"]))
         return FinishedItem("COMPLETED", {"wins": wins, "draws": 0, "losses": config["num_games"] - wins, "errors": 0})
 
 
@@ -62,7 +62,7 @@ def run(players: Players, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
     return queue, queue.last()
 
 
-def test_generations_follow_each_other_to_a_better_model() -> None:
+def test_each_generation_promotes_a_better_model() -> None:
     players = Players()
     queue, report = run(players, generations=4)
     assert (report["state"], report["generation"]) == ("done", 4)
@@ -73,10 +73,10 @@ def test_generations_follow_each_other_to_a_better_model() -> None:
     assert final["score"]["low"] > 0.5
     played = [item["config"] for item in queue.items.values() if item["work_type"] == "selfplay"]
     assert sum(config["num_games"] for config in played) == 4 * 200
-    assert sum("model" in config for config in played) == 2 * 10, "the second is played while the first model is made"
+    assert sum("model" in config for config in played) == 2 * 10, "the first two generations use no model"
 
 
-def test_a_weaker_candidate_never_plays() -> None:
+def test_weaker_candidate_is_never_used_for_selfplay() -> None:
     players = Players(edge=0.2)
     queue, report = run(players, generations=4)
     assert [entry["promoted"] for entry in report["history"]] == [True, False, False, False]
@@ -85,7 +85,7 @@ def test_a_weaker_candidate_never_plays() -> None:
     assert models == {None, report["best"]}
 
 
-def test_of_four_players_a_candidate_need_not_win_every_second_game() -> None:
+def test_promotion_threshold_is_scaled_for_four_players() -> None:
     _, report = run(Players(edge=0.4), board_type="maedn4", generations=2, judge_games=200)
     assert [entry["promoted"] for entry in report["history"]] == [True, True]
     assert report["final"]["elo"]["low"] > 0
@@ -93,7 +93,7 @@ def test_of_four_players_a_candidate_need_not_win_every_second_game() -> None:
     assert [entry["promoted"] for entry in report["history"]] == [True, False]
 
 
-def test_the_window_moves_on_and_is_frozen_in_the_item() -> None:
+def test_training_window_slides_and_is_fixed_in_the_item() -> None:
     players = Players()
     run(players, generations=3, window=15)
     assert [len(files) for files in players.trained] == [10, 15, 15]
@@ -116,7 +116,7 @@ def test_more_items_than_one_step_may_add_are_refused_at_the_start(games: str) -
         loop.Loop.of({**body, games: most + 1})
 
 
-def test_nobody_waits_for_a_training() -> None:
+def test_selfplay_runs_in_parallel_with_training() -> None:
     queue, _ = run(Players(), generations=3)
     for generation in (0, 1):
         training = queue.items[f"loop-1.g{generation}.train.0"]
@@ -124,18 +124,18 @@ def test_nobody_waits_for_a_training() -> None:
         assert len(ahead) == 10 and all(item["after"] == training["after"] == () for item in ahead)
         [after] = [item["after"] for item in queue.items.values() if training["work_id"] in item["after"]]
         sent = [name for name in after if ".rate." not in name]
-        assert sent == [training["work_id"], *(item["work_id"] for item in ahead)], "they are sent out together"
+        assert sent == [training["work_id"], *(item["work_id"] for item in ahead)], "they are added in one step"
 
 
 @given(st.integers(0, 999), st.sampled_from([0.1, 0.4, 0.8]))
-def test_whatever_fails_the_loop_ends_and_nothing_runs_twice(seed: int, fails: float) -> None:
+def test_loop_ends_and_runs_nothing_twice_under_random_failures(seed: int, fails: float) -> None:
     _, report = run(Players(seed, fails), generations=3, num_games=60, final_games=40)
     assert report["state"] in ("done", "failed")
     if report["state"] == "failed":
         assert report["why"].endswith(": no GPU")
     else:
         assert len(report["history"]) == 3
-        assert all(entry["errors"] in (0, 20, 40) for entry in report["history"]), "what failed is no game"
+        assert all(entry["errors"] in (0, 20, 40) for entry in report["history"]), "failed games count as errors"
         assert report["final"] is None or report["final"]["games"] + report["final"]["errors"] == 40
     assert all(entry["games"] <= 60 for entry in report["history"])
 
@@ -163,7 +163,7 @@ OWN = {"board_type": "nim", "source": "bundle", "baselines": ["greedy"], "planne
 
 
 def plain_programs(item):
-    """Programs that leave files and say no more than the contract asks."""
+    """Simulate programs that write files and report only what the contract requires."""
     name = item["work_id"]
     made = {
         "selfplay": ({}, [{"name": f"{part}.db", "sha256": content(name, part)} for part in range(10)]),
@@ -196,7 +196,7 @@ def test_a_training_that_returns_only_its_model_is_enough():
     assert queue.items["loop-1.rate.0"]["config"]["opponent"] == "greedy"
 
 
-def test_a_loop_of_a_registered_game_goes_on_from_its_best_model():
+def test_loop_of_a_registered_game_continues_from_its_best_model():
     queue, report = run_own(plain_programs, best="ee" * 32, generations=1)
     assert queue.items["loop-1.g0.play.0"]["config"]["model"] == report["final"]["against"] == "ee" * 32
     assert queue.best == report["best"] != "ee" * 32
@@ -224,7 +224,7 @@ def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
         ("evaluation", FinishedItem("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
     ],
 )
-def test_a_loop_that_cannot_go_on_fails_and_says_why(work_type, ending, why):
+def test_loop_that_cannot_continue_fails_with_the_reason(work_type, ending, why):
     _, report = run_own(lambda item: ending if item["work_type"] == work_type else plain_programs(item))
     assert report["state"] == "failed" and why in report["why"]
 
@@ -236,7 +236,7 @@ def test_a_loop_whose_first_model_is_never_beaten_promotes_it():
     assert queue.best == report["best"] == start
 
 
-def test_a_loop_that_was_under_way_before_loops_promoted_promotes_its_best():
+def test_loop_started_by_an_earlier_release_promotes_its_best_model():
     best = "ee" * 32
     config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
     done = {"l.final.0": FinishedItem("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}

@@ -1,4 +1,4 @@
-"""OpenSpiel's games by their own names."""
+"""OpenSpiel's games as built-in games, selected by their OpenSpiel names."""
 
 import numpy as np
 import pytest
@@ -9,7 +9,7 @@ from ringraft.training.boards import BOARDS, board, class_key
 from ringraft.worker.task import ArgumentError, Task
 
 
-def test_the_catalog_is_what_the_installed_openspiel_says():
+def test_catalog_matches_the_installed_openspiel():
     found = openspiel.build_catalog()
     for name in found.keys() & openspiel.catalog().keys():
         known = openspiel.catalog()[name]
@@ -30,13 +30,13 @@ def test_the_catalog_is_what_the_installed_openspiel_says():
         ({"board_type": "nim", "params": {"pile_sizes": "1;2"}}, None, "nim(pile_sizes=1;2)"),
     ],
 )
-def test_parameters_make_a_config_of_their_own(config, key, game):
+def test_parameters_are_part_of_the_config_key(config, key, game):
     found = board(config["board_type"], config.get("num_players"), config.get("params"))
     assert class_key(config) == found.config == (key or found.config) and found.game == (game or found.game)
     assert load_game(found).num_players() == found.players
 
 
-def test_the_parameters_of_a_registered_game_are_no_part_of_its_config():
+def test_parameters_of_a_registered_game_are_not_part_of_its_config_key():
     assert class_key({"board_type": "go", "params": {"board_size": 9}}, is_registered=True) == "go_2p"
 
 
@@ -55,7 +55,7 @@ def test_the_parameters_of_a_registered_game_are_no_part_of_its_config():
         ("hex8", None, {"board_size": 9}, "use board_type hex"),
     ],
 )
-def test_what_cannot_be_played_is_refused_with_the_reason(name, players, params, why):
+def test_unplayable_game_is_refused_with_the_reason(name, players, params, why):
     assert why in board(name, players, params)
 
 
@@ -65,7 +65,7 @@ def test_a_value_that_openspiel_refuses_is_a_bad_argument():
 
 
 def learn(tmp_path, **game):
-    """One game, a training on it and a game of the model; the arrays of the first."""
+    """Play one self-play game, train on it, and evaluate the model. Return the self-play arrays."""
 
     def task(name, **config):
         return Task(name, name, 1, game | config, tmp_path, tmp_path, tmp_path / "files")
@@ -87,7 +87,7 @@ QUICK = {"othello": {}, "go": {"board_size": 5}, "oware": {}, "pig": {"winscore"
 @pytest.mark.parametrize(
     "name", [name if name in QUICK else pytest.param(name, marks=pytest.mark.long) for name in openspiel.playable()]
 )
-def test_every_playable_game_is_played_learned_and_judged(name, tmp_path):
+def test_every_playable_game_runs_selfplay_training_and_evaluation(name, tmp_path):
     small = QUICK.get(name) or ({"board_size": 5} if name == "cursor_go" else {})
     arrays = learn(tmp_path, board_type=name, params=small)
     assert np.abs(arrays["outcome"]).max() <= 1

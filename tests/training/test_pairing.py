@@ -1,4 +1,4 @@
-"""Tournaments: everybody meets everybody, seats are fair, nobody meets twice while others wait."""
+"""Tournament pairings: complete round robins, fair seats, and Swiss rounds that avoid rematches."""
 
 from collections import Counter
 from itertools import combinations
@@ -35,7 +35,7 @@ def test_in_a_round_of_two_players_nobody_plays_twice(count: int) -> None:
 
 
 @given(st.integers(2, 20), st.integers(2, 4), st.data())
-def test_swiss(count: int, players: int, data: st.DataObject) -> None:
+def test_swiss_rounds_are_deterministic_and_spread_byes_evenly(count: int, players: int, data: st.DataObject) -> None:
     if count < players:
         return
     played: list[Played] = []
@@ -59,7 +59,7 @@ def test_swiss(count: int, players: int, data: st.DataObject) -> None:
     assert max(sat_out) - min(sat_out) <= 1
 
 
-def test_of_three_players_strangers_meet_in_new_seats() -> None:
+def test_three_player_swiss_avoids_rematches_and_rotates_seats() -> None:
     first = swiss_round(agents(9), [], 0, 0, 3)
     played = [Played(match, (1.0, 0.0, 0.0)) for match in first]
     second = swiss_round(agents(9), played, 1, 3, 3)
@@ -68,7 +68,7 @@ def test_of_three_players_strangers_meet_in_new_seats() -> None:
     pairs = [frozenset(pair) for match in (*first, *second) for pair in combinations(match.seats, 2)]
     assert len(set(pairs)) == len(pairs)
     places = Counter((agent, seat) for match in (*first, *second) for seat, agent in enumerate(match.seats))
-    assert sum(count - 1 for count in places.values()) == 3, "of three who had one seat one keeps it"
+    assert sum(count - 1 for count in places.values()) == 3, "in each match, one agent must repeat its seat"
 
 
 def test_neighbours_meet_and_seats_alternate() -> None:
@@ -87,12 +87,12 @@ def test_points_are_shared_by_the_best() -> None:
     assert points_of([3, 3, 1]) == (0.5, 0.5, 0.0)
 
 
-def test_equals_share_a_rank() -> None:
+def test_tied_agents_share_a_rank() -> None:
     played = [Played(Match(0, 0, ("a", "b")), (0.5, 0.5))]
     assert [each.rank for each in standings(["a", "b", "c"], played)] == [1, 1, 3]
 
 
-def test_all_faults_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     with pytest.raises(ValueError, match=r"players is 9, but must be from 2 to 8; 65 agents .* named twice: a00"):
         round_robin([*agents(64), "a00"], 9)
     with pytest.raises(ValueError, match="2 agents are too few for 3 players"):

@@ -1,4 +1,4 @@
-"""Gauntlets and tournaments as plans: from the first item to the verdict, whatever fails on the way."""
+"""The gauntlet and tournament planners, with simulated games and injected failures."""
 
 from __future__ import annotations
 
@@ -22,14 +22,17 @@ from tests.training.queue_model import PlanQueue
 MODEL = "ab" * 32
 
 
-def evaluator(score: Mapping[str, float], chance: random.Random, errors: float = 0.0) -> Any:
-    """Plays evaluation items: the candidate wins with the opponent's ``score``; some games break."""
+def evaluator(score: Mapping[str, float], rng: random.Random, errors: float = 0.0) -> Any:
+    """Simulate evaluations.
+
+    ``score`` is the candidate's chance to beat each opponent, and ``errors`` the error rate.
+    """
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
         config = item["config"]
         assert item["work_type"] == "evaluation" and Checker(EVALUATION).faults(config) == []
-        broken = sum(chance.random() < errors for _ in range(config["num_games"]))
-        wins = sum(chance.random() < score[config["opponent"]] for _ in range(config["num_games"] - broken))
+        broken = sum(rng.random() < errors for _ in range(config["num_games"]))
+        wins = sum(rng.random() < score[config["opponent"]] for _ in range(config["num_games"] - broken))
         losses = config["num_games"] - broken - wins
         counts = {"wins": wins, "draws": 0, "losses": losses, "errors": broken}
         return FinishedItem("COMPLETED", {"opponent": config["opponent"], "games": wins + losses, **counts})
@@ -53,11 +56,11 @@ def test_a_strong_candidate_passes_and_a_weak_one_does_not() -> None:
     queue, verdict = run_gauntlet(evaluator({"random": 0.95, "mcts-16": 0.3}, random.Random(1)), **body)
     assert (verdict["passed"], verdict["decision"]) == (False, "not_better")
     against_random = [each for each in verdict["opponents"] if each["opponent"] == "random"]
-    assert against_random[0]["games"] < 400, "a decided opponent goes on playing"
+    assert against_random[0]["games"] < 400, "a decided opponent is not played again"
     assert len(queue.items) < 20
 
 
-def test_who_beats_the_best_model_is_promoted_and_nobody_else() -> None:
+def test_candidate_is_promoted_only_if_it_beats_the_best_model() -> None:
     best, body = "cd" * 32, {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": ["random"]}
     for odds, after in ((0.7, MODEL), (0.4, best)):
         queue = PlanQueue(evaluator({"random": 1.0, best: odds}, random.Random(1)), best=best)
@@ -69,7 +72,7 @@ def test_who_beats_the_best_model_is_promoted_and_nobody_else() -> None:
     queue.add(plan_item("g", "g", {"board_type": "hex5", "candidate": MODEL, "planner": "gauntlet"}))
     queue.run()
     assert [each["opponent"] for each in queue.last()["opponents"]] == [*BASELINES, best]
-    assert queue.best == best, "a gauntlet that does not say so promotes nobody"
+    assert queue.best == best, "a gauntlet without promote=true promotes no model"
 
 
 def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
@@ -82,14 +85,14 @@ def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
         return good(item)
 
     queue = PlanQueue(play, best=first)
-    told = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
-    queue.add(plan_item("g", "g", told))
+    config = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
+    queue.add(plan_item("g", "g", config))
     queue.run(repeats=True)
     played = [item["config"]["opponent"] for item in queue.items.values() if item["work_type"] == "evaluation"]
     assert set(played) == {first, second} and queue.best == MODEL
 
 
-def test_no_games_are_spent_on_a_model_that_is_the_best_no_more() -> None:
+def test_gauntlet_stops_playing_a_replaced_best_model() -> None:
     models = [f"{number:064x}" for number in range(30)]
     equal = evaluator(dict.fromkeys(models, 0.5), random.Random(2))
     met: list[str] = []
@@ -101,9 +104,9 @@ def test_no_games_are_spent_on_a_model_that_is_the_best_no_more() -> None:
         return equal(item)
 
     queue = PlanQueue(play, best=models[0])
-    told = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
+    config = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
     long = "c" * 32
-    queue.add(plan_item(long, long, told | {"elo1": 10}))
+    queue.add(plan_item(long, long, config | {"elo1": 10}))
     queue.run(repeats=True)
     assert met == models and queue.best == models[29]
     games = Counter(item["config"]["opponent"] for item in queue.items.values() if item["work_type"] == "evaluation")
@@ -116,7 +119,7 @@ def test_equal_strength_ends_at_the_limit_or_fails() -> None:
     assert (verdict["state"], verdict["passed"], verdict["games"]) == ("done", False, 90)
 
 
-def test_who_wins_every_third_game_of_four_is_better_than_the_three_others() -> None:
+def test_winning_a_third_of_four_player_games_passes() -> None:
     body: dict[str, Any] = {"board_type": "maedn4", "candidate": MODEL, "opponents": ["random"]}
     _, verdict = run_gauntlet(evaluator({"random": 0.36}, random.Random(1)), **body)
     assert verdict["passed"] and verdict["opponents"][0]["elo"]["low"] > 0
@@ -124,7 +127,7 @@ def test_who_wins_every_third_game_of_four_is_better_than_the_three_others() -> 
     assert verdict["decision"] == "not_better"
 
 
-def test_errors_are_errors_and_never_draws() -> None:
+def test_game_errors_never_count_as_draws() -> None:
     body: dict[str, Any] = {"board_type": "hex5", "candidate": MODEL, "opponents": ["random"]}
     _, verdict = run_gauntlet(evaluator({"random": 0.9}, random.Random(2), errors=0.3), **body)
     assert verdict["errors"] > 0 and verdict["draws"] == 0
@@ -132,11 +135,11 @@ def test_errors_are_errors_and_never_draws() -> None:
 
 
 def test_games_of_items_that_failed_are_errors() -> None:
-    chance = random.Random(3)
-    good = evaluator({"random": 0.9}, chance)
+    rng = random.Random(3)
+    good = evaluator({"random": 0.9}, rng)
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
-        return FinishedItem("FAILED", None, "no GPU") if chance.random() < 0.4 else good(item)
+        return FinishedItem("FAILED", None, "no GPU") if rng.random() < 0.4 else good(item)
 
     _, verdict = run_gauntlet(play, board_type="hex5", candidate=MODEL, opponents=["random"])
     assert verdict["state"] == "done" and verdict["passed"]
@@ -145,8 +148,8 @@ def test_games_of_items_that_failed_are_errors() -> None:
 
 
 @pytest.mark.parametrize(("games", "items"), [(400, 3 * 3 * 2), (30, 3 * 2)])
-def test_a_gauntlet_without_a_game_ends_and_says_why(games: int, items: int) -> None:
-    broken = lambda item: FinishedItem("FAILED", None, "no such file")  # noqa: E731 - a table of one line
+def test_gauntlet_without_a_finished_game_fails_with_the_reason(games: int, items: int) -> None:
+    broken = lambda item: FinishedItem("FAILED", None, "no such file")  # noqa: E731  # a one-line stub
     queue, verdict = run_gauntlet(broken, board_type="hex5", candidate=MODEL, num_games=games)
     assert (verdict["state"], verdict["passed"], verdict["games"]) == ("failed", False, 0)
     assert verdict["why"] == "no game finished: no such file"
@@ -168,7 +171,7 @@ def test_no_game_is_played_twice() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "told"),
+    ("body", "message"),
     [
         ({"opponents": [MODEL]}, "against itself"),
         ({"elo0": 5, "elo1": 1}, "must be below"),
@@ -177,18 +180,18 @@ def test_no_game_is_played_twice() -> None:
         ({"num_games": 700, "games_per_round": 700, "games_per_item": 2}, "makes 1050 items at once"),
     ],
 )
-def test_what_only_the_fields_together_show_is_said(body: dict[str, Any], told: str) -> None:
-    with pytest.raises(ArgumentError, match=told):
+def test_contradictory_gauntlet_fields_are_explained(body: dict[str, Any], message: str) -> None:
+    with pytest.raises(ArgumentError, match=message):
         gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body})
 
 
-def player(chance: random.Random, fails: float = 0.0) -> Any:
+def player(rng: random.Random, fails: float = 0.0) -> Any:
     """Plays matches: the agent with the higher number wins, and some matches fail."""
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
         config = item["config"]
         assert item["work_type"] == "tournament" and Checker(MATCH).faults(config) == []
-        if chance.random() < fails:
+        if rng.random() < fails:
             return FinishedItem("FAILED", None, "out of memory")
         strengths = [int(agent.removeprefix("mcts-")) for agent in config["seats"]]
         return FinishedItem("COMPLETED", {"points": [float(each == max(strengths)) for each in strengths]})
@@ -205,7 +208,7 @@ def run_tournament(play: Any, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
 
 
 @given(st.integers(2, 9), st.booleans(), st.sampled_from([0.0, 0.3]), st.integers(0, 99))
-def test_every_match_of_two_is_played_once(count: int, is_swiss: bool, fails: float, seed: int) -> None:
+def test_every_two_player_match_is_played_once(count: int, is_swiss: bool, fails: float, seed: int) -> None:
     agents = [f"mcts-{number + 1}" for number in range(count)]
     kind = "swiss" if is_swiss else "round_robin"
     body: dict[str, Any] = {"board_type": "hex5", "agents": agents, "format": kind}
@@ -214,7 +217,7 @@ def test_every_match_of_two_is_played_once(count: int, is_swiss: bool, fails: fl
     assert table["played"] + len(table["given_up"]) == table["matches"]
     assert sum(each["points"] for each in table["standings"]) == pytest.approx(table["played"])
     if not table["given_up"] and not (is_swiss and count % 2):
-        # Where one sits out in every round the strongest may have played less than the next.
+        # With a bye in every round, the strongest agent may have played fewer games than the second.
         assert table["standings"][0]["agent"] == agents[-1]
     completed = Counter(
         name.rsplit(".", 1)[0] for name, ended in queue.ended.items() if ".m" in name and ended.state == "COMPLETED"
@@ -238,7 +241,7 @@ def test_swiss_rounds_find_the_best_of_many(board: str, players: int) -> None:
     assert (table["standings"][0]["agent"], table["standings"][0]["points"]) == (agents[-1], 2)
 
 
-def test_what_fails_for_ever_is_said_and_ends() -> None:
+def test_tournament_fails_if_every_match_keeps_failing() -> None:
     queue, table = run_tournament(
         lambda item: FinishedItem("FAILED"), board_type="hex5", agents=["mcts-1", "mcts-2", "mcts-3"]
     )
@@ -249,12 +252,12 @@ def test_what_fails_for_ever_is_said_and_ends() -> None:
 def test_the_largest_tournament_fits_into_its_items() -> None:
     agents = [f"{number:064x}@64" for number in range(1, 65)]
     body: dict[str, Any] = {"board_type": "hex5", "agents": agents}
-    play = lambda item: FinishedItem("COMPLETED", {"points": [0.5, 0.5]})  # noqa: E731 - a table of one line
+    play = lambda item: FinishedItem("COMPLETED", {"points": [0.5, 0.5]})  # noqa: E731  # a one-line stub
     _, table = run_tournament(play, **body)
     assert table["played"] == table["matches"] == 64 * 63
 
 
-def test_nobody_is_named_twice() -> None:
+def test_duplicate_agents_are_refused() -> None:
     (fault,) = Checker(tournament.BODY).faults({"agents": ["random", "mcts-4", "random"]})
     assert fault[:2] == ("/agents/2", "'random' is a duplicate")
     (fault,) = Checker(gauntlet.BODY).faults({"board_type": "hex5", "candidate": MODEL, "opponents": [MODEL, MODEL]})
@@ -262,15 +265,15 @@ def test_nobody_is_named_twice() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "told"),
+    ("body", "message"),
     [
         ({"board_type": "maedn4", "format": "swiss"}, "3 agents are too few for 4 players"),
         ({"board_type": "maedn4"}, "3 agents are too few for 4 players"),
         ({"board_type": "hex5", "cycles": 100, "agents": [f"mcts-{n}" for n in range(1, 20)]}, "use fewer cycles"),
     ],
 )
-def test_an_impossible_tournament_is_explained(body: dict[str, Any], told: str) -> None:
-    with pytest.raises(ArgumentError, match=told):
+def test_an_impossible_tournament_is_explained(body: dict[str, Any], message: str) -> None:
+    with pytest.raises(ArgumentError, match=message):
         tournament.Tournament.of({"agents": ["mcts-1", "mcts-2", "mcts-3"], **body})
 
 

@@ -1,4 +1,4 @@
-"""Ratings: in any order the same, the order of strengths found again, configurations apart."""
+"""Two-player ratings: independence of result order, recovery of known strengths, and separate games."""
 
 import random
 
@@ -21,14 +21,14 @@ def results(draw: st.DrawFn) -> Result:
 
 
 @given(st.lists(results(), max_size=15), st.randoms())
-def test_neither_order_nor_repetition_matters(known: list[Result], chance: random.Random) -> None:
+def test_neither_order_nor_repetition_matters(known: list[Result], rng: random.Random) -> None:
     shuffled = [*known, *known]
-    chance.shuffle(shuffled)
+    rng.shuffle(shuffled)
     assert ratings(known) == ratings(shuffled)
 
 
 @given(st.lists(results(), max_size=15))
-def test_configurations_do_not_mix_and_anchors_stay(known: list[Result]) -> None:
+def test_games_are_rated_separately_and_anchors_stay_fixed(known: list[Result]) -> None:
     apart = [each for each in known if each.config == "hex8_2p"]
     found = ratings(known)
     assert [each for each in found if each.config == "hex8_2p"] == ratings(apart)
@@ -39,15 +39,15 @@ def test_configurations_do_not_mix_and_anchors_stay(known: list[Result]) -> None
 
 
 @given(st.lists(results(), min_size=1, max_size=15))
-def test_expected_points_are_the_points(known: list[Result]) -> None:
-    """The naive model of the maximum: at it each free model expects just what it got."""
+def test_expected_points_equal_actual_points(known: list[Result]) -> None:
+    """At the maximum likelihood, each unpinned model's expected points equal its actual points."""
     found = {each.model: each for each in ratings([each for each in known if each.config == "hex8_2p"])}
     played = {each.key: each for each in sorted(known, key=lambda r: (r.key,)) if each.config == "hex8_2p"}
     if len({each.key for each in known}) < len(known):
-        return  # Which of two results of one name counts is tested above.
+        return  # Conflicting results with one key are tested above.
     for model, rating in found.items():
         if rating.is_pinned or abs(rating.elo - 1500) > 1000:
-            continue  # Rounding to a hundredth of a point shows where hardly a game is lost.
+            continue  # For extreme ratings, rounding to 0.01 Elo exceeds the tolerance.
         expected, got = expected_score(rating.elo - 1500), 0.5
         for each in played.values():
             if model not in (each.first, each.second):
@@ -59,7 +59,7 @@ def test_expected_points_are_the_points(known: list[Result]) -> None:
         assert expected == pytest.approx(got, abs=0.02)
 
 
-def test_known_strengths_are_found_again() -> None:
+def test_known_strengths_are_recovered() -> None:
     truth = {"a": 1300.0, "b": 1500.0, "c": 1650.0, "random": 400.0}
     draws, known = random.Random(3), []
     for first in truth:
@@ -73,21 +73,21 @@ def test_known_strengths_are_found_again() -> None:
     assert [each.model for each in ratings(known)] == ["c", "b", "a", "random"]
 
 
-def test_the_unbeaten_stay_finite_and_are_uncertain() -> None:
+def test_unbeaten_model_has_a_finite_rating_with_a_large_error() -> None:
     (best, _) = ratings([Result("m", "hex8_2p", "a", "b", 10, 0, 0)])
     assert best.model == "a" and 1500 < best.elo < 2500
     assert best.error > 100
 
 
-def test_a_result_is_checked() -> None:
+def test_invalid_result_is_refused() -> None:
     with pytest.raises(ValueError, match="against itself"):
         Result("m", "hex8_2p", "a", "a", 1, 0, 0)
     with pytest.raises(ValueError, match="at least one game"):
         Result("m", "hex8_2p", "a", "b", 0, 0, 0)
 
 
-def test_a_long_chain_is_at_its_maximum() -> None:
-    """Each generation plays its predecessor only: far ends influence each other through all between."""
+def test_long_chain_of_generations_reaches_the_maximum_likelihood() -> None:
+    """Each generation plays only its predecessor, so the ends of the chain affect each other only indirectly."""
     games, won = 2000, 1160
     chain = [Result("m0", "hex8_2p", "g000", "random", 1900, 0, 100)]
     chain += [
@@ -96,14 +96,14 @@ def test_a_long_chain_is_at_its_maximum() -> None:
     ]
     elos = {rating.model: rating.elo for rating in ratings(chain)}
     free = elos.keys() - {"random"}
-    # At the maximum each model expects what it got. Added up over all of them, what they played among themselves
-    # cancels out and with it what rounding does to it: left are the anchor's games and each model's imagined draw.
+    # At the maximum, each model's expected points equal its actual points. In the sum over all models, their games
+    # against each other cancel out, with their rounding errors. Only the anchor's games and the prior draws remain.
     beyond = 1900 - 2000 * expected_score(elos["g000"] - elos["random"])
     beyond += sum(0.5 - expected_score(elos[model] - 1500) for model in free)
     assert beyond == pytest.approx(0, abs=0.01)
 
 
-def test_extreme_results_settle() -> None:
+def test_extreme_results_converge() -> None:
     found = ratings([
         Result("a", "hex8_2p", "a", "random", 10**9, 0, 0),
         Result("b", "hex8_2p", "b", "random", 0, 0, 10**9),

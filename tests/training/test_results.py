@@ -1,4 +1,4 @@
-"""Results of items and the ratings of a voter's log: in any order, with repeats, over restarts, the same."""
+"""Game results and a voter's ratings, which must not depend on order, duplicates or restarts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ agents = st.sampled_from(["random", "mcts-8", f"{MODEL}@32", "x", "y"])
 
 @st.composite
 def items(draw: st.DrawFn) -> dict[str, Any]:
-    """A final item: mostly one that tells a result, at times one that tells none."""
+    """Generate a finished item. Most have a game result, and some have none."""
     second, work_id = draw(st.integers(0, 9)), draw(st.sampled_from([f"i{n}" for n in range(9)]))
     kind = draw(st.sampled_from(["evaluation", "tournament", "elo_result", "selfplay"]))
     players = draw(st.sampled_from([2, 3]))
@@ -49,14 +49,14 @@ def items(draw: st.DrawFn) -> dict[str, Any]:
         return item | {"config": {"board_type": board, "seats": seats}, "result": {"points": points}}
     if kind == "elo_result":
         where = f"{board}_{players}p"
-        told = {"points": points} if players == 3 else {"counts": list(counts)}
-        return item | {"config": {"config": where, "agents": seats, **told}}
+        outcome = {"points": points} if players == 3 else {"counts": list(counts)}
+        return item | {"config": {"config": where, "agents": seats, **outcome}}
     config = {"board_type": board, "candidate": seats[0], "opponent": seats[1]}
     return item | {"config": config, "result": dict(zip(("wins", "draws", "losses"), counts, strict=True))}
 
 
-async def told(path: Path, batches: list[list[ArchiveRow]]) -> tuple[str, list[GameResult], dict[str, Any]]:
-    """What a log says after these batches, with a restart before each, and asked for ratings in between."""
+async def store_and_read(path: Path, batches: list[list[ArchiveRow]]) -> tuple[str, list[GameResult], dict[str, Any]]:
+    """Store the batches with a restart before each. Return the archive's digest, results and leaderboards."""
     archive, results = None, None
     for batch in [*batches, []]:
         archive = Archive(path, render_body=json.loads, derived=(ResultTable(json.loads),))
@@ -72,17 +72,17 @@ async def told(path: Path, batches: list[list[ArchiveRow]]) -> tuple[str, list[G
 
 
 @settings(max_examples=examples(25), deadline=None)
-@given(known=st.lists(items(), max_size=12), chance=st.randoms(use_true_random=False))
+@given(known=st.lists(items(), max_size=12), rng=st.randoms(use_true_random=False))
 def test_neither_order_nor_repeats_nor_restarts_matter(
-    known: list[dict[str, Any]], chance: random.Random, tmp_path_factory: pytest.TempPathFactory
+    known: list[dict[str, Any]], rng: random.Random, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     rows = [sealed(item) for item in known]
     shuffled = [*rows, *rows]
-    chance.shuffle(shuffled)
+    rng.shuffle(shuffled)
     half = len(shuffled) // 2
     folder = tmp_path_factory.mktemp("logs")
-    at_once = asyncio.run(told(folder / "a.db", [rows]))
-    in_parts = asyncio.run(told(folder / "b.db", [shuffled[:half], shuffled[half:]]))
+    at_once = asyncio.run(store_and_read(folder / "a.db", [rows]))
+    in_parts = asyncio.run(store_and_read(folder / "b.db", [shuffled[:half], shuffled[half:]]))
     assert at_once == in_parts
     expected: dict[str, GameResult] = {}
     for item, row in zip(known, rows, strict=True):
@@ -93,7 +93,7 @@ def test_neither_order_nor_repeats_nor_restarts_matter(
     assert {one.key: one for one in at_once[1]} == expected
 
 
-async def test_a_log_is_made_anew_from_the_archive(tmp_path: Path) -> None:
+async def test_result_table_is_rebuilt_from_the_archive(tmp_path: Path) -> None:
     item = {
         "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [{"node_id": "w1"}],
         "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 3, "draws": 0, "losses": 1},
@@ -127,26 +127,26 @@ FIELDS = ("board_type", "num_players", "candidate", "opponent", "seats", "points
     config=st.dictionaries(st.sampled_from(FIELDS), json_values | st.sampled_from(["hex5", "hex5_2p", 2]), max_size=6),
     result=json_values | st.dictionaries(st.sampled_from(FIELDS), json_values, max_size=4),
 )
-def test_whatever_an_item_says_is_a_result_or_none(work_type: str, config: Any, result: Any) -> None:
+def test_any_item_yields_a_valid_result_or_none(work_type: str, config: Any, result: Any) -> None:
     item = {"work_id": "a", "work_type": work_type, "state": "COMPLETED", "config": config, "result": result}
     found = result_of(item, 1)
     assert found is None or GameResult.of_body(found.body()) == found
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"{}", b"\xff", b'{"key": 1}', b"[" * 100_000])
-def test_what_another_node_sends_is_checked(body: bytes) -> None:
+def test_malformed_result_from_a_peer_is_rejected(body: bytes) -> None:
     assert GameResult.of_body(body) is None
 
 
 @pytest.mark.parametrize("config", [{"board_type": "maedn", "num_players": 4}, {"board_type": "maedn4"}])
-def test_ratings_go_by_the_name_of_the_class_of_work(config: dict[str, Any]) -> None:
+def test_ratings_use_the_scheduling_class_key(config: dict[str, Any]) -> None:
     item = {"work_id": "m", "work_type": "tournament", "state": "COMPLETED", "config": {**config, "seats": ["x"] * 4}}
     found = result_of({**item, "result": {"points": [3, 2, 1, 0]}}, 0)
     assert found is not None and found.config == class_key(config) == "maedn4_4p"
     assert class_key({"board_type": "go9"}) == "go9_2p" and class_key({}) == class_key({"board_type": 5}) == ""
 
 
-def test_an_agent_is_its_model_with_its_search() -> None:
+def test_agent_identity_is_the_model_and_its_simulations() -> None:
     assert identity(MODEL, 32) == identity(f"{MODEL}@32", 64) == identity(MODEL.upper(), 32) == f"{MODEL}@32"
     assert identity(f"{MODEL}@16", 32) != identity(MODEL, 32)
     assert (identity("random", 32), identity("mcts-64", 32)) == ("random", "mcts-64")
@@ -154,13 +154,13 @@ def test_an_agent_is_its_model_with_its_search() -> None:
     assert model_of("mcts-64") == (None, None)
 
 
-def test_a_ladder_finds_the_order_and_about_the_distances() -> None:
-    """Games of three drawn from Plackett-Luce with known strengths; anchors stay where they are."""
+def test_ladder_recovers_the_order_and_approximate_strengths() -> None:
+    """Draw three-player games from a Plackett-Luce model with known strengths. The anchor's rating stays fixed."""
     strengths = {"random": 400.0, "a": 600.0, "b": 800.0, "c": 1000.0}
     draws, matches = random.Random(7), []
     for number in range(3000):
         seats = draws.sample(sorted(strengths), 3)
-        # Gumbel's distribution makes the order of places one of Plackett and Luce.
+        # Ranking by strength plus Gumbel noise samples the Plackett-Luce distribution.
         scores = [strengths[s] / 400 * math.log(10) - math.log(-math.log(draws.random())) for s in seats]
         matches.append(
             GameResult(f"m{number}", "maedn3_3p", "m", "elo_result", number, tuple(seats), None, tuple(scores))

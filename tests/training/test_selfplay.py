@@ -1,4 +1,4 @@
-"""Self-play gives the same real games for the same seed, and data that can be trusted."""
+"""Self-play: reproducible games for a seed, and training data that matches the games."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ringraft.training import selfplay  # noqa: E402 - needs the extra
 
 
 def play(directory: Path, work_id: str = "sp-1", **config: Any) -> tuple[Outcome, dict[str, Any]]:
-    """Run an item; its outcome and the arrays of its file."""
+    """Run a self-play item. Return its outcome and the arrays of its file."""
     directory.mkdir(exist_ok=True)
     assert Checker(ARGUMENTS).faults(config) == []
     outcome = selfplay.run(Task(work_id, "selfplay", 1, config, directory, directory / "out"))
@@ -39,14 +39,14 @@ def test_every_board_plays_whole_games(name: str, tmp_path: Path) -> None:
     for moves, winner, returns in zip(result["moves"], result["winners"], arrays["returns"], strict=True):
         state = game.new_initial_state()
         for action in moves:
-            state.apply_action(action)  # an illegal one ends the process
+            state.apply_action(action)  # An illegal action aborts the process.
         assert state.is_terminal()
         assert state.returns() == pytest.approx((returns * arrays.get("return_scale", 1)).tolist())
         assert winner == -1 or state.returns()[winner] == max(state.returns())
 
 
 @pytest.mark.parametrize("name", ["hex8", "maedn3"])
-def test_positions_are_what_the_game_shows(name: str, tmp_path: Path) -> None:
+def test_recorded_positions_match_a_replay(name: str, tmp_path: Path) -> None:
     outcome, arrays = play(tmp_path, board_type=name, num_games=1, simulations=3)
     state = pyspiel.load_game(BOARDS[name].game).new_initial_state()
     row = 0
@@ -96,7 +96,7 @@ def test_a_longer_item_begins_with_the_games_of_a_shorter_one(tmp_path: Path) ->
     assert long.result["moves"][0] == short.result["moves"][0]
 
 
-def test_without_a_seed_it_follows_from_the_work_id(tmp_path: Path) -> None:
+def test_default_seed_is_derived_from_the_work_id(tmp_path: Path) -> None:
     config: dict[str, Any] = {"board_type": "connect_four", "num_games": 2, "simulations": 4}
     first, _ = play(tmp_path / "a", "sp-1", **config)
     again, _ = play(tmp_path / "b", "sp-1", **config)

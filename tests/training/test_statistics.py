@@ -1,4 +1,4 @@
-"""Intervals, Elo differences and sequential tests, against known values and against drawn games."""
+"""Intervals, Elo differences and sequential tests, checked against known values and simulated games."""
 
 import math
 import random
@@ -19,7 +19,7 @@ def test_wilson_of_textbook_values() -> None:
 
 
 @given(tallies)
-def test_an_interval_holds_its_value_and_mirrors(tally: Tally) -> None:
+def test_interval_contains_its_value_and_is_symmetric_between_sides(tally: Tally) -> None:
     found, mirrored = wilson(tally), wilson(tally.reversed())
     assert 0 <= found.low <= found.value <= found.high <= 1
     assert math.isclose(found.low, 1 - mirrored.high, abs_tol=1e-9)
@@ -39,24 +39,24 @@ def test_a_tally_counts_games() -> None:
 
 
 @pytest.mark.parametrize(("truth", "wrong"), [(0.0, Decision.BETTER), (50.0, Decision.NOT_BETTER)])
-def test_the_sequential_test_errs_as_seldom_as_it_says(truth: float, wrong: Decision) -> None:
+def test_sprt_error_rate_is_within_alpha_and_beta(truth: float, wrong: Decision) -> None:
     test, draws = Sprt(0, 50, 0.05, 0.05), random.Random(5)
     runs, errors, games = 400, 0, 0
     for _ in range(runs):
         tally, decision = Tally(), Decision.UNDECIDED
         while decision is Decision.UNDECIDED:
-            # A fifth of the games is drawn; the rest so that the expected score is that of the difference.
+            # A fifth of the games are draws. The win rate is set so that the expected score matches ``truth``.
             at, win = draws.random(), expected_score(truth) - 0.1
             tally += Tally(at < win, win <= at < win + 0.2, at >= win + 0.2)
             decision = test.decide(tally)
         errors += decision is wrong
         games += tally.games
-    # 5 % are promised; 400 runs of that show up to 33 in 999 of 1000 cases.
+    # At an error rate of 5 %, 400 runs have at most 33 errors with probability 99.9 %.
     assert errors <= 33
     assert games / runs < 400
 
 
-def test_wrong_bounds_are_named() -> None:
+def test_invalid_sprt_parameters_are_named() -> None:
     with pytest.raises(ValueError, match="elo0 10 must be below elo1 5"):
         Sprt(10, 5)
     with pytest.raises(ValueError, match=r"alpha 0\.7"):
@@ -64,13 +64,13 @@ def test_wrong_bounds_are_named() -> None:
 
 
 @given(st.floats(-800, 800), st.integers(2, 4))
-def test_of_more_players_equals_win_one_game_in_so_many(difference: float, players: int) -> None:
+def test_equal_player_wins_one_game_in_num_players(difference: float, players: int) -> None:
     assert math.isclose(expected_score(0, players), 1 / players)
     assert math.isclose(elo_of(expected_score(difference, players), players), difference, abs_tol=1e-6)
 
 
 @pytest.mark.parametrize(("truth", "wrong"), [(0.0, Decision.BETTER), (50.0, Decision.NOT_BETTER)])
-def test_the_sequential_test_knows_how_many_play(truth: float, wrong: Decision) -> None:
+def test_sprt_error_rate_holds_for_four_players(truth: float, wrong: Decision) -> None:
     test, draws, errors = Sprt(players=4), random.Random(6), 0
     for _ in range(400):
         tally, decision = Tally(), Decision.UNDECIDED
