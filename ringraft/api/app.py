@@ -162,7 +162,10 @@ def begin_loops(app: web.Application, loops: Loops) -> None:
 
 
 class _LimitsWatcher:
-    """Rebuilds the request schemas when the limits in the log change. The node's settings apply until then."""
+    """Rebuilds the request schemas when the cluster-wide limits in the Raft log change.
+
+    The node's own settings apply until the log has limits.
+    """
 
     def __init__(self, service: Service, pipeline: Middleware, replica: Replica) -> None:
         self._service = service

@@ -1,9 +1,9 @@
 """The signed header with which a node forwards a request to another node.
 
 The header names the principal, the target node and the body's hash. One MAC covers these and the request line. A second
-MAC is for a target without the cluster secret: a worker that has only a token receives a key when it registers, derived
-from the secret and its node id. With that key it can verify requests to itself, but no other node accepts what it
-signs. A signed request is never forwarded again.
+MAC is for a target without the cluster secret. Such a target is a worker that has only a token. When it registers, it
+receives a node key that is derived from the secret and its node id. With that key it can verify requests to itself, but
+no other node accepts what it signs. A signed request is never forwarded again.
 
 During a secret rotation there are two secrets. The first one signs, both are accepted, and a target without the secret
 gets a MAC for each.
@@ -32,7 +32,7 @@ NONCE_BYTES = 12
 AGE_S_MAX = 300.0
 """The maximum age of a privileged request, by the wall clocks of the two nodes."""
 NONCES_MAX = 10_000
-"""The limit on remembered nonces. Beyond it requests are rejected, because replays could not be detected."""
+"""The maximum number of remembered nonces. Further requests are rejected, because replays could not be detected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,9 @@ class ReplayGuard:
         if signature.nonce in self._taken:
             raise Problem("forbidden", f"this request from {signature.sender} is a replay")
         if len(self._taken) >= NONCES_MAX:
-            raise Problem("rate_limited", f"{NONCES_MAX} privileged requests were recently forwarded to this node")
+            raise Problem(
+                "rate_limited", f"{NONCES_MAX} privileged requests were recently forwarded to this node; retry later"
+            )
         self._taken[signature.nonce] = now_s + 2 * AGE_S_MAX
 
 
@@ -97,13 +99,13 @@ class NodeSigner:
 
     @classmethod
     def guest(cls) -> NodeSigner:
-        """A signer for a node without the secret. It accepts nothing until it has learned its key."""
+        """A signer for a node without the cluster secret. It accepts nothing until it has received its node key."""
         made = cls(secrets.token_hex(32))
         made.is_guest, made._has_key = True, False
         return made
 
     def learn(self, key: bytes) -> None:
-        """Set this guest's key, as received from a voter."""
+        """Set the node key that a voter sent to this node, which does not have the cluster secret."""
         assert self.is_guest
         self._keys, self._has_key = [key], True
 
@@ -127,16 +129,16 @@ class NodeSigner:
             "nonce": secrets.token_hex(NONCE_BYTES),
         }
         text = base64.urlsafe_b64encode(json.dumps(reported, separators=(",", ":")).encode()).decode()
-        # A guest's signature is valid only at the guest itself.
+        # The signature of a node without the secret is valid only at that node itself.
         own = self._keys[0]
         keys = (own, own) if self.is_guest else (own, *(_guest_key(key, to) for key in self._keys))
         macs = (_mac(key, text, method, target) for key in keys)
         return f"v2.{text}.{'.'.join(macs)}"
 
     def check(self, value: str, *, to: str, method: str, target: str) -> NodeSignature:
-        """Verify a header value.
+        """Verify a signature header.
 
-        Raises Problem: 403 for an invalid signature, 503 while this guest has no key.
+        Raises Problem: 403 for an invalid signature, 503 while this node has neither the secret nor its node key.
         """
         if not self._has_key:
             raise Problem("starting", f"{to} has not registered yet, so it cannot verify signatures; retry the request")
@@ -148,9 +150,8 @@ class NodeSigner:
         if not good or not any(hmac.compare_digest(mac, one) for mac in shown for one in taken):
             raise Problem(
                 "forbidden",
-                f"the {SIGNATURE_HEADER} header is not signed for this request with a secret that {to} knows; compare "
-                "the "
-                "cluster secrets of both nodes",
+                f"the {SIGNATURE_HEADER} header is not signed for this request with a secret that {to} knows; "
+                "compare the cluster secrets of both nodes",
             )
         try:
             reported = json.loads(base64.urlsafe_b64decode(text))

@@ -52,7 +52,7 @@ class Principal:
 
     @property
     def account(self) -> str:
-        """The fair-share account.
+        """The name under which this principal's work counts in fair-share scheduling.
 
         The cluster secret and unauthenticated access share the account with the empty name.
         """
@@ -81,7 +81,7 @@ class TokenSource(Protocol):
     def token(self, token_id: str) -> TokenRecord | None: ...
 
     def wall_ms(self) -> int:
-        """The later of this node's clock and the log's, so that setting a clock back cannot revive a token."""
+        """The later of this node's time and the Raft log's, so that setting a clock back cannot revive a token."""
         ...
 
 
@@ -143,9 +143,9 @@ class Credentials:
 class HostRule:
     """Protects unauthenticated and admin routes against DNS rebinding and cross-site requests.
 
-    A web page can make a browser send requests to this port under a host name that the page controls, but not under an
-    IP address or one of the cluster's names. It can send simple requests to those too, but the browser then reports
-    their origin.
+    With DNS rebinding, a web page reaches this port under a host name that the page controls. The Host header must
+    therefore be an IP address or one of the cluster's names. A page can also send simple requests to those, but the
+    browser then reports the page's origin.
     """
 
     def __init__(self, names: Iterable[str]) -> None:

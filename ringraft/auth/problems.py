@@ -83,7 +83,7 @@ class Problem(Exception):
         self.members = dict(members or {})
         self.headers = dict(headers or {})
         self.outcome: str | None = None
-        """Overrides the outcome of the code; see ``mark_unknown``."""
+        """Replaces the error code's usual ``outcome`` in the problem document; see ``mark_unknown``."""
         self.closes = closes
         """Close the connection, because part of the request was not read."""
 
@@ -123,7 +123,7 @@ def document(problem: Problem, *, instance: str, where: LeaderHint) -> dict[str,
 
 
 MAY_BE_OWN_EFFECT = frozenset({"already_final", "stale_token", "wrong_state"})
-"""Errors of a retry that its own first attempt may have caused, for verbs without an idempotency key."""
+"""Error codes that a retry can get because its first attempt was applied, if the request has no idempotency key."""
 
 
 def mark_unknown(problem: Problem) -> Problem:
@@ -134,12 +134,12 @@ def mark_unknown(problem: Problem) -> Problem:
 
 
 def with_unknown_outcome(body: Mapping[str, Any]) -> Mapping[str, Any]:
-    """``mark_unknown`` for a problem document from another node."""
+    """Like ``mark_unknown``, for a problem document that another node returned."""
     return {**body, "outcome": "unknown"} if body.get("code") in MAY_BE_OWN_EFFECT else body
 
 
 def of_faults(faults: list[Fault]) -> Problem:
-    """Combine faults into one problem, with the code of the most important fault."""
+    """Combine validation faults into one error response, with the code of the most important fault."""
     for code in ("too_large", "token_required", "invalid_field", "unknown_field"):
         first = next((f for f in faults if f.code == code), None)
         if first is not None:
@@ -151,7 +151,7 @@ def of_faults(faults: list[Fault]) -> Problem:
 
 
 def of_rejected(rejected: Rejected) -> Problem:
-    """Convert a rejection by the state machine."""
+    """Convert a command's rejection by the state machine into an error response."""
     code = rejected.code if rejected.code in KINDS else "internal"
     faults = [Fault(pointer, message, code) for pointer, message in rejected.errors]
     return Problem(code, rejected.detail, faults=faults, members=rejected.members)

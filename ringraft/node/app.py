@@ -149,7 +149,7 @@ class Node:
 
     @property
     def leader_lease(self) -> LeaderLease | None:
-        """This voter's part in lease-based leader election."""
+        """This voter's interface to the leader lease; None in consensus modes without a lease."""
         return lease_of(self.voter.consensus) if self.voter else None
 
     @property
@@ -323,7 +323,7 @@ class Node:
             self._ended.set_result(code)
 
     def _founders(self) -> Mapping[str, str]:
-        """Return the configured voters. Empty on a voter that joins an existing cluster."""
+        """Return the configured voters that bootstrap the cluster. Empty on a voter that joins an existing cluster."""
         voters = self.settings.cluster.voters
         if list(voters) == [self.settings.node.node_id]:
             return {self.settings.node.node_id: self._address}
@@ -515,7 +515,7 @@ class Node:
         self.gossip = build_gossip(self._network, peers, self._gossip_state)
 
     def _gossip_state(self) -> dict[str, Any]:
-        """Return the soft state that this node publishes."""
+        """Return the state that this node publishes through gossip."""
         load = dict(self.resources())
         gpus = load.pop("gpus", [])
         promoted = self.gossip.promoted() if self.replica is None else promoted_models(self.replica.machine.tables)
@@ -535,7 +535,7 @@ class Node:
         return Registered() if record is None else Registered(record.incarnation, name in tables.indexes.leases)
 
     async def _admitted(self) -> None:
-        """Wait until a voter accepts this node's id. A cloned machine must not disturb the node that has the id."""
+        """Wait until a voter accepts this node's id, so that a cloned machine cannot disturb the original node."""
         if isinstance(self.membership, WorkerMembership):
             await self.membership.admitted.wait()
 
@@ -554,7 +554,7 @@ class Node:
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:
-        """Durably raise the incarnation above ``known``, which an earlier data directory with this node id reached."""
+        """Durably raise this node's incarnation above ``known``, which it reached with an earlier data directory."""
         await self._store_identity(replace(self.identity, incarnation=known + 1))
         return self.identity.incarnation
 
@@ -575,7 +575,8 @@ class Node:
         try:
             return Worker(
                 node_id=self.identity.node_id,
-                incarnation=lambda: self.identity.incarnation,  # It rises if the voters knew this id with another disk.
+                # It increases if this node id had another data directory before.
+                incarnation=lambda: self.identity.incarnation,
                 data_dir=directory.path,
                 client=self._own_client,
                 open_stream=self._own_client.stream,

@@ -40,7 +40,7 @@ class Detection:
         """None until the first mode is set. A worker learns the mode from the cluster."""
         self.swim: Swim | None = None
         self.has_run_swim = False
-        """True if the SWIM library's thread has run in this process. See ``node.process.leave``."""
+        """True if the SWIM library's thread has run in this process. See ``node.process.exit_immediately``."""
 
     async def follow(self, mode: MembershipMode) -> None:
         """Switch to ``mode``. On SwimRefused the previous detector stays in use."""

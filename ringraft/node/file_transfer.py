@@ -41,7 +41,7 @@ def open_client(network: Network) -> Client:
 def build_announcer(
     network: Network, files: Files, client: Client, holders: Callable[[str], Iterable[str]]
 ) -> Announcer:
-    """Build the file announcer, with the file transfer that the worker also uses. Does not start it.
+    """Build the service that reports this node's files to the leader and transfers files. Does not start it.
 
     ``holders`` returns the nodes that have a file, according to gossip.
     """

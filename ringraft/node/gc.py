@@ -29,7 +29,7 @@ PORTIONS = 10
 NEVER = 1_000_000_000
 LOOK_S = 5.0
 OLD_MAX = 20_000
-"""Largest old generation that is still collected: 8 ms at 0.4 µs per uncached object."""
+"""The most objects with which the old generation is still collected. That takes 8 ms, at 0.4 µs per object."""
 FULL_PERIOD_S = 600.0
 FULL_MS_MAX = 25.0
 FULL_US_PER_ITEM = 1.2
@@ -38,7 +38,7 @@ FULL_MS_BASE = 15.0
 
 
 class GcPolicy:
-    """Applies the policy to this process. ``items`` returns the number of items in memory."""
+    """Applies the garbage collection policy to this process. ``items`` returns the number of work items in memory."""
 
     def __init__(self, *, clock: Clock, items: Callable[[], int]) -> None:
         self._clock = clock

@@ -40,9 +40,9 @@ ASK_S: Final = 5.0
 PEERS_FILE: Final = "peers.json"
 PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
 MODELS_PUBLISHED_MAX: Final = 32
-"""Maximum number of models published. This leaves room for the file list in a node's entry."""
+"""The maximum number of models that a node publishes through gossip. This leaves room for its file list."""
 NAMED: Final = re.compile(ID_PATTERN)
-"""Configs whose names do not match, such as names with spaces, are not published."""
+"""Only configs whose names match this pattern are published through gossip. Names with spaces do not."""
 
 
 class HttpGossip:
@@ -87,10 +87,13 @@ class HttpGossip:
                 async for piece in answer.content.iter_any():
                     content += piece
                     if len(content) > self._bytes_max:
-                        raise NoResponse(f"{address} answered with more than {self._bytes_max} bytes")
+                        raise NoResponse(f"{address} answered a gossip request with more than {self._bytes_max} bytes")
                 self._book.succeeded(address, self._clock.monotonic_s() - begun_s)
                 if answer.status != 200:
-                    raise NoResponse(f"{address} answered {answer.status}", retry_after_s(answer.headers))
+                    raise NoResponse(
+                        f"{address} answered a gossip request with status {answer.status}",
+                        retry_after_s(answer.headers),
+                    )
         except (aiohttp.ClientError, OSError, TimeoutError) as fault:
             self._book.failed(address)
             raise NoResponse(f"{address}: {fault!r}") from fault
@@ -112,9 +115,9 @@ class HttpGossip:
 
 
 class PeersFile:
-    """The peers' addresses in the data directory.
+    """The file in the data directory that stores the peers' addresses.
 
-    With them a node finds its cluster after the configured nodes are gone.
+    With these addresses a node finds its cluster after the configured nodes are gone.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -126,7 +129,7 @@ class PeersFile:
         """Read the file. It is only a hint, so a missing or damaged file counts as empty."""
         try:
             if self._path.stat().st_size > PEERS_BYTES_MAX:
-                raise ValueError(f"it has more than {PEERS_BYTES_MAX} bytes")
+                raise ValueError(f"the file has more than {PEERS_BYTES_MAX} bytes")
             found = json.loads(self._path.read_bytes())
             kept = {
                 str(node_id): {

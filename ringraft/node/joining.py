@@ -11,7 +11,7 @@ from ringraft.settings.tree import Settings
 from ringraft.tls.channel import Channel
 
 ASK_S = 10.0
-"""Time for which a joining voter tries to reach a node."""
+"""The time for which a joining voter tries to reach a node of the cluster."""
 
 
 @dataclass(frozen=True, slots=True)

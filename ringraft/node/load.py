@@ -28,7 +28,7 @@ LAG_KEPT = 0.9
 
 
 class Load:
-    """Holds the latest sample, so reading it costs nothing."""
+    """Samples the machine's CPU, memory, disk and GPU load, and holds the latest sample for cheap reads."""
 
     def __init__(
         self,
@@ -52,14 +52,14 @@ class Load:
         self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
         self._holders = holders
         self._busy_s: dict[str, float] = {}
-        """When each GPU was last busy, or first seen."""
+        """The time at which each GPU was last busy, or first seen."""
         self.gpu_use: list[dict[str, Any]] = gpus
         """The GPUs of ``resources``, each with its ``work_ids`` and ``idle_s``."""
         self.lag_s = 0.0
         """The recent peak lag of the event loop, decaying over time."""
 
     def resources(self) -> Mapping[str, Any]:
-        """``{cpu_percent, memory_percent, disk_percent, gpus}``."""
+        """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
         return self._resources
 
     async def sample(self) -> None:

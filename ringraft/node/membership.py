@@ -159,7 +159,7 @@ def _place(settings: Settings, address: str) -> SwimEndpoint | None:
     bind = member.swim_bind
     if bind is None:
         raise SwimRefused(
-            f"node.bind {settings.node.bind} leaves no room for its port + 1000; set membership.swim_bind"
+            f"node.bind {settings.node.bind} has a port too high for SWIM (port + 1000); set membership.swim_bind"
         )
     if secret is None and settings.auth.token is not None:
         return None
@@ -173,7 +173,10 @@ def _place(settings: Settings, address: str) -> SwimEndpoint | None:
 
 
 async def count_suspicions(membership: Membership, metrics: Metrics) -> None:
-    """Count until cancelled. An alarm was false if the node returns without having restarted."""
+    """Count failure suspicions in the metrics until cancelled.
+
+    A suspicion was false if the node returns without having restarted.
+    """
     seen: dict[str, int] = {}
     async for change in membership.watch():
         node_id, incarnation = change.member.node_id, change.member.incarnation

@@ -16,7 +16,10 @@ log = logging.getLogger(__name__)
 
 
 class MembershipModeSelector:
-    """The configured mode applies until the log has one. A new node explicitly set to another mode exits."""
+    """Selects the failure detection mode. The configured mode applies until the Raft log has one.
+
+    A new node that is explicitly set to a mode other than the cluster's exits.
+    """
 
     def __init__(
         self, settings: Settings, detection: Detection, *, is_new: bool, refuse: Callable[[str], None]
@@ -40,7 +43,7 @@ class MembershipModeSelector:
             raise StartRefused(str(fault)) from fault
 
     async def follow_log(self, voter: Voter) -> None:
-        """Follow the mode in the log until cancelled."""
+        """Apply each change of the membership mode in the Raft log, until cancelled."""
         known = voter.membership_mode
         first = known if known and known != self._current() else None
         while True:

@@ -14,7 +14,10 @@ from ringraft.settings.tree import Settings
 
 
 class VoterLease:
-    """Implements the API's ``LeaderLease``. Voters use their Raft connections instead; both reach the same grant."""
+    """Serves the leader lease routes of the REST API from the Bully election.
+
+    Voters send the same requests over their Raft connections. Both ways change the same lease grant.
+    """
 
     def __init__(self, bully: Bully, voter_id: str) -> None:
         self._bully = bully
@@ -46,7 +49,7 @@ class VoterLease:
         return {"status": "released", "holder": None, "token": body["token"], "expires_in_s": 0.0}
 
     def left_s(self) -> float:
-        """Return the lease's remaining time: as the holder counts it, or on another voter as it was granted."""
+        """Seconds until the leader lease expires: by the holder's clock on the holder, else by this voter's grant."""
         lease = self._bully.lease
         return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
 
@@ -59,7 +62,7 @@ class VoterLease:
         return {"accepted": accepted, **self.greeted({})}
 
     def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Handle ``{node_id, priority}``, a peer's presence message, and return this node's own."""
+        """Handle ``{node_id, priority}``, another voter's heartbeat, and return this voter's own state."""
         if "node_id" in body:
             self._bully.on_heartbeat_request(body["node_id"], priority=body["priority"])
         lease, own = self._bully.lease, self._bully.priorities[self._voter_id]
@@ -89,7 +92,7 @@ def times_of(settings: Settings) -> Times:
 
 
 def lease_of(consensus: RaftConsensus) -> VoterLease | None:
-    """Return this voter's part in the leader lease, or None if the mode has no lease."""
+    """Return this voter's interface to the leader lease, or None if the consensus mode has no lease."""
     policy = consensus.policy
     return VoterLease(policy, consensus.node_id) if isinstance(policy, Bully) else None
 

@@ -1,4 +1,4 @@
-"""A node's view of its cluster: who leads, and how to reach each node."""
+"""A node's view of its cluster: the current leader, and the route to each node."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ class Network:
     settings: Settings
     clock: Clock
     identity: Callable[[], Identity]
-    """A worker's identity changes when it learns its cluster, so this is read anew each time."""
+    """Returns the node's current identity. A worker's identity changes when it learns its cluster id."""
     url: str
     channel: Channel
     book: AddressBook
     client: aiohttp.ClientSession
     membership: VoterMembership | WorkerMembership
     consensus: Consensus | None
-    """None unless this node is a voter."""
+    """The Raft consensus; None unless this node is a voter."""
     voter_addresses: Callable[[], Mapping[str, str]]
 
     @property

@@ -65,7 +65,7 @@ def end_on_signals(shut_down: Callable[[], None]) -> None:
     def stop(name: str) -> None:
         nonlocal asked
         if asked:
-            log.warning("second signal: exiting at once action=end_at_once signal=%s", name)
+            log.warning("received a second stop signal; exiting at once action=end_at_once signal=%s", name)
             logging.shutdown()
             os._exit(EXIT_FAILED)
         asked = True

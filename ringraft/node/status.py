@@ -129,13 +129,16 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
 
 
 def unpromoted_s(tables: Tables) -> float:
-    """Return the longest time from a config's last promotion to the newest training of one of its campaigns."""
+    """Return the longest time for which a training campaign has produced models without a promotion.
+
+    It is measured from the config's last promotion to the campaign's newest training.
+    """
     found = [0.0]
     for name, campaign in tables.campaigns.items():
         order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
         if order.games is None or campaign.state != ACTIVE or newest_wall_ms is None:
             continue
-        # A campaign with ``detector: null`` never promotes.
+        # A campaign with ``judge: null`` never promotes.
         if unpacked(order.config).get("judge", {}) is not None:
             config = tables.configs.get(order.class_key)
             promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0

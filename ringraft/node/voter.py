@@ -57,7 +57,7 @@ log = logging.getLogger(__name__)
 LOCAL_ADDS_DIRECTORY = "spool/local"
 
 SWEEP_S = 1.0
-"""Interval at which long-polling claims are checked for work that no event announced."""
+"""The interval at which long-polling claims are retried, for items that became claimable without an event."""
 
 TRANSFER_S = 2.0
 """Time that a stopping leader waits for the leadership transfer."""
@@ -65,7 +65,7 @@ TRANSFER_S = 2.0
 CATCH_UP_S = 5.0
 """Timeout of one read barrier while catching up."""
 CATCH_UP_AGAIN_S = 0.2
-"""Delay before the next attempt, while this node knows no leader."""
+"""The pause before the next read barrier while catching up, if this node knows no leader."""
 
 DRAIN_S = 2.0
 """Time that a stopping voter spends on the archive backlog. The rest is archived after the next start."""
@@ -101,7 +101,10 @@ class Voter:
         channel: Channel,
         book: AddressBook,
     ) -> None:
-        """``founders`` are the configured voters. A node that joins has none, and uses ``contacts`` instead."""
+        """``founders`` are the configured voters that bootstrap the cluster.
+
+        A node that joins an existing cluster has none, and connects to the voters in ``contacts``.
+        """
         self._founders, self._contacts = dict(founders), dict(contacts)
         self._table: VoterTable | None = None
         self._membership: VoterMembership | None = None
@@ -263,7 +266,7 @@ class Voter:
         return {record.node_id: record.address for record in table.values()} or self._founders or self._contacts
 
     def _follow_voters(self, _applied: Applied | None = None) -> None:
-        """Send heartbeats to the current voters. Warn once if they differ from the configured ones."""
+        """Point the heartbeats at the current voters. Warn once if these differ from the configured voters."""
         table = self.replica.voter_table
         if table is self._table or not table.voters or self._membership is None:
             return
@@ -276,13 +279,13 @@ class Voter:
         configured = set(self._founders)
         if configured and known != configured:
             log.warning(
-                "the configured voters differ from those in the log, which apply action=voters_differ "
+                "the configured voters differ from those in the log; using the log's action=voters_differ "
                 "only_in_log=%s only_configured=%s",
                 ",".join(sorted(known - configured)) or "-", ",".join(sorted(configured - known)) or "-",
             )  # fmt: skip
 
     async def open(self) -> None:
-        """Read the spool, open the archive and replay the log. Raises StartRefused."""
+        """Read the stored offline adds, open the archive and replay the Raft log. Raises StartRefused."""
         try:
             await self.local_adds.open()
         except OSError as fault:
@@ -349,7 +352,7 @@ class Voter:
             self.replica.release_waiting_claims()
 
     async def close(self) -> None:
-        """Stop the log, archive for at most ``DRAIN_S``, and close everything."""
+        """Stop the Raft log, archive finished items for at most ``DRAIN_S``, and close all files."""
         self.replica.release_waiting_claims()
         await self.consensus.stop()
         if not await self.backlog.drain(DRAIN_S):

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 HISTORY_FILE: Final = "metrics.json"
 SAMPLE_S: Final = 10.0
 ROWS_MAX: Final = 2160
-"""Six hours of samples."""
+"""The number of samples kept: six hours."""
 WRITE_EVERY: Final = 6
 """Samples between two writes of the file. A crash loses the last minute."""
 
@@ -74,7 +74,7 @@ class History:
 
 
 def view(rows: list[list[Any]]) -> dict[str, Any]:
-    """Return the format of the file and of the API."""
+    """Wrap the rows in the format that the history file and ``/metrics/history`` use."""
     return {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": rows}
 
 

@@ -42,6 +42,39 @@ SYNCS_KEPT = 1000
 TYPE = attrgetter("type")
 FINISHED = {"WORK_COMPLETED": "completed", "WORK_FAILED": "failed", "WORK_CANCELLED": "cancelled"}
 
+GAUGE_HELP = {
+    "uptime_seconds": "Time since this node started.",
+    "time_seconds": "This node's wall clock, as Unix time.",
+    "loop_lag_seconds": "Recent peak delay of this node's event loop.",
+    "background_loops_failed": "Background loops that are failing.",
+    "http_connections": "Open incoming connections.",
+    "tasks": "Running asyncio tasks.",
+    "local_health_score": "SWIM's local health score. It rises while this node itself seems slow.",
+    "archive_backlog_items": "Finished items that are not yet written to the archive.",
+    "waiting_requests": "Requests that wait for an item or a log entry, such as long polls.",
+    "raft_pending_commands": "Proposed commands that have no result yet.",
+    "training_unpromoted_seconds": "Longest time for which a campaign has trained without promoting a model.",
+    "locks": "Named locks that are held.",
+    "data_files_lacking": "Files with too few copies. Only the leader reports this.",
+    "local_adds": "Requests to add items that are stored on this node until there is a quorum.",
+    "worker_slots": "Items that this worker can run at the same time.",
+    "worker_running": "Items that this worker is running.",
+    "worker_spooled_reports": "Results on this worker's disk that the cluster has not acknowledged.",
+    "worker_held_reports": "Results that the cluster rejected and that this worker will send again.",
+    "gossip_messages_sent": "Gossip messages sent since the start.",
+    "gossip_messages_received": "Gossip messages received since the start.",
+    "gossip_messages_failed": "Gossip messages that got no valid response, since the start.",
+    "gossip_bytes_sent": "Bytes of gossip sent since the start.",
+    "gossip_bytes_received": "Bytes of gossip received since the start.",
+    "gossip_learned": "Gossip entries that were new to this node.",
+    "gossip_repairs": "Gossip entries that rumour spreading missed and anti-entropy repaired.",
+    "gossip_refused": "Gossip entries ignored: from an unknown node or incarnation, or too large.",
+    "gossip_disputed": "Times that a peer had a newer version of this node's gossip entry than this node.",
+    "gossip_circuits_opened": "Times that the circuit breaker of a peer's address opened.",
+    "gossip_staleness_s": "Age of the oldest gossip entry, in seconds.",
+}
+"""The help texts of the values in ``Snapshot.gauges``."""
+
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
@@ -55,7 +88,7 @@ class Snapshot:
     workers: Mapping[str, int]
     """Nodes that run work, by state."""
     failures: Mapping[str, int] = field(default_factory=dict)
-    """Proposals that ended without an outcome, by reason."""
+    """The number of Raft proposals that were neither applied nor rejected, by reason."""
     gpus: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """Known GPUs by (model, state of their node)."""
     waiting: Mapping[str, int] = field(default_factory=dict)
@@ -65,7 +98,7 @@ class Snapshot:
     synced_bytes: Mapping[str, int] = field(default_factory=dict)
     """Bytes of files transferred to and from this node, by purpose."""
     gauges: Mapping[str, float] = field(default_factory=dict)
-    """Further values by name, without the prefix ``ringraft_``."""
+    """Further gauge values by metric name, without the prefix ``ringraft_``."""
 
 
 class Source(Protocol):
@@ -83,13 +116,13 @@ class Metrics:
         self._leases = {
             name: self._counter(f"ringraft_leases_{name}", text)
             for name, text in {
-                "granted": "Leases granted by claims.",
+                "granted": "Leases granted to workers.",
                 "renewed": "Leases renewed.",
                 "expired": "Leases that expired without a result.",
                 "fenced": "Commands refused because their fencing token was stale.",
             }.items()
         }
-        finished = self._counter("ringraft_jobs_finished", "Items that became final.", "outcome")
+        finished = self._counter("ringraft_jobs_finished", "Items that completed, failed or were cancelled.", "outcome")
         self._refused = self._counter(
             "ringraft_claims_refused", "Claims that got no item although items were pending, by reason.", "reason"
         )
@@ -109,8 +142,8 @@ class Metrics:
             }.items()
         }
         self._find: Callable[[str], Item | None] | None = None
-        self._wait = self._job_times("wait", "From adding an item to its first grant.")
-        self._run = self._job_times("run", "From start to completion of an attempt.")
+        self._wait = self._job_times("wait", "Time from adding an item to its first lease.")
+        self._run = self._job_times("run", "Time from the start of an attempt to its completion.")
         self._forwarded = self._counter("ringraft_forwarded_requests", "Requests forwarded to the leader.")
         self._closed = self._counter("ringraft_http_connections_closed", "Connections that this node closed.", "reason")
         self._requests = Histogram(
@@ -164,7 +197,7 @@ class Metrics:
         return generate_latest(self._registry)
 
     def observe_request(self, route: str, method: str, code: int, seconds: float) -> None:
-        """One answered request; ``route`` is the route's pattern, never the path."""
+        """Record the duration of one request. ``route`` is the route's pattern, never the actual path."""
         self._requests.labels(route, method, str(code)).observe(seconds)
 
     def forwarded(self) -> None:
@@ -172,11 +205,14 @@ class Metrics:
         self._forwarded.inc()
 
     def connection_closed(self, reason: str) -> None:
-        """Count a connection that this node closed. ``reason`` is ``full``, ``slow_head`` or ``handshake``."""
+        """Count a connection that this node closed.
+
+        ``reason`` is ``full``, ``slow_head``, ``too_much`` or ``handshake``.
+        """
         self._closed.labels(reason).inc()
 
     def suspected(self) -> None:
-        """One node became suspect."""
+        """Count a node that the failure detector has started to suspect."""
         self._verdicts["suspicions"].inc()
 
     def reappeared(self, *, was_dead: bool) -> None:
@@ -235,7 +271,10 @@ class Metrics:
 
 
 class _JobTimes(Collector):
-    """A histogram that every voter updates for every item. The library's own takes two locks per observation."""
+    """A histogram without locks, for values that are observed once per item.
+
+    prometheus_client's own histogram takes two locks per observation.
+    """
 
     def __init__(self, name: str, text: str) -> None:
         self._name = name
@@ -254,7 +293,7 @@ class _JobTimes(Collector):
 
 
 class _Gauges(Collector):
-    """Reads the source at each scrape."""
+    """Reads the current gauge values from the node at each scrape."""
 
     def __init__(self, source: Source, *, version: str, node_id: str) -> None:
         self._source = source
@@ -263,7 +302,9 @@ class _Gauges(Collector):
 
     def collect(self) -> Iterator[Metric]:
         snapshot = self._source.metrics_snapshot()
-        build = GaugeMetricFamily("ringraft_build_info", "This build.", labels=["version", "node_id"])
+        build = GaugeMetricFamily(
+            "ringraft_build_info", "The node's version and id. The value is always 1.", labels=["version", "node_id"]
+        )
         build.add_metric([self._version, self._node_id], 1)
         yield build
         if snapshot.status is not None:
@@ -276,7 +317,7 @@ class _Gauges(Collector):
             yield pending
         yield from _nodes(snapshot)
         failed = CounterMetricFamily(
-            "ringraft_raft_proposals_failed", "Proposals that ended without an outcome.", labels=["reason"]
+            "ringraft_raft_proposals_failed", "Raft proposals that failed or timed out, by reason.", labels=["reason"]
         )
         for reason, count in sorted(snapshot.failures.items()):
             failed.add_metric([reason], count)
@@ -291,7 +332,7 @@ class _Gauges(Collector):
         yield synced
         for name, value in snapshot.gauges.items():
             family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-            yield family(f"ringraft_{name}", name.removesuffix("_total").replace("_", " ") + ".", value=value)
+            yield family(f"ringraft_{name}", GAUGE_HELP.get(name, name), value=value)
 
 
 def _nodes(snapshot: Snapshot) -> Iterator[Metric]:
@@ -333,11 +374,11 @@ def _raft(status: Status) -> Iterator[Metric]:
 
 
 def _work(work: Mapping[str, Any]) -> Iterator[Metric]:
-    jobs = GaugeMetricFamily("ringraft_jobs", "Items held, by state.", labels=["state"])
+    jobs = GaugeMetricFamily("ringraft_jobs", "Items in the queue, by state.", labels=["state"])
     for state, count in sorted(work["by_status"].items()):
         jobs.add_metric([state], count)
     yield jobs
-    types = GaugeMetricFamily("ringraft_jobs_by_type", "Items held, by type.", labels=["work_type"])
+    types = GaugeMetricFamily("ringraft_jobs_by_type", "Items in the queue, by work type.", labels=["work_type"])
     for work_type, count in sorted(work["by_type"].items()):
         types.add_metric([work_type], count)
     yield types

@@ -57,7 +57,7 @@ class ExportedSpan(Span):
 
 
 class DirectSession(requests.Session):
-    """Ignores ``http_proxy`` and its relatives, as every HTTP client of ringraft does."""
+    """An HTTP session that ignores the proxy environment variables, as every HTTP client of ringraft does."""
 
     def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
         return super().send(request, **{**options, "proxies": {}})
@@ -131,5 +131,5 @@ def _context(within: str) -> Any:
 
 
 def _outcome(done: asyncio.Future[Any]) -> str:
-    """Return ``Done``, ``Rejected``, or the name of the error."""
+    """Name the result of a Raft proposal: ``Done``, ``Rejected``, ``Cancelled`` or the error's class."""
     return "Cancelled" if done.cancelled() else type(done.exception() or done.result()).__name__

@@ -29,7 +29,7 @@ class Rates:
         self._seconds: deque[tuple[int, Counter[str]]] = deque(maxlen=WINDOW_S)
 
     def applied(self, applied: Applied) -> None:
-        """Called during apply. Does not block or raise."""
+        """Count the work events of one log entry. Called during apply; does not block or raise."""
         counted = Counter(map(TYPE, applied.events)) if applied.events else {}
         if counted.keys().isdisjoint(COUNTED):
             return
@@ -41,7 +41,7 @@ class Rates:
                 self._seconds[-1][1][COUNTED[kind]] += count
 
     def per_minute(self) -> dict[str, float]:
-        """``{added_per_minute, …}`` over the last minute, or since the start when that is less."""
+        """Return ``{added_per_minute, …}`` over the last minute, or since the node started if that is shorter."""
         now_s = self._clock.monotonic_s()
         total: Counter[str] = Counter()
         for second, counts in self._seconds:

@@ -22,7 +22,7 @@ TRACE_HEADER: Final = "traceparent"
 FORM: Final = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-((?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?", re.ASCII
 )
-"""Version, trace id, parent id and flags. Later versions may append fields. Other values are ignored."""
+"""A ``traceparent`` header: version, trace id, parent id and flags. Later versions may append fields."""
 
 Kind = Literal["SERVER", "CONSUMER", "INTERNAL"]
 """OpenTelemetry's span kinds: serving a request, running an item, and a step of either."""

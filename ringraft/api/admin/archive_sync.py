@@ -1,7 +1,7 @@
 """Copies archived items from other voters to a voter that started from a snapshot.
 
-Such a voter never saw the items that were retired before the snapshot. It reads the other voters' archives once, until
-it has read a complete one or all of them.
+Such a voter never saw the finished items that were moved to the archive before the snapshot. It reads the other voters'
+archives once, until it has read a complete archive or all of them.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ log = logging.getLogger(__name__)
 ARCHIVE_SYNC_S: Final = 60.0
 """The retry interval while the archive is incomplete. A voter with a complete archive sends no requests."""
 ARCHIVE_SYNC_DEADLINE_S: Final = 900.0
-"""An interrupted run keeps its rows, and the next run continues after them."""
+"""The time limit of one sync. An interrupted sync keeps the rows that it copied, and the next one continues."""
 PAGE_ROWS: Final = 500
 PAGE_BYTES: Final = 1024 * 1024
-"""The total size of a page's bodies. A single body may exceed it."""
+"""The size limit of the item bodies in one page. A page with a single item may exceed it."""
 
 
 class ArchiveSync:
-    """Completes one voter's archive."""
+    """Fills the gaps in this voter's archive of finished items from the other voters' archives."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -70,7 +70,7 @@ class ArchiveSync:
             reported = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
             rows, last = rows_of(reported), reported.get("last")
             if type(last) is not int or last < after:
-                raise PeerError(f"{node_id} returned an invalid page position")
+                raise PeerError(f"{node_id} returned an archive page with an invalid position")
             await self._service.node.archive.add(rows)
             self._places[node_id] = last
             if last == after:
@@ -96,11 +96,11 @@ def rows_of(reported: dict[str, Any]) -> list[ArchiveRow]:
         for key, state, work_type, group, node_id, finished_wall_ms, body in reported["rows"]:
             texts = (key, state, work_type, group or "", node_id or "", body)
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
-                raise PeerError("malformed archive row")
+                raise PeerError("another voter sent a malformed archive row")
             packed = base64.b64decode(body, validate=True)
             found.append(ArchiveRow(key, state, work_type, group, node_id, finished_wall_ms, packed))
     except (KeyError, TypeError, ValueError, binascii.Error) as fault:
-        raise PeerError(f"malformed archive page: {fault!r}") from None
+        raise PeerError(f"another voter sent a malformed archive page: {fault!r}") from None
     return found
 
 

@@ -25,21 +25,21 @@ log = logging.getLogger(__name__)
 
 CONTENT_TYPE = "application/octet-stream"
 SLICE_S = 0.004
-"""How long a backup may hold the event loop at a time."""
+"""The longest time for which a backup may block the event loop without a pause."""
 PAUSE_S = 0.004
 """The pause between two time slices."""
 STALL_S = 30.0
-"""A reader that stalls for this long is disconnected, because its snapshot holds memory."""
+"""A client that stops reading a backup for this long is disconnected, because the backup's snapshot holds memory."""
 PAGE_ROWS = 100
 
 
 async def backup(call: Call) -> Reply | web.StreamResponse:
-    """Stream the state at one log index, followed by the archive as it was just before."""
+    """Stream a backup: the state at one log index, followed by the items that were in the archive at that time."""
     service = call.service
     if not service.has_log:
         voter = next(iter(call.node.cluster_addresses), None)
         if voter is None:
-            raise Problem("no_leader", "this node keeps no log and does not know a voter yet")
+            raise Problem("no_leader", "this node is not a voter and does not know a voter yet; retry, or ask a voter")
         return Reply(b"", 307, headers={"Location": f"{voter.rstrip('/')}{call.request.raw_path}"})
     if service.is_backing_up:
         raise Problem("rate_limited", "another backup is being read from this node; use another node or retry later")
@@ -83,8 +83,8 @@ async def _stream(call: Call) -> web.StreamResponse:
                 sent += len(frame)
     except (TimeoutError, ArchiveBusy, sqlite3.Error) as error:
         if not response.prepared:
-            raise Problem("rate_limited", f"the archive cannot be read now: {error}") from error
-        # Abort, so that the reader notices the missing end.
+            raise Problem("rate_limited", f"the archive cannot be read now ({error}); retry the backup") from error
+        # Abort the connection, so that the client notices that the backup is incomplete.
         log.error("backup aborted action=backup_failed by=%s error=%r", call.principal.name, error)
         if call.request.transport is not None:
             call.request.transport.abort()
@@ -135,12 +135,12 @@ async def _frames(call: Call) -> AsyncGenerator[bytes, None]:
 def routes() -> list[Route]:
     return [
         Route("GET", "/admin/backup", backup, (Role.ADMIN,), "Download a backup", "admin", is_local=True,
-              redirects="On a node without a log: redirects to a voter.",
+              redirects="A node that is not a voter redirects to a voter.",
               answers=[Answer(200, "A backup file; see `ringraft backup`. A file without its end record is truncated.",
                               TEXT, "ringback…", CONTENT_TYPE)],
               problems=("rate_limited", "no_leader", "no_quorum", "starting", "shutting_down"),
               query={"consistency": Field(Choice((Consistency.LINEARIZABLE, Consistency.STALE)),
                                           "`linearizable`, the default, includes every write acknowledged before the "
                                           "request."),
-                     "archive": Field(Boolean(), "Include this node's archive of final items. Default: true.")}),
+                     "archive": Field(Boolean(), "Include this node's archive of finished items. Default: true.")}),
     ]  # fmt: skip

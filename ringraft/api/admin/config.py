@@ -55,7 +55,7 @@ FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "m
 
 
 async def config(call: Call) -> Reply:
-    """Return this node's settings with their origins. Values in the log override local ones."""
+    """Return this node's settings with their origins. Cluster-wide values in the Raft log override local ones."""
     settings = call.node.settings
     found = {
         f"{section}.{name}": {"value": value, "origin": settings.origin(f"{section}.{name}"), "changes": "restart"}
@@ -79,7 +79,7 @@ async def change_config(call: Call) -> Reply:
     modes = [name for name in (MODE, MEMBERSHIP) if name in call.body]
     if not call.body or (modes and len(call.body) > 1):
         raise Problem(
-            "invalid_field", f"give either {MODE} alone, {MEMBERSHIP} alone, or limits such as queue.items_max"
+            "invalid_field", f"send either {MODE} alone, {MEMBERSHIP} alone, or limits such as queue.items_max"
         )
     return await (_change_mode(call, modes[0]) if modes else _change_limits(call))
 

@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 SHUTDOWN_DELAY_S = 0.05
-"""Lets the response go out before the shutdown starts."""
+"""The delay before a requested shutdown starts, so that the response is sent first."""
 
 
 async def shutdown(call: Call) -> Reply:
@@ -116,10 +116,9 @@ def _voter_faults(call: Call) -> list[str]:
     others = reached_voters(status, call.node.membership.members()) - {status.node_id}
     voters = voter_ids(status)
     if status.standing == "member" and (not status.has_quorum or 2 * len(others) <= len(voters)):
-        message = f"{len(others)} of the {len(voters)} voters would be left, which is not a majority"
-        faults.append(f"without it {message}")
+        faults.append(f"without it {len(others)} of the {len(voters)} voters would be left, which is not a majority")
     if call.node.local_adds is not None and len(call.node.local_adds):
-        faults.append("it has offline adds that are not submitted yet (/work/local)")
+        faults.append("the node holds offline adds that are not submitted yet; see /work/local")
     return faults
 
 
@@ -129,9 +128,9 @@ def _worker_faults(node: Any) -> list[str]:
     reported = node.worker.status()
     faults = []
     if reported["running"]:
-        faults.append(f"it is running {len(reported['running'])} items: drain it first")
+        faults.append(f"the node is running {len(reported['running'])} items; drain it first")
     if reported["spooled"]:
-        faults.append(f"{reported['spooled']} results are not delivered yet")
+        faults.append(f"{reported['spooled']} results are not delivered to the cluster yet")
     return faults
 
 

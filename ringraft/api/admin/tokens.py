@@ -87,10 +87,10 @@ REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revok
 async def create(call: Call) -> Reply:
     """Generate a token, or register one that the client generated."""
     if call.service.credentials.is_open:
-        raise Problem("conflict", "this cluster has no secret, so it does not use tokens: set auth.secret_file first")
+        raise Problem("conflict", "this cluster has no secret, so it does not use tokens; set auth.secret_file first")
     asked = call.body
     if ("token_id" in asked) != ("sha256" in asked):
-        raise Problem("invalid_field", "give both token_id and sha256, or neither to have a token generated")
+        raise Problem("invalid_field", "send both token_id and sha256, or neither to have a token generated")
     token = None
     if "sha256" in asked:
         body = asked
@@ -120,7 +120,7 @@ async def create(call: Call) -> Reply:
     # A retry gets the first token's id, but never the token itself.
     is_first = fields["sha256"] == body["sha256"]
     if not is_first and token is None and not call.is_forwarded:
-        raise Problem("idempotency_mismatch", "the key was used for another token: use a new one")
+        raise Problem("idempotency_mismatch", "the idempotency key was used for another token; use a new key")
     headers = outcome.headers if isinstance(outcome, Reply) else {}
     return Reply({**fields, "token": token if is_first else None}, headers=headers)
 

@@ -44,7 +44,7 @@ HEADERS = {
 
 
 async def whoami(call: Call) -> Reply:
-    """Return the credential's principal, so that the dashboard offers only what its role allows."""
+    """Return the caller's name and roles, so that the dashboard offers only the actions that are allowed."""
     principal = call.principal
     includes = sorted(INCLUDES[principal.role] - {Role.OPEN})
     return Reply({"name": principal.name, "role": principal.role, "node_id": principal.node_id, "includes": includes})
@@ -73,7 +73,7 @@ def _files_below(directory: Traversable, path: str) -> Iterator[tuple[str, Trave
 
 
 def routes() -> list[Route]:
-    """One route per static file, so that any other path is a 404, and ``/whoami``."""
+    """Return ``/whoami`` and one route per static file, so that any other path is a 404."""
     open_to_all = (Role.OPEN,)
     assets = dict(_files_below(files("ringraft") / "web", "/web"))
     page = assets.pop(f"/web/{PAGE}")
@@ -85,7 +85,7 @@ def routes() -> list[Route]:
     roles = word(*Role)
     table += [
         Route("GET", "/", _serve(page), open_to_all, "The dashboard", "health", is_local=True,
-              answers=[Answer(200, "A page.", TEXT, "The HTML page.", "text/html")]),
+              answers=[Answer(200, "The HTML page.", TEXT, "<!doctype html>", "text/html")]),
         Route("GET", "/whoami", whoami, (Role.READER,), "Get the caller's identity", "health", is_local=True,
               answers=[Answer(200, "`includes` lists the roles that the caller has.",
                               shape({"name": TEXT, "role": roles, "node_id": TEXT_OR_NULL, "includes": listed(roles)}),

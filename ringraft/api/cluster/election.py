@@ -68,7 +68,7 @@ async def vote(call: Call) -> Reply:
 
 
 async def coordinator(call: Call) -> Reply:
-    """Handle another voter's announcement that it holds the lease."""
+    """Handle another voter's announcement that it holds the leader lease."""
     return Reply(leader_lease(call).announced(call.body))
 
 
@@ -94,14 +94,14 @@ async def election_start(call: Call) -> Reply:
         try:
             following = await call.node.consensus.transfer(None, deadline_s=call.left_s())
         except NotLeader:
-            raise Problem("conflict", "the leader changed during the request") from None
+            raise Problem("conflict", "the leader changed during the request; retry") from None
         except (Unavailable, Indeterminate) as error:
-            raise Problem("conflict", f"leadership stays at {leader}: {error}") from None
+            raise Problem("conflict", f"could not transfer leadership away from {leader}: {error}") from None
         log.info("election requested action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
     url = service.leader_url(leader)
     if call.is_forwarded or url is None:
-        raise Problem("conflict", f"the leader changed to {leader} during the request")
+        raise Problem("conflict", f"the leader changed to {leader} during the request; retry")
     try:
         return await forward_to_node(call, leader, url, Forwarded("POST", "/election/start", {}, call.body))
     except (NotSent, NoAnswer):
@@ -119,7 +119,7 @@ async def election_transfer(call: Call) -> Reply:
             raise service.no_leader()
         await service.leaders.wait(call.left_s(), since=service.leaders.changes)
     if call.node.replica.is_drained(to):
-        raise Problem("conflict", f"{to} is drained and would transfer leadership again: undrain it first")
+        raise Problem("conflict", f"{to} is drained and would transfer leadership again; undrain it first")
     if leader == to:
         return Reply({"leader_id": leader, "term": service.status().epoch.number})
     if leader != service.node_id:
@@ -151,7 +151,7 @@ async def _transfer_by(call: Call, leader: str) -> Reply:
 
 
 def _lease_routes() -> list[Route]:
-    """The HTTP form of the lease election. Voters themselves send these messages over the Raft transport."""
+    """The HTTP routes of the leader lease election. Voters themselves send these messages over the Raft transport."""
     reported = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
                  optional={"accepted": FLAG})  # fmt: skip
     contacts = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
@@ -170,7 +170,7 @@ def _lease_routes() -> list[Route]:
     return [
         row("vote", vote, "Request the leader lease from a voter", {"holder": sender, **own, "ttl_s": ttl_s},
             Answer(200, "The lease was granted.", grant, granted)),
-        row("coordinator", coordinator, "Announce holding the leader lease",
+        row("coordinator", coordinator, "Announce the holder of the leader lease",
             {"holder": sender, **own, "epoch": epoch},
             Answer(200, "`accepted` is false if this voter knows a newer epoch.", reported,
                    {"accepted": True, **contacts})),

@@ -1,4 +1,4 @@
-"""Serves the log's events as pages, long polls and server-sent events."""
+"""Serves the cluster's events as pages, long polls and server-sent events."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from ringraft.state.view import rfc3339
 SSE_TYPE = "text/event-stream"
 KEEPALIVE_S = 15.0
 POLL_S = 1.0
-"""How soon an idle stream notices that this node is shutting down."""
+"""The interval at which an idle event stream checks whether this node is shutting down."""
 
 WITHOUT_MAX = 16
-"""The maximum number of prefixes in ``without``."""
+"""The maximum number of event type prefixes in the query parameter ``without``."""
 
 READERS_MAX = 1024
 """The maximum number of event streams per node."""
@@ -64,7 +64,7 @@ async def _stream(call: Call) -> web.StreamResponse:
     service, ring, loop = call.service, call.node.replica.events, asyncio.get_running_loop()
     seq = _resumed_at(call)
     if service.event_readers >= READERS_MAX:
-        raise Problem("rate_limited", f"this node already has {READERS_MAX} event streams")
+        raise Problem("rate_limited", f"this node already has {READERS_MAX} event streams; use another node")
     response = web.StreamResponse(headers={"Content-Type": SSE_TYPE, "Cache-Control": "no-store"})
     await response.prepare(call.request)
     service.event_readers += 1
@@ -116,7 +116,7 @@ def routes() -> list[Route]:
                     shape({"items": listed(ref("Event")), "next": COUNT}, optional={"lost": FLAG}),
                     {"items": [EVENT_EXAMPLE], "next": EVENT_EXAMPLE["seq"], "lost": False},
                 ),
-                Answer(200, "What happens from now on.", TEXT, "A stream of new events.", SSE_TYPE),
+                Answer(200, "A stream of new events.", TEXT, "id: 7\nevent: WORK_ADDED\ndata: {…}\n\n", SSE_TYPE),
             ],
             problems=("rate_limited",),
             query={

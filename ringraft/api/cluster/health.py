@@ -31,7 +31,7 @@ from ringraft.settings.tree import NodeEntry
 from ringraft.state.view import rfc3339
 
 SLICE_MS = 4
-"""The time slice for hashing the state."""
+"""The time slice for computing the state digest without blocking the event loop."""
 
 DISK_PERCENT_MAX = 95.0
 """Above this disk usage a node is degraded, because snapshots and the archive need space."""
@@ -43,19 +43,20 @@ Check = tuple[str, bool, str]
 
 
 def checks(call: Call) -> list[Check]:
-    """Run the health checks. Returns (name, ok, detail) for each, the most vital first."""
+    """Run the health checks. Returns (name, ok, detail) for each, the most important first."""
     out: list[Check] = []
     service = call.service
     is_up = not service.stopping.is_set()
-    out.append(("process", is_up, "runs" if is_up else "is shutting down"))
+    out.append(("process", is_up, "running" if is_up else "is shutting down"))
     if service.has_log:
         status = service.status()
-        out.append(("log", True, f"applied {status.applied_index} of {status.last_index}"))
+        out.append(("log", True, f"applied {status.applied_index} of {status.last_index} entries"))
         if status.acting_leader_id is not None:
             out.append(("leader", True, status.acting_leader_id))
         else:
             contact_s = status.leader_contact_s
-            out.append(("leader", False, "none yet" if contact_s is None else f"none for {contact_s:.1f} s"))
+            since = "yet" if contact_s is None else f"for {contact_s:.1f} s"
+            out.append(("leader", False, f"none known {since}"))
         out.append(
             ("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority is in contact with a leader")
         )
@@ -73,7 +74,7 @@ def checks(call: Call) -> list[Check]:
         if wrong or notes:
             out.append(("gpus", not wrong, "; ".join([*wrong, *notes])))
     faults = call.node.loops.faults()
-    out.append(("loops", not faults, "; ".join(faults) or "run"))
+    out.append(("loops", not faults, "; ".join(faults) or "running"))
     return out
 
 
@@ -83,9 +84,9 @@ def _standing(status: Status) -> Check:
         behind = max(0, status.leader_last_index - status.applied_index)
         return ("voter", False, f"learner: catching up, {behind} entries behind")
     if status.standing == "fresh":
-        return ("voter", False, "new: waiting for the other voters, or to be added")
+        return ("voter", False, "new: waiting for the other voters to start, or to be added to the cluster")
     if status.has_vote_floor:
-        return ("voter", False, "its log was truncated: waiting for a leader, or for all other voters")
+        return ("voter", False, "this voter's log was truncated: waiting for a leader, or for all other voters")
     return ("voter", status.standing == "member", status.standing)
 
 
@@ -128,10 +129,10 @@ def _leadership(call: Call) -> dict[str, Any]:
 
 
 def shown_role(call: Call) -> LogRole:
-    """The role to report.
+    """Return the Raft role that status responses report for this node.
 
-    A leader without a quorum is about to step down, so it is reported as a follower. So is a candidate on a minority
-    side, which cannot win.
+    A leader without a quorum is about to step down, so it is reported as a follower. So is a candidate on the minority
+    side of a partition, which cannot win.
     """
     status = call.service.status()
     lacks_quorum = status.role is LogRole.LEADER and not status.has_quorum
@@ -139,7 +140,7 @@ def shown_role(call: Call) -> LogRole:
 
 
 def local_leader(call: Call) -> str | None:
-    """The local leader on this node's side of a partition."""
+    """Return the leader, or on the minority side of a partition the voter that is displayed in its place."""
     status, members = call.service.status(), call.node.membership.members()
     priorities = {node_id: _priority(call, members.get(node_id), node_id) for node_id in voter_ids(status)}
     return local_leader_id(status, members, priorities)
@@ -286,14 +287,17 @@ def _progress(status: Status, voter: VoterStatus | None, member: Member | None, 
 
 
 def last_contact_s(voter: VoterStatus | None, member: Member | None) -> float | None:
-    """The latest contact by Raft or by heartbeat. Followers exchange Raft messages only during elections."""
+    """Seconds since the last Raft message or heartbeat from a voter.
+
+    Heartbeats count because followers exchange Raft messages with each other only during elections.
+    """
     contacts = (voter.last_contact_s if voter is not None else None, member.last_seen_s if member is not None else None)
     latest_s = min((age_s for age_s in contacts if age_s is not None), default=None)
     return None if latest_s is None else round(latest_s, 3)
 
 
 def _priority(call: Call, member: Member | None, node_id: str) -> int | None:
-    """The priority that the voter reports, else the configured one, else None."""
+    """The election priority that the voter reports, else the configured one, else None."""
     if member is not None and member.priority is not None:
         return member.priority
     entry: NodeEntry | None = call.node.settings.cluster.nodes.get(node_id)
@@ -306,7 +310,7 @@ async def peers(call: Call) -> Reply:
 
 
 def _peer(call: Call, member: Member) -> dict[str, Any]:
-    """A member's view, with missing resource data filled in from gossip."""
+    """A node as ``/peers`` shows it, with missing resource data filled in from gossip."""
     view, reported = member.view(), call.node.gossip.content(member.node_id)
     for name in ("resources", "gpus", "addresses"):
         if not view[name] and name in reported:
@@ -451,7 +455,7 @@ STATUS_EXAMPLE = {
     "config_version": 4,
 }
 LINES_OK = Answer(200, "All checks pass; one line per check.", TEXT, "[+]log ok\n", "text/plain")
-LINES_FAILED = Answer(503, "A check fails; one line per check.", TEXT, "[-]leader none for 3.1 s\n", "text/plain")
+LINES_FAILED = Answer(503, "A check fails; one line per check.", TEXT, "[-]leader none known for 3.1 s\n", "text/plain")
 
 
 def routes() -> list[Route]:
@@ -468,7 +472,7 @@ def routes() -> list[Route]:
         Route("GET", "/status", status, (Role.READER,), "Get this node's view of the cluster", "health", is_local=True,
               answers=[Answer(200, "The cluster status.", STATUS, STATUS_EXAMPLE)], consistency=Consistency.STALE,
               doc="`config_version` is the index of the log entry that last changed the cluster-wide settings. Nodes "
-                  "with the same value have the same settings. It is 0 on a node without a log."),
+                  "with the same value have the same settings. It is 0 on a node that is not a voter."),
         Route("GET", "/peers", peers, (Role.READER,), "List all known nodes", "health", consistency=Consistency.STALE,
               answers=[Answer(200, "Sorted by id.", listed(ref("Peer")), [PEER_EXAMPLE])]),
     ]  # fmt: skip

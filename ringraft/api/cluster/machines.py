@@ -89,7 +89,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
 
 
 def _totals(running: list[Machine], report: Report) -> dict[str, Any]:
-    """The sums include machines that are gone."""
+    """Sum GPU time and cost over the cluster. The sums include machines that no longer run."""
     rows = [(index, row) for by_gpu in report.sums.values() for index, row in by_gpu.items()]
     money, time = _added(row for _, row in rows), _added(row for index, row in rows if index != NO_GPU)
     costs = [machine.cost_per_hour for machine in running if machine.cost_per_hour is not None]
@@ -153,13 +153,13 @@ def routes() -> list[Route]:
         "since": AT,
         "series": [{"at_s": 1767225600, "gpus": 1, "busy": 0.75}],
     }
-    span = Field(Integer(1, SPAN_MAX_S), f"Sum usage over this many seconds, back to a full hour. Default: {SPAN_S}.")
+    span = Field(Integer(1, SPAN_MAX_S), f"Seconds of usage to sum, from the start of that hour. Default: {SPAN_S}.")
     return [
-        Route("GET", "/machines", machines, (Role.READER,), "Machines, the use of their GPUs, and their cost", "nodes",
+        Route("GET", "/machines", machines, (Role.READER,), "List machines with their GPU usage and cost", "nodes",
               doc=f"A GPU is idle below {IDLE_PERCENT} % load or, where the driver reports no load, while no item "
                   "holds it. Its `idle_s` is the time since it was last busy. `usage` and `totals` are the sums of "
                   "the answering voter's samples from `since` on; a machine's times add up those of its GPUs. "
                   "The costs in `totals` are null unless a node sets `node.cost_per_hour`.",
-              answers=[Answer(200, "Running workers first.", body, example)], query={"span_s": span},
+              answers=[Answer(200, "The machines, running workers first.", body, example)], query={"span_s": span},
               problems=("rate_limited",), consistency=Consistency.STALE),
     ]  # fmt: skip

@@ -29,7 +29,7 @@ WAIT_S_MAX = 60
 RETRY_S = 0.05
 """The pause before a retry while another membership change is in progress."""
 ADDRESS_CHARS_MAX = 261
-"""The longest host name, a colon and a port."""
+"""The length limit of an address: the longest host name, a colon and a port."""
 PORT_PATTERN = r"([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
 ADDRESS_PATTERN = rf"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9][A-Za-z0-9._-]*):{PORT_PATTERN}$"
 ADDRESS_FORM = "host:port, with a port from 1 to 65535"
@@ -84,7 +84,7 @@ async def add(call: Call) -> Reply:
     await _wait_admitted(call, node_id, wait_s)
     record = _record(call, node_id)
     if record is None:
-        raise Problem("conflict", f"{node_id} was removed again during the request")
+        raise Problem("conflict", f"{node_id} was added, but another request removed it before this one finished")
     return Reply(member(call, record), 200 if record.is_voter else 202)
 
 

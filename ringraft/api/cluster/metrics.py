@@ -28,7 +28,7 @@ def routes() -> list[Route]:
     form = shape({"every_s": NUMBER, "fields": {"type": "array"}, "rows": {"type": "array"}})
     return [
         Route("GET", "/metrics", metrics, (Role.READER,), "Get Prometheus metrics", "health", is_local=True,
-              answers=[Answer(200, "The exposition text.", TEXT, "The Prometheus text format.", "text/plain")]),
+              answers=[Answer(200, "The Prometheus text format.", TEXT, "ringraft_raft_term 3.0\n", "text/plain")]),
         Route("GET", "/metrics/history", history, (Role.READER,), "Get this node's metric history", "health",
               is_local=True, query={"span_s": Field(Integer(1, SPAN_MAX_S), f"Seconds of history. Default: {SPAN_S}.")},
               answers=[Answer(200, "One row per ten seconds, oldest first, with values in the order of `fields`.", form,

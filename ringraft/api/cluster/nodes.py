@@ -64,7 +64,7 @@ HEARTBEAT = Object(
         "view": Field(Nullable(String(TEXT_MAX)), "The id of the newest member list that the node has."),
         "heard": Field(
             Array(Object({**_REPORT, "age_s": Field(Number(), required=True)}), HEARD_MAX),
-            "The nodes that it has heard from.",
+            "The nodes that the sender has heard from.",
             required=True,
         ),
     }

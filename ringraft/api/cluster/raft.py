@@ -53,7 +53,7 @@ async def raft_status(call: Call) -> Reply:
 
 
 async def raft_digest(call: Call) -> Reply:
-    """Return the state digest, at the given index if there is one."""
+    """Return the state digest, at the requested log index if the query has one."""
     index = call.query.get("index")
     replica = call.node.replica
     if index is not None:
@@ -78,11 +78,14 @@ async def raft_digest(call: Call) -> Reply:
 
 
 async def connect(call: Call) -> web.StreamResponse:
-    """Accept another voter's connection. The voter must prove its node id and the secret before its frames count."""
+    """Accept another voter's Raft connection.
+
+    Its messages are read only after it has proved its node id and that it knows the cluster secret.
+    """
     if call.request.headers.get("Upgrade", "").lower() != "websocket":
         raise Problem("bad_json", "this route is a WebSocket for other voters")
     if call.node.consensus is None:
-        raise Problem("not_found", "this node keeps no log")
+        raise Problem("not_found", "this node is not a voter and accepts no Raft connections")
     try:
         response: web.StreamResponse = await call.node.consensus.accept_peer(call.request)
     except NotAVoter as fault:
@@ -121,7 +124,7 @@ async def raft_log(call: Call) -> Reply:
 
 
 def entry_view(logged: LoggedEntry) -> dict[str, Any]:
-    """Summarise an entry: its commands and the items or nodes that they concern, without payloads."""
+    """Summarise a log entry: its commands and the items or nodes that they concern, without payloads."""
     entry = logged.entry
     view: dict[str, Any] = {"index": logged.index, "term": logged.term, "bytes": logged.size_bytes}
     if entry is None:
@@ -189,11 +192,11 @@ SNAPSHOT_KEYS_MAX = 64
 """The number of snapshot idempotency keys that a node remembers."""
 LOG_DEFAULT, LOG_MAX = 100, 1000
 COMMANDS_SHOWN = 64
-"""The number of commands per entry, and of items per command, that are listed. The totals are reported too."""
+"""The number of commands per log entry, and of items per command, that ``/raft/log`` lists."""
 COMMAND_IDS = (
     "work_id", "work_type", "group", "node_id", "token", "incarnation", "up", "max_items", "leader_id", "formation_id",
 )  # fmt: skip
-"""The command fields that a summary includes."""
+"""The command fields that ``/raft/log`` shows."""
 
 DIGEST_EXAMPLE = {"index": 45, "sha256": "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"}
 

@@ -29,7 +29,7 @@ CONNECT_PATH: Final = "/relay/connect"
 PATH_CHARS_MAX: Final = 2048
 TARGET_CHARS_MAX: Final = 4096
 JSON_DEPTH_MAX: Final = 8
-"""No audited request body nests deeper."""
+"""The depth limit for parsing a relayed body for the audit log. No audited request nests deeper."""
 PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="an ASCII path")
 
 
@@ -39,7 +39,7 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     node_id, relay = query["node_id"], call.request.app[RELAY]
     call.principal.check_node(node_id)
     if not service.has_log:
-        raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; use a voter")
+        raise Problem("conflict", f"{service.node_id} is not a voter and holds no relay connections; use a voter")
     member = service.node.membership.members().get(node_id)
     if member is None or "voter" in member.roles:
         raise Problem("not_found", f"no worker {node_id} is known here; it must send a heartbeat first")
@@ -67,7 +67,7 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
 
 async def _close_at_end(service: Service, link: Link) -> None:
     await service.stopping.wait()
-    await link.close(message=b"this node stops")
+    await link.close(message=b"this node is shutting down")
 
 
 async def to(call: Call) -> web.StreamResponse:
@@ -75,7 +75,7 @@ async def to(call: Call) -> web.StreamResponse:
     service, request = call.service, call.request
     node_id, relay = call.params["node_id"], call.request.app[RELAY]
     if not service.has_log:
-        raise Problem("conflict", f"{service.node_id} keeps no log and cannot relay; use a voter")
+        raise Problem("conflict", f"{service.node_id} is not a voter and cannot relay; use a voter")
     target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
     # Drop an empty query, because the signed target must be identical on every node.
     target = f"/{target}".removesuffix("?")
@@ -159,7 +159,7 @@ def routes() -> list[Route]:
                      "incarnation": Field(Integer(), "The node's incarnation.", required=True),
                      "always": Field(Boolean(), "Keep the connection even if the node is directly reachable.")}),
         Route("GET", "/relay/status", status, (Role.READER,), "Get this node's relay status", "relay", is_local=True,
-              answers=[Answer(200, "The connections that this node holds, and its own.", fields, example)]),
+              answers=[Answer(200, "The connections of other nodes, and this node's own.", fields, example)]),
         *(replace(forwarded, method=method, problems=(*forwarded.problems, *(writes if method != "GET" else ())))
           for method in sorted(METHODS)),
     ]  # fmt: skip

@@ -33,7 +33,10 @@ CONTENT_TYPE = "application/octet-stream"
 CONTENT_RANGE = re.compile(r"bytes (\d{1,15})-(\d{1,15})/(\d{1,15})\Z")
 RANGE = re.compile(r"bytes=(\d{1,15})-(\d{1,15})?\Z")
 REPLICATE_S = 45.0
-"""How long one request replicates; the next request resumes. An unresponsive node times out sooner."""
+"""The time limit of one replication request. The next request resumes the copy.
+
+A transfer to an unresponsive node times out sooner.
+"""
 SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
@@ -125,7 +128,8 @@ async def replicate(call: Call) -> Reply:
 
 async def write(call: Call) -> Reply:
     """Store the file, or its next chunk."""
-    # A call and its request refer to each other, so a body left there would stay in memory until a garbage collection.
+    # A call and its request form a reference cycle, so a body left in the call would stay in memory until the next
+    # garbage collection.
     sha256, body, call.body = call.params["sha256"], call.body, None
     first, size = 0, len(body)
     reported = call.request.headers.get("Content-Range")

@@ -15,7 +15,7 @@ from ringraft.data.plan import Plan
 from ringraft.duties.file_replication import FileReplicator
 
 SHOWN_MAX = 1000
-"""The number of copies and of removals that a plan lists. The totals count all of them."""
+"""The number of copies, and of removals, that the response lists for a replication plan. Its totals count all."""
 AGE_S_MAX = 100 * 366 * 86_400
 
 STORED_FILE = Object(
@@ -56,7 +56,7 @@ def leading(call: Call) -> FileReplicator:
 
 
 async def announce(call: Call) -> Reply:
-    """Record a node's files and return its instructions."""
+    """Record which files a node has, and return the files that it should fetch and remove."""
     call.principal.check_node(call.body["node_id"])
     return Reply(await leading(call).take(call.body))
 
@@ -73,12 +73,12 @@ async def where(call: Call) -> Reply:
 
 
 async def preview(call: Call) -> Reply:
-    """Compute a plan without executing it."""
+    """Compute the file replication plan without executing it."""
     return Reply(_view(await leading(call).preview()))
 
 
 async def carry_out(call: Call) -> Reply:
-    """Compute a plan and execute it."""
+    """Compute the file replication plan and execute it."""
     return Reply(_view(await leading(call).carry_out(collect_garbage=True)))
 
 

@@ -21,9 +21,9 @@ log = logging.getLogger(__name__)
 
 PATH = "/admin/audit"
 LOCAL_S = 1.0
-"""How long a request that does not need the log waits for its audit entry.
+"""The time that a request waits for its audit entry if the request itself needs no leader.
 
-Stopping a node and starting an election must work without a leader.
+Stopping a node and starting an election must work without a leader, so they proceed without the entry.
 """
 
 HIDDEN = frozenset({"token", "secret", "sha256"})

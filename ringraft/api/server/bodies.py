@@ -132,7 +132,7 @@ CAPABILITIES = Object(
 
 @dataclass(frozen=True, slots=True)
 class Token(Integer):
-    """A lease's fencing token. A missing token has its own error code."""
+    """The schema of a lease's fencing token. A missing token has its own error code."""
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if value is None:
@@ -158,7 +158,7 @@ GANG = Object(
 
 CHECKPOINT = Object(
     {
-        "serial": Field(Integer(1), "Counts the saves of this attempt.", required=True),
+        "serial": Field(Integer(1), "The checkpoint's sequence number within this attempt.", required=True),
         "files": Field(Array(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"), CHECKPOINT_FILES_MAX, 1), required=True),
         "bytes": Field(Integer(0), "The size of the checkpoint directory.", required=True),
     }
@@ -259,9 +259,9 @@ def bodies(limits: Limits) -> dict[str, Object]:
         ),
         "release": _by_token(),
         "checkpoint": _by_token(
-            checkpoint=Field(Nullable(CHECKPOINT), "Files that are replicated already."),
+            checkpoint=Field(Nullable(CHECKPOINT), "The checkpoint. Its files must be replicated already."),
             progress=Field(Anything(), "At most 64 KiB."),
-            hold_s=Field(Nullable(AMOUNT), "Delay the next grant while a stopped program saves; 0 ends the delay."),
+            hold_s=Field(Nullable(AMOUNT), "Seconds to delay the next attempt while a checkpoint is saved; 0 ends it."),
         ),
         "cancel": Object(choice, one_of=("work_id", "group")),
         "retry": Object(choice, one_of=("work_id", "group")),

@@ -32,7 +32,7 @@ from ringraft.settings.tree import HttpSettings
 from ringraft.tls.contexts import Contexts
 
 TLS_SHUTDOWN_S: Final = 1.0
-"""How long to wait for the peer's TLS close_notify before closing anyway."""
+"""The time to wait for the peer's TLS close_notify before closing the connection anyway."""
 ACCEPT_PAUSE_S: Final = 1.0
 """The pause after ``accept`` fails, usually at the limit of open files."""
 
@@ -43,7 +43,7 @@ RESERVED_REQUESTS = (
     b"GET /health ", b"HEAD /health ", b"GET /livez ", b"HEAD /livez ", b"GET /readyz ", b"HEAD /readyz ",
     b"GET /raft/connect", b"POST /nodes/heartbeat ",
 )  # fmt: skip
-"""Request lines that may use the reserve: health checks, Raft connections and heartbeats."""
+"""The requests that are still served beyond the connection limit: health checks, Raft connections and heartbeats."""
 
 DETAIL_CHARS_MAX = 200
 
@@ -52,7 +52,7 @@ class ConnectionLimiter:
     """Counts a node's connections and admits or rejects new ones."""
 
     def __init__(self, settings: HttpSettings, service: Service, *, connections_max: int) -> None:
-        """``connections_max`` is the setting, or less if the limit of open files is lower."""
+        """``connections_max`` is ``http.connections_max``, or less if the limit of open files is lower."""
         self._connections_max = connections_max
         self.header_timeout_s = settings.header_timeout_s
         self._settings = settings
@@ -122,7 +122,7 @@ class Connection(web.RequestHandler):
     def __init__(
         self, server: web.Server, limiter: ConnectionLimiter, on_connect: Callable[[], None] | None, **options: Any
     ) -> None:
-        """``on_connect`` is called just before the connection takes its slot."""
+        """``on_connect`` is called just before the connection is counted against the connection limit."""
         super().__init__(server, **options)
         self._on_connect = on_connect
         self._limiter = limiter
@@ -162,8 +162,8 @@ class Connection(web.RequestHandler):
     async def shutdown(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 -- aiohttp's signature
         """Give the current request ``timeout`` seconds to finish, then cancel it.
 
-        aiohttp's own method waits on a future that the request resolves. The request fails if that wait times out in
-        the same iteration of the event loop.
+        This replaces aiohttp's method, which waits on a future that the request resolves. With that method the request
+        fails if the wait times out in the same iteration of the event loop.
         """
         self.close()
         serving = self._serving
@@ -198,7 +198,9 @@ class Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """Report malformed HTTP as a problem document, like every other error."""
         if request.writer is not None and request.writer.output_size > 0:
-            raise ConnectionResetError("another response was already partly sent")
+            raise ConnectionResetError(
+                "cannot send an error response, because another response was already partly sent"
+            )
         if isinstance(exc, HttpProcessingError):
             log.debug("malformed HTTP request action=bad_request from=%s error=%r", request.remote, exc)
             reported = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")

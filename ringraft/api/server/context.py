@@ -28,7 +28,7 @@ from ringraft.tls.channel import Channel
 
 
 class LeaderLease(Protocol):
-    """This voter's side of the leader lease, in modes that elect by lease.
+    """A voter's interface to the leader lease, in the consensus modes that elect by lease (bully and hybrid).
 
     Each method takes a validated request body and returns the response body. A refusal has ``granted: False`` and names
     the ``holder``.
@@ -41,11 +41,11 @@ class LeaderLease(Protocol):
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
 
     def left_s(self) -> float:
-        """Seconds until the lease expires, as its holder counts them or as this voter granted them."""
+        """Seconds until the leader lease expires: by the holder's clock on the holder, else by this voter's grant."""
         ...
 
     def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Handle another voter's announcement that it holds the lease."""
+        """Handle another voter's announcement that it holds the leader lease."""
         ...
 
     def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -54,7 +54,10 @@ class LeaderLease(Protocol):
 
 
 def founding_id_of(node: ServedNode) -> str | None:
-    """The id that distinguishes clusters with the same cluster id; None while this node does not know it."""
+    """The id from the cluster's first bootstrap, which tells apart clusters with the same cluster id.
+
+    None while this node does not know it.
+    """
     if node.replica is None:
         return node.identity.founding_id
     return founding_id(node.replica.voter_table.formation_id) or None
@@ -63,8 +66,8 @@ def founding_id_of(node: ServedNode) -> str | None:
 class ServedNode(Protocol):
     """The node behind the API.
 
-    ``replica``, ``consensus`` and ``archive`` are None on a node without a log. ``worker`` is None on a node that runs
-    no items. These parts can be replaced, so the API looks them up on each use.
+    ``replica``, ``consensus`` and ``archive`` are None on a node without a Raft log. ``worker`` is None on a node that
+    runs no items. These parts can be replaced, so the API looks them up on each use.
     """
 
     @property
@@ -98,17 +101,17 @@ class ServedNode(Protocol):
 
     @property
     def results(self) -> Results | None:
-        """The log of game results; None on a node without a log."""
+        """The log of game results; None unless this node is a voter."""
         ...
 
     @property
     def usage(self) -> Usage | None:
-        """The record of GPU use and cost; None on a node without a log."""
+        """The record of GPU use and cost; None unless this node is a voter."""
         ...
 
     @property
     def replicator(self) -> FileReplicator | None:
-        """Plans file replication while this node leads; None on a node without a log."""
+        """Plans file replication while this node leads; None unless this node is a voter."""
         ...
 
     @property
@@ -116,7 +119,7 @@ class ServedNode(Protocol):
 
     @property
     def local_adds(self) -> LocalAdds | None:
-        """Adds that are stored until a quorum is reachable; None on a node without a log."""
+        """Items that are stored on this node until a quorum is reachable; None unless this node is a voter."""
         ...
 
     @property
@@ -138,7 +141,7 @@ class ServedNode(Protocol):
 
     @property
     def leader_lease(self) -> LeaderLease | None:
-        """This voter's side of the leader lease; None in modes without one."""
+        """This voter's interface to the leader lease; None in consensus modes without a lease."""
         ...
 
     @property
@@ -168,15 +171,15 @@ class ServedNode(Protocol):
 
     @property
     def outgoing(self) -> Tunnel | None:
-        """The outbound relay connection through which others reach this node; None on a node with a log."""
+        """The outbound relay connection through which other nodes reach this worker; None on a voter."""
         ...
 
     def voter_addresses(self) -> Mapping[str, str]:
-        """The ``host:port`` of each node with a log."""
+        """The ``host:port`` of each voter and learner, by node id."""
         ...
 
     def route_to(self, node_id: str) -> NodeRoute | None:
-        """How to reach a node, through a relay if necessary; None if unknown."""
+        """The route to a node, through a relay if necessary; None if the node is unknown."""
         ...
 
     def peer_url(self, node_id: str) -> str | None: ...

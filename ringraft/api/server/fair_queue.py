@@ -21,18 +21,21 @@ from ringraft.auth.problems import Problem
 K = TypeVar("K")
 
 OWN_SLOTS = 2
-"""Slots that each submitter always has. While a larger request is in flight, the share grows to that request's size."""
+"""The queue slots that each submitter can always use.
+
+While a larger request is in flight, this share grows to that request's size.
+"""
 SHARED_SLOTS = 64
-"""The limit for all submitters together. More requests in flight would not make the log faster."""
+"""The queue slots of all submitters together. More requests in flight would not make the Raft log faster."""
 SLOT_BYTES = 2048
-"""A request takes one slot, plus one for each multiple of this size."""
+"""A request takes one queue slot, plus one for each multiple of this size in its body."""
 ACTIVE_S = 5.0
 """A submitter counts as active for this long after its last request."""
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """The place in the queue of one request, or of a few small stream calls, until they are answered."""
+    """The queue slots of one request, or of a few small stream calls. They are held until all are answered."""
 
     fair_queue: FairQueue
     account: str
@@ -43,7 +46,7 @@ class Ticket:
     """Resolved when the slots are granted; cancelled if the wait was abandoned."""
 
     def cancel(self) -> None:
-        """Stop waiting. A ticket that was already granted keeps its slots."""
+        """Stop waiting for slots. A ticket that was already granted keeps its slots."""
         if not self.granted.done():
             self.fair_queue.end(self)
 
@@ -55,12 +58,12 @@ class Ticket:
 
     def refusal(self) -> Problem:
         """The 429 error for a ticket that was not granted in time."""
-        message = f"{self.account or 'the cluster'} exceeds its share of this node"
+        message = f"{self.account or 'the cluster'} exceeds its share of this node's request queue"
         return Problem("rate_limited", f"{message}; batch several items per request, or retry later")
 
 
 class FairQueue:
-    """Grants slots to the submitters at this node."""
+    """Limits each submitter's requests in flight at this node, by granting slots to their tickets."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s

@@ -25,16 +25,16 @@ from ringraft.telemetry.trace import passed_on
 log = logging.getLogger(__name__)
 
 CONNECT_S_MAX = 1.0
-"""The connect timeout. The request is retried later."""
+"""The timeout for connecting to another node. After it, the request is retried."""
 
 ANSWER_MARGIN_S = 0.5
 """Extra time after the deadline for the other node's response to arrive."""
 
 LEADERLESS_CODES = frozenset({"no_leader", "no_quorum", "shutting_down", "starting"})
-"""Error codes that mean that nothing was applied and that a new leader may accept the request."""
+"""The error codes of a request that was not applied and that a new leader may accept."""
 
 WHOLE_BYTES_MAX = 512 * 1024
-"""A larger body is sent in chunks."""
+"""A forwarded body above this size is sent in chunks."""
 
 RELAYED_HEADERS = ("X-Ringraft-Leader", "X-Ringraft-Term", "X-Ringraft-Index", "X-Ringraft-Lag", "Retry-After", "Allow")
 

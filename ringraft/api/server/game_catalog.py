@@ -30,12 +30,12 @@ _is_built_in_agent = Checker(AGENT).accepts
 
 @dataclass(frozen=True, slots=True)
 class GameInfo:
-    """The facts about a game that requests are validated against."""
+    """The properties of a game that requests are validated against."""
 
     name: str
     source: str
     players: tuple[int, ...] = ()
-    """The first is the default. Empty for a game of a worker's own executor, about which nothing is known."""
+    """The allowed numbers of players, the default first. Empty if only a worker's own executor knows the game."""
     stages: tuple[str, ...] = ()
     agents: tuple[str, ...] = ()
     params: Mapping[str, Any] = field(default_factory=dict)
@@ -62,7 +62,7 @@ def registered(record: GameRecord) -> GameInfo:
 
 @cache
 def built_in() -> Mapping[str, GameInfo]:
-    """The games of a worker with the extra ``selfplay``, by name."""
+    """The built-in games by name. A worker needs the extra ``ringraft[selfplay]`` to play them."""
     facts: dict[str, tuple[tuple[int, ...], Mapping[str, Any]]] = {
         **{name: ((each.players,), {}) for name, each in BOARDS.items()},
         **{name: (each.players, each.params) for name, each in openspiel.playable().items()},
@@ -91,7 +91,7 @@ def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> GameInfo 
 
 
 def why_unknown(tables: Tables, name: str) -> str:
-    """The error message for a name that ``find`` does not know."""
+    """The error message for a game name that is neither registered nor built in."""
     obstacle = openspiel.catalog().get(name)
     if isinstance(obstacle, str):
         return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
@@ -102,12 +102,18 @@ def why_unknown(tables: Tables, name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> str | None:
-    """Cached, because the search is slow and runs for each add of a game that only REST workers know."""
+    """The known game whose name is most similar to ``name``.
+
+    The result is cached, because the search is slow and runs for each added item of a game that only REST workers know.
+    """
     return nearest(name, sorted({*built_in(), *added, *offered}))
 
 
 def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[str, Any], str]:
-    """A config and its class key. A registered game whose default is not two players gets ``num_players``."""
+    """Return the item config and its class key, such as ``hex8_2p``.
+
+    ``num_players`` is filled in for a registered game whose default is not two players.
+    """
     name = config.get("board_type")
     record = tables.games.get(name) if tables is not None and tables.games and type(name) is str else None
     if record is not None and "num_players" not in config and (default := registered(record).players[0]) != 2:
@@ -116,7 +122,10 @@ def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[st
 
 
 def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[str], at: str = "") -> list[Fault]:
-    """The faults of a well-typed config with respect to its game. ``at`` is the config's JSON pointer."""
+    """Validate an item config against its game's stages, players, parameters and agents.
+
+    The config must already match its schema. ``at`` is the config's JSON pointer.
+    """
     if game.source == EXECUTOR:
         return []
     faults = [
@@ -138,7 +147,7 @@ def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[st
         reported = config.get(member)
         for agent in reported if isinstance(reported, list) else [reported]:
             if isinstance(agent, str) and not _plays(game, agent):
-                hint = _hint(agent, game.agents, f"name a whole SHA-256, or one of {', '.join(game.agents)}")
+                hint = _hint(agent, game.agents, f"give a model's full SHA-256, or one of {', '.join(game.agents)}")
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {hint}"))
     return faults
 

@@ -1,4 +1,4 @@
-"""Token introspection: a node without a log asks a voter who owns a credential."""
+"""Token introspection: a node without a Raft log asks a voter who owns a credential."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ringraft.reach.address_book import strip_scheme
 log = logging.getLogger(__name__)
 
 KNOWN_S = 2.0
-"""How long a result is cached. A revoked token keeps working on this node for at most this long."""
+"""The time for which a lookup result is cached. A revoked token works on this node for at most this long."""
 
 KNOWN_MAX = 1024
 ASKED_MAX = 32
@@ -44,7 +44,7 @@ class Introspector:
         if now_s < until_s:
             return known
         if self._asked >= ASKED_MAX:
-            raise Problem("rate_limited", f"{ASKED_MAX} credential lookups are already in progress")
+            raise Problem("rate_limited", f"{ASKED_MAX} credential lookups are already in progress; retry later")
         self._asked += 1
         try:
             found = await self._ask(authorization)
@@ -78,6 +78,6 @@ class Introspector:
 def _principal(reported: Any) -> Principal:
     """Parse a ``/whoami`` response. Raises ValueError."""
     if not isinstance(reported, dict) or not isinstance(reported.get("name"), str):
-        raise ValueError("not a /whoami response")
+        raise ValueError("the response to /whoami has no name")
     node_id = reported.get("node_id")
     return Principal(reported["name"], Role(str(reported.get("role"))), node_id if isinstance(node_id, str) else None)

@@ -1,6 +1,7 @@
-"""Warnings for an item that is valid but will probably not do what was meant. ``strict`` turns them into refusals.
+"""Warnings for an item that is valid but probably contains a mistake. With ``strict``, such an item is rejected.
 
-Workers may come later, and may have executors of which the cluster knows nothing, so none of this refuses by default.
+By default the item is accepted, because suitable workers may start later and may have executors that the cluster does
+not know.
 """
 
 from __future__ import annotations
@@ -20,17 +21,20 @@ from ringraft.training.stages import STAGES
 
 BUILT_IN_TYPES: Final = frozenset({*STAGES, *WORK_TYPE_ALIASES, "sync", "plan"})
 LIKENESS: Final = 0.75
-"""How much a work type must resemble a known one to be taken for a typing error."""
+"""The similarity to a known work type, from 0 to 1, above which an unknown type is reported as a typo."""
 WARNINGS_MAX: Final = 5
 BOARD_TYPE: Final = "/config/board_type"
 TYPE_OF_STAGE: Final = {"train": "training", "match": "evaluation", "tune": "cmaes"}
-"""The work types that people mean when they add a stage of game.yaml by its name."""
+"""The work type for each stage name of game.yaml, suggested when a stage name is submitted as a work type."""
 PLAYERS_FIELD: Final = {"evaluation": "candidate", "tournament": "seats"}
-"""The config field with which an item names its players instead of using the newest models."""
+"""By work type, the config field that names the players. Without that field the item uses the newest models."""
 
 
 def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: bool = False) -> list[Fault]:
-    """The probable mistakes in an item. ``waits``: the item runs later, when more games and models may exist."""
+    """Return the probable mistakes in an item.
+
+    ``waits`` means that the item runs later, when more games and models may exist.
+    """
     work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
     if work_type not in BUILT_IN_TYPES:
         return _of_type(tables, work_type)
@@ -57,7 +61,7 @@ def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: 
 
 
 def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
-    """Names the extra that a built-in game needs, if workers are registered and none of them plays it."""
+    """Return a hint to install ``ringraft[selfplay]`` if workers are registered and none plays this built-in game."""
     offers = offers_of(tables)
     names = offers.names.get(work_type, frozenset())
     if not offers.work_types or names is None or name in names or OPEN_SPIEL + name in names:
@@ -68,12 +72,12 @@ def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
 
 
 def sentence(fault: Fault) -> str:
-    """A fault as a warning."""
+    """Format a validation fault as a warning message."""
     return f"{fault.pointer} {fault.message}" if fault.code != "unsatisfiable" else fault.message
 
 
 def _without_game(tables: Tables, work_type: str, config: Mapping[str, Any]) -> list[Fault]:
-    """An item without a ``board_type`` fails, unless a worker has an executor of its own for the type."""
+    """Warn about a missing ``board_type``, unless a worker has its own executor for the work type."""
     if work_type not in (offered_types(tables) or ()) or takes_any_game(tables, work_type):
         return []
     return [fault for fault in _checker(work_type, False).faults(config, "/config") if fault.pointer == BOARD_TYPE]
@@ -100,7 +104,7 @@ def _checker(work_type: str, is_registered: bool) -> Checker:
 
 
 def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
-    """An item that names no files or players needs games or models of its config."""
+    """Warn if an item names no files or players, and its config has no games or models to use instead."""
     known = tables.configs.get(key)
     if work_type == "training" and "files" not in config and not (known and known.files):
         return [Fault("/config", NO_GAMES.format(key), "unsatisfiable")]

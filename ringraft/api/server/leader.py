@@ -20,25 +20,25 @@ from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import Command, Done, Outcome, Rejected
 
 RETRY_OUTCOMES = frozenset({"stale_epoch", "starting"})
-"""Rejections that do not concern the command itself: the leader changed, or the cluster is bootstrapping."""
+"""Rejection codes after which a command is retried: the leader changed, or the cluster is bootstrapping."""
 
 RETRY_ERRORS = frozenset({"no_leader", "no_quorum", "starting"})
-"""Errors that a new leader resolves. Other errors last until an operator acts."""
+"""Error codes after which a request waits for a new leader. Other errors last until an operator acts."""
 
 ASK_LEADER_S = 1.0
-"""How long a read waits for the leader before it checks this node's replica again."""
+"""The time that a read waits for the leader before it checks this node's replica again."""
 
 OWN_VIEWS = frozenset(
     {"/status", "/peers", "/events", "/work/local", "/elo/sync/status"}
     | {"/raft/status", "/raft/digest", "/raft/log", "/raft/members"}
 )
-"""Reads that describe this node. No other node can serve them, and they must keep working during an outage."""
+"""Paths that describe this node. No other node can serve them, and they must keep working during an outage."""
 
 
 async def submit_verb(call: Call, verb: Verb, command: Command) -> Reply:
-    """Submit the command of a ``/work/`` verb and build its response.
+    """Submit the command of a ``/work/`` request and build its response.
 
-    Raises Problem: a rejection, 503 if no leader accepted it in time, or 504 if it may have been applied.
+    Raises Problem: a rejection, 503 if no leader accepted the command in time, or 504 if it may have been applied.
     """
     forwarded = Forwarded("POST", f"/work/{verb.name}", {}, call.body, call.wait_s)
     outcome = await submit(call, command, forwarded, verb)
@@ -50,7 +50,8 @@ async def submit_verb(call: Call, verb: Verb, command: Command) -> Reply:
 async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb | None = None) -> Done | Reply:
     """Commit ``command`` and return its outcome, or on a follower the leader's response to ``forwarded``.
 
-    ``verb`` derives the command's idempotency key after forwarding has minted one. It is None if no key is needed.
+    If forwarding generates an idempotency key, ``verb`` rebuilds the command with that key. ``verb`` is None for a
+    command that needs no key.
     """
     is_unknown = False
     while True:
@@ -87,7 +88,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
             except NoAnswer:
                 is_unknown = True
                 if verb is not None:
-                    # The leader may have applied it under the minted key, so all further attempts use that key.
+                    # The leader may have applied it under the generated key, so all further attempts use that key.
                     command = call.command(verb, command.op)
             except NotSent:
                 pass
@@ -97,7 +98,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
 
 
 async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarded) -> Reply | None:
-    """Prepare a non-stale read. Returns None if this node can serve it, else the leader's response."""
+    """Prepare a linearizable or leader read. Returns None if this node can serve it, else the leader's response."""
     while True:
         leader: str | None = None
         since, code = call.service.leaders.changes, "no_leader"
@@ -118,7 +119,7 @@ async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarde
         except Indeterminate:
             code = "no_quorum"
         if call.is_forwarded:
-            raise Problem(code, f"{call.service.node_id} does not lead")
+            raise Problem(code, f"{call.service.node_id} is not the leader")
         if leader is not None and leader != call.service.node_id:
             try:
                 return await _ask_leader(call, leader, forwarded)
@@ -158,7 +159,7 @@ async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool)
 
 
 async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
-    """On a node without a log: forward the request to any voter, retrying until the deadline."""
+    """On a node without a Raft log: forward the request to any voter, retrying until the deadline."""
     ensure_key(call, forwarded)
     is_unknown = False
     while True:
@@ -230,7 +231,7 @@ def _with_unknown_outcome(reply: Reply) -> Reply:
 
 def ensure_key(call: Call, forwarded: Forwarded) -> None:
     """Give a forwarded write an idempotency key if it has none, and return the key in a response header."""
-    # An offline add must be identified by the caller's key or item ids. A minted key would hide that it has neither.
+    # An offline add must be identified by the caller's key or item ids. A generated key would hide that it has neither.
     if call.key is None and forwarded.method == "POST" and not forwarded.query.get("local"):
         call.key = mint_key()
         call.headers["Idempotency-Key"] = call.key

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from ringraft.consensus.base import Leadership
 
 POLL_S = 0.02
-"""The pause between two attempts at the same leader, and the interval for polling the consensus."""
+"""The pause between two attempts at the same leader, and the interval at which the consensus status is polled."""
 
 
 class LeaderWait:

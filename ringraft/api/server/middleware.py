@@ -67,7 +67,7 @@ class Middleware:
         return handle
 
     def update(self, route: Route) -> None:
-        """Serve ``route`` in place of the one with its method and path."""
+        """Replace the route that has the same method and path, and compile its schemas."""
         query = route.query_object(self._service.node.settings.http.request_timeout_max_s)
         checker = Checker(route.body) if route.body is not None else None
         self._endpoints[route.method, route.path] = _Endpoint(route, query, checker)
@@ -211,7 +211,10 @@ class Middleware:
         return raw
 
     async def _recheck(self, call: Call, route: Route, checker: Checker) -> None:
-        """Validate a rejected body again once the log's limits are known. Raises Problem (422) if it still fails."""
+        """Validate a rejected body again once the cluster's limits are known.
+
+        Raises Problem (422) if it still fails.
+        """
         if not self._service.has_limits.is_set():
             await self._service.wait_limits(call.end_s)
             newest = self._endpoints[route.method, route.path].checker
@@ -240,7 +243,7 @@ class Middleware:
         service = self._service
         if not service.has_log and not route.is_local and not route.upgrades:
             if call.is_forwarded:
-                raise Problem("conflict", f"{service.node_id} keeps no log: send the request directly to a voter")
+                raise Problem("conflict", f"{service.node_id} is not a voter; send the request directly to a voter")
             forwarded = self._passed(call, route)
             if route.method == "GET" and EVENT_STREAM in call.request.headers.get("Accept", ""):
                 return await from_cluster(call, forwarded)
@@ -326,14 +329,14 @@ def check_replay(call: Call, route: Route) -> None:
 
 
 def check_cluster(call: Call) -> None:
-    """Raise Problem (403) for a request meant for another cluster, whose ids and tokens could match items here."""
+    """Raise Problem (403) for a request to another cluster, whose item ids and lease tokens could match items here."""
     meant, own = call.request.headers.get(CLUSTER_HEADER), call.node.identity.cluster_id
     if meant is not None and own is not None and meant != own:
         message = f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(meant)}"
         raise Problem("forbidden", message)
     founding, founded = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
     if founding is not None and founded is None and call.service.has_log:
-        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet")
+        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet; retry later")
     if founding is not None and founded is not None and founding != founded:
         message = (
             f"foreign_cluster: this cluster {own} was founded as {founded}, and this request is for {shown(founding)}"
@@ -371,9 +374,9 @@ def _too_large(limit: int) -> Problem:
 
 
 async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
-    """Add the headers that every response has. This is an aiohttp signal, so that streams get them too.
+    """Add the headers that every response has. This is an aiohttp signal handler, so that streams get them too.
 
-    The request's span ends here, because the end of a stream says nothing about the response time.
+    The request's tracing span ends here, because the end of a stream says nothing about the response time.
     """
     call = request.get(CALL)
     if call is None:

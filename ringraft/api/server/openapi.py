@@ -70,7 +70,7 @@ ON_EVERY_ANSWER = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Serv
 
 
 class DocumentText:
-    """The document as JSON, generated at the first request for it.
+    """The OpenAPI document as JSON, generated at the first request for it.
 
     Generating it takes about 70 ms of CPU, so it runs in time slices. A thread would hold the GIL, and the event loop
     would wait for the GIL after each system call.
@@ -100,7 +100,7 @@ class DocumentText:
 
 
 def _json_pieces(part: Any, depth: int) -> Iterator[bytes]:
-    """``part`` as JSON, with the members of its outer ``depth`` objects encoded one at a time."""
+    """Encode ``part`` as JSON in small pieces: objects down to ``depth`` are encoded one member at a time."""
     if not (depth and isinstance(part, dict)):
         yield strictjson.dump(part)
         return
@@ -191,7 +191,7 @@ def _plain(schema: Doc) -> tuple[str, bool]:
 
 
 def _forms(part: Any) -> dict[str, str]:
-    """The schemas of ``SHARED_MEMBERS``, by component name."""
+    """Find the schemas of the ``SHARED_MEMBERS`` fields in ``part``. Returns their JSON text by component name."""
     found: dict[str, str] = {}
     if isinstance(part, dict):
         for member, name in SHARED_MEMBERS.items():

@@ -1,4 +1,4 @@
-"""This node's side of a network partition: the voters that it reaches, and their local leader."""
+"""This node's view of a network partition: the voters that it reaches, and the leader to display for them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def reached_voters(status: Status, members: Mapping[str, Member]) -> set[str]:
 
 
 def is_cut_off(status: Status, members: Mapping[str, Member]) -> bool:
-    """Whether this side has no majority and so cannot elect a leader."""
+    """Whether this node reaches no majority of the voters, so that no leader can be elected on its side."""
     if status.acting_leader_id is not None:
         return False
     return 2 * len(reached_voters(status, members)) <= len(voter_ids(status))
@@ -37,7 +37,7 @@ def is_cut_off(status: Status, members: Mapping[str, Member]) -> bool:
 def local_leader_id(status: Status, members: Mapping[str, Member], priorities: Mapping[str, int | None]) -> str | None:
     """The leader, or on a minority side the reachable voter with the highest priority (then the highest id).
 
-    The value is only displayed and has no effect. It is None while a majority is electing.
+    The value is only displayed and has no effect. It is None while a majority is holding an election.
     """
     if status.acting_leader_id is not None:
         return status.acting_leader_id

@@ -55,7 +55,7 @@ def parse_text(schema: Schema, text: str) -> object:
 
 
 def parse_query(schema: Object, pairs: Iterable[tuple[str, str]]) -> tuple[dict[str, Any], list[Fault]]:
-    """The values of a query string and its faults. Pointers have the form ``?name``."""
+    """Parse and validate a query string. Returns the values and the faults, whose pointers have the form ``?name``."""
     values: dict[str, Any] = {}
     faults: list[Fault] = []
     for name, text in pairs:

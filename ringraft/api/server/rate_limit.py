@@ -24,7 +24,8 @@ class RateLimiter:
         self._per_s = per_s
         self._now_s = now_s
         self._due_s: dict[str, float] = {}
-        """By principal, the time at which its requests so far would be paid off at ``per_s``."""
+        """By principal, the theoretical arrival time: when its requests so far would have ended at the rate ``per_s``.
+        """
 
     def take(self, principal: Principal) -> None:
         """Count one request. Raises Problem (429) if it exceeds the rate."""

@@ -17,11 +17,11 @@ INDEX_HEADER = "X-Ringraft-Index"
 MIN_INDEX_HEADER = "X-Ringraft-Min-Index"
 """Request header: the response must include this log index."""
 STREAM_INDEX_HEADER = "X-Ringraft-Stream-Index"
-"""Request header of a node's stream: send the log index as a text message before each frame of responses."""
+"""With this request header, a stream sends the log index as a text message before each frame of responses."""
 INDEX_DIGITS_MAX = 18
 
 CATCH_UP_S = 0.1
-"""How long a request waits for this node's replica. A healthy follower needs a few milliseconds."""
+"""The time that a read waits for this node's replica to catch up. A healthy follower needs a few milliseconds."""
 
 
 def parse_index(text: str | None) -> int:
@@ -36,9 +36,9 @@ class AcknowledgedIndex:
         self.index = 0
         self._node = node
         self._missed = 0
-        """An index for which a wait timed out.
+        """The last log index for which a wait timed out.
 
-        Until it is applied, this node counts as lagging and requests do not wait.
+        Until that index is applied, this node counts as lagging and requests do not wait.
         """
 
     def note(self, index: str | None) -> None:

@@ -1,4 +1,4 @@
-"""This node's part in relaying: the connections that it holds, and the address by which to reach any other node."""
+"""Holds the relay connections of workers behind NAT, and finds the address at which to reach any other node."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Relay:
         return False
 
     async def resolve(self, node_id: str) -> tuple[str, str, str]:
-        """How to reach a node that has no relay connection here. Raises Problem.
+        """Find the way to a node that has no relay connection here. Raises Problem.
 
         Returns (node id to sign for, host:port to connect to, path prefix).
         """

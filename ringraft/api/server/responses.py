@@ -28,22 +28,22 @@ COUNTS: Shape = {"type": "object", "additionalProperties": COUNT}
 
 
 def shape(members: Mapping[str, Shape], *, optional: Mapping[str, Shape] | None = None) -> Shape:
-    """An object with the required ``members``. It may have the optional ones and others."""
+    """The schema of an object with the required ``members``. Optional and unlisted members are allowed."""
     return {"type": "object", "properties": {**members, **(optional or {})}, "required": list(members)}
 
 
 def listed(of: Shape) -> Shape:
-    """An array of ``of``."""
+    """The schema of an array whose elements match ``of``."""
     return {"type": "array", "items": of}
 
 
 def word(*words: str) -> Shape:
-    """A string enum."""
+    """The schema of a string that has one of the given values."""
     return {"type": "string", "enum": list(words)}
 
 
 def page(of: Shape) -> Shape:
-    """One page of a list."""
+    """The schema of one page of a list."""
     return shape({"items": listed(of), "next_cursor": TEXT_OR_NULL})
 
 

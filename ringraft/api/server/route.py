@@ -57,12 +57,12 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method of one path.
+    """The declaration of one method of one path: its handler, access rules, schemas and documentation.
 
-    ``roles``: any of these roles may use the route.
-    ``consistency``: the default for a read of the replicated state; None if the route reports on the node itself.
-    ``is_local``: a node without a log serves the route itself instead of forwarding it.
-    ``upgrades``: the route is a WebSocket, which OpenAPI cannot describe.
+    - ``roles``: any of these roles may use the route.
+    - ``consistency``: the default for a read of the replicated state; None if the route reports on the node itself.
+    - ``is_local``: a node without a Raft log serves the route itself instead of forwarding it.
+    - ``upgrades``: the route is a WebSocket, which OpenAPI cannot describe.
     """
 
     method: str
@@ -85,7 +85,7 @@ class Route:
     is_keyed: bool = False
     """The route takes an idempotency key although it is not a cluster write. The receiving node remembers the key."""
     redirects: str = ""
-    """Describes when the route returns 307, apart from ``?redirect=1``."""
+    """The OpenAPI description of the route's own 307 response, if it redirects without ``?redirect=1``."""
     is_local: bool = False
     upgrades: bool = False
     takes_bytes: bool = False
@@ -194,7 +194,10 @@ class Call:
         return max(0.0, self.end_s - asyncio.get_running_loop().time())
 
     def command(self, verb: Verb, op: Op, body: dict[str, Any] | None = None) -> Command:
-        """The command for ``op``, with an idempotency key if the verb uses one. ``body`` identifies a retry."""
+        """The command for ``op``, with an idempotency key if the verb uses one.
+
+        A retry must have the same ``body``, which defaults to the request's body.
+        """
         return Command(op, verb.key(self.principal, self.key, self.body if body is None else body))
 
     def is_revoked(self) -> bool:

@@ -23,9 +23,10 @@ def admit(
     tables: Tables | None,
     pointer: str,
 ) -> bytes:
-    """The item's packed requirements, marked as authorised. Raises Problem.
+    """Check a ``ringraft run`` item, and return its packed requirements marked as authorised. Raises Problem.
 
-    ``approved_dir`` is set on a cluster without a secret, where a file proves who sent the item.
+    ``approved_dir`` is set on a cluster without a secret. A file in that directory then proves that a local user sent
+    the item.
     """
     if not principal.may((Role.DEVELOPER,)):
         raise Problem(
@@ -38,7 +39,7 @@ def admit(
     if not config["command"][0]:
         raise of_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
     if "setup" in config and "bundle" not in config:
-        raise of_faults([Fault(f"{pointer}/config/setup", "needs a bundle to run in; an empty one will do")])
+        raise of_faults([Fault(f"{pointer}/config/setup", "needs a bundle to run in; the bundle may be empty")])
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
     if tables is not None and tables.version < RUN_SINCE:

@@ -1,4 +1,4 @@
-"""State that all requests share: the node, the verbs, credentials, rate limits and the wait for a leader."""
+"""State that all requests share: the node, the queue operations, credentials, rate limits and the wait for a leader."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from ringraft.state.tables import Tables
 
 
 class Service:
-    """One instance per application."""
+    """The state that all requests to one node share."""
 
     def __init__(self, node: ServedNode, credentials: Credentials | None = None) -> None:
         self.node = node
@@ -48,7 +48,7 @@ class Service:
         approved_dir = settings.auth.approved_bundles_dir if self.credentials.is_open else None
         self.submission = Submission(self.limits(), self.tables, approved_dir)
         self.has_limits = asyncio.Event()
-        """Set while ``submission`` and the routes reflect the limits in the log."""
+        """Set while the request schemas reflect the cluster-wide limits in the Raft log."""
         self.leaders = LeaderWait(lambda: self.status().leader_id is not None)
         own = [settings.node.bind, settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
         self.host_rule = HostRule(
@@ -58,12 +58,12 @@ class Service:
         self.snapshots: dict[tuple[str, str], asyncio.Future[SnapshotInfo]] = {}
         """Snapshots that were requested with an idempotency key, by principal and key."""
         self.is_backing_up = False
-        """A backup is being read. Only one may run, because it keeps replaced records in memory."""
+        """True while a client reads a backup. Only one may run, because a backup keeps replaced records in memory."""
         self.stopping = asyncio.Event()
         """Set when the application shuts down, to end streams and long polls."""
 
     def limits(self) -> Limits:
-        """The limits in the log, or this node's settings until the log has any."""
+        """The cluster-wide limits in the Raft log, or this node's settings until the log has any."""
         machine = self.node.replica.machine if self.node.replica is not None else None
         limits: Limits = (
             machine.limits if machine is not None and machine.is_configured else self.node.settings.limits()
@@ -71,12 +71,12 @@ class Service:
         return limits
 
     def tables(self) -> Tables | None:
-        """This node's replica of the state; None on a node without a log."""
+        """This node's replica of the state; None on a node without a Raft log."""
         found: Tables | None = None if self.node.replica is None else self.node.replica.machine.tables
         return found
 
     async def wait_limits(self, end_s: float) -> None:
-        """Wait until the schemas reflect the log's limits. Raises Problem (503) at ``end_s``."""
+        """Wait until the request schemas reflect the cluster-wide limits. Raises Problem (503) at ``end_s``."""
         try:
             async with asyncio.timeout_at(end_s):
                 await self.has_limits.wait()
@@ -84,7 +84,7 @@ class Service:
             raise self.no_leader("starting") from None
 
     def registered(self, answer: Mapping[str, Any]) -> None:
-        """Handle a registration response. A node without the secret learns its signature key from it."""
+        """Handle the response to this node's registration. A node without the secret gets its signature key from it."""
         if self.signer.is_guest and "hop_key" in answer:
             self.signer.learn(bytes.fromhex(answer["hop_key"]))
 
@@ -96,7 +96,7 @@ class Service:
         return found
 
     def wall_ms(self) -> int:
-        """The later of this node's wall clock and the log's."""
+        """The later of this node's wall clock and the time of the newest applied log entry."""
         own_ms = self.node.clock.wall_ms()
         return own_ms if self.node.replica is None else max(own_ms, self.node.replica.machine.wall_ms)
 
@@ -109,7 +109,7 @@ class Service:
 
     @property
     def has_log(self) -> bool:
-        """Whether this node has a replica of the log. A node without one forwards requests."""
+        """Whether this node has a replica of the Raft log. A node without one forwards requests."""
         return self.node.replica is not None
 
     def status(self) -> Status:
@@ -152,7 +152,7 @@ class Service:
             message = f"{reached} of {voters} voters can be reached from here, {voters // 2 + 1} are needed"
             return Problem("no_quorum", message)
         if code == "starting":
-            return Problem("starting", "the log is still being replayed, or the cluster is bootstrapping")
+            return Problem("starting", "the Raft log is still being replayed, or the cluster is bootstrapping")
         return Problem("no_leader", "no leader was elected within the request's timeout")
 
 

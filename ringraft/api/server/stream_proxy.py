@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 STREAM_HEADERS = (*REQUEST_HEADERS, "Authorization", "Last-Event-ID")
 RETRY_S = 0.1
-"""The pause after all addresses have failed."""
+"""The pause before another round of attempts, after all addresses have failed."""
 
 
 class StreamProxy:
@@ -64,7 +64,7 @@ class StreamProxy:
         return self._response
 
     def broken(self, reason: str) -> Exception:
-        """The exception for a failed upstream: a Problem, or a connection reset if the response has already started."""
+        """The exception for a failed upstream request: a Problem, or a connection reset if the response has started."""
         if self._response is None:
             is_read = self._call.request.method == "GET"
             return Problem("unreachable", f"no response: {reason}") if is_read else Problem("commit_unknown", reason)
@@ -150,7 +150,7 @@ async def _direct(
 
 
 async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
-    """On a node without a log: stream the response of any voter, using the caller's credential.
+    """On a node without a Raft log: stream the response of any voter, using the caller's credential.
 
     Raises Problem if no voter responds in time.
     """

@@ -3,9 +3,9 @@
 ``parse`` reads 3.0 as the integer 3. ``parse`` and ``ordered`` return objects with sorted keys, so two values are equal
 exactly when their encodings are.
 
-Both formats have a fast path in msgspec. It only ever accepts: input for which it cannot prove every rule goes to the
-Python code, which also words the errors. msgspec keeps the last of duplicate keys, so the fast paths encode the value
-again and compare it with the input.
+JSON bodies and msgpack frames both have a fast path in msgspec. The fast path never rejects: input that it cannot prove
+valid goes to the Python code, which also writes the error messages. msgspec keeps the last of duplicate keys, so the
+fast paths encode the value again and compare it with the input.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ NAMES_MAX = 1000
 INTEGER_DIGITS_MAX = 16
 FLOAT_CHARS_MAX = 400
 FAST_DEPTH = 8
-"""The deepest body on the fast paths. The size of their schema doubles with each level."""
+"""The greatest nesting depth that the msgspec fast paths handle. Their schema doubles in size with each level."""
 
 
 class NotStrict(ValueError):

@@ -1,6 +1,7 @@
-"""The queue's verbs: each turns a validated body into a command, and the command's outcome into a response.
+"""The queue operations ("verbs") such as add, claim and complete.
 
-HTTP and ``/work/stream`` share the verbs, so that a call means the same on both.
+Each verb turns a validated body into a command, and the command's outcome into a response. HTTP and ``/work/stream``
+share the verbs, so that a call means the same on both.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ from ringraft.state.view import rfc3339
 from ringraft.telemetry.trace import traced_request
 
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
-"""Fields that do not identify a request. A retry may use a shorter wait."""
+"""Fields that are ignored when a retry is compared with the first request. A retry may use a shorter wait."""
 
 TYPO_LIKENESS = 0.8
-"""How similar a key must be to an item field to be reported as a probable typo."""
+"""The similarity to an item field, from 0 to 1, above which an unknown key is reported as a probable typo."""
 
 _COMMON_FIELDS = frozenset({"work_type", "config", "work_id", "priority", "group"})
 """Most items have only these fields, and are built without looking up the others."""
@@ -71,10 +72,10 @@ def _built_by_handler(body: Body, principal: Principal) -> Op:
 
 @dataclass(frozen=True, slots=True)
 class Verb:
-    """One operation of the API. Bodies have sorted keys (``strictjson``), so equal bodies have equal bytes.
+    """One operation of the API, such as add or claim.
 
     ``build`` makes the command's operation from a validated body, and may raise Problem. ``answer`` makes the response
-    from the value of a ``Done`` outcome.
+    from the value of a ``Done`` outcome. Bodies have sorted keys (``strictjson``), so equal bodies have equal bytes.
     """
 
     name: str
@@ -101,7 +102,7 @@ class Verb:
 
 
 class Submission:
-    """All verbs of the queue, for one set of limits."""
+    """The queue operations (add, claim, complete and so on) with their schemas, for one set of cluster limits."""
 
     def __init__(
         self, limits: Limits, tables: Callable[[], Tables | None] = lambda: None, approved_dir: Path | None = None
@@ -109,7 +110,7 @@ class Submission:
         """``tables`` returns this node's replica of the state, for looking up registered games."""
         self.tables = tables
         self.approved_dir = approved_dir
-        """Set on a cluster without a secret that allows code; see ``base.approval``."""
+        """The directory of locally approved code, on a cluster without a secret. See ``base.approval``."""
         self._payload_bytes_max = limits.payload_bytes_max
         self.limits = limits
         self.schemas = bodies(limits)
@@ -453,7 +454,11 @@ def _typo_warnings(body: Body) -> list[str]:
     if body.keys() <= known:
         return []
     names = ((name, nearest(name, known, likeness=TYPO_LIKENESS)) for name in body if name not in known)
-    return [f"{name!r} went into config; did you mean {near!r}?" for name, near in names if near is not None]
+    return [
+        f"{name!r} is not an item field and went into config; did you mean {near!r}?"
+        for name, near in names
+        if near is not None
+    ]
 
 
 def _clash_warnings(body: Body) -> list[str]:

@@ -55,11 +55,11 @@ from ringraft.training.results import (
 )
 
 CONFIGS_AT_ONCE: Final = 16
-"""The number of configs rated per request. The next page continues after them."""
+"""The number of configs that one leaderboard request rates. The next page continues after them."""
 CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z")
 """A cursor: the config to continue with, and the number of its agents already returned."""
 COMPUTE_S_MAX: Final = 30.0
-"""How long a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
+"""The time that a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
 AGENT: Final = String(
     NAME_CHARS_MAX,
     1,
@@ -86,7 +86,7 @@ BODY: Final = Object(
         ),
         "candidate": Field(AGENT, "The player whose wins, draws and losses are given."),
         "opponent": Field(AGENT, "The other player."),
-        "wins": Field(COUNTED, "The candidate's losses. Default: 0."),
+        "wins": Field(COUNTED, "The candidate's wins. Default: 0."),
         "draws": Field(COUNTED, "Default: 0."),
         "losses": Field(COUNTED, "The candidate's losses. Default: 0."),
         "seats": Field(
@@ -104,14 +104,17 @@ BODY: Final = Object(
 )
 """The body of ``/elo/result``."""
 FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum": 1}}} for name in COUNTS)
-"""Two agents and at least one game. ``seats`` and ``points`` constrain each other and are documented separately."""
+"""The documented forms of an ``/elo/result`` body: two agents and at least one game.
+
+``seats`` and ``points`` constrain each other and are documented separately.
+"""
 
 
 def results_of(call: Call) -> Results:
-    """This node's result log. Only voters have one; other nodes forward these routes."""
+    """This node's log of game results. Only voters have one; other nodes forward these routes."""
     results = call.node.results
     if results is None:
-        raise Problem("starting", "this node's result log is not open yet")
+        raise Problem("starting", "this node's result log is not open yet; retry later")
     return results
 
 
@@ -209,11 +212,14 @@ def _shown(result: GameResult) -> dict[str, Any]:
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is not a next_cursor of this list")])
+    return of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
 
 
 async def record(call: Call) -> Reply:
-    """Record external games as one item that is COMPLETED from the start, so that every voter archives it."""
+    """Record games that were played outside the cluster.
+
+    They are stored as one item that is COMPLETED from the start, so that every voter archives it.
+    """
     assert call.route is not None
     games = _summary(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
     forwarded = Forwarded("POST", call.route.path, {}, call.body)
@@ -243,7 +249,7 @@ async def record(call: Call) -> Reply:
 
 
 def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
-    """Build the item's config from the request. Raises Problem with all faults."""
+    """Validate an ``/elo/result`` body and build the config of the item that stores it. Raises Problem."""
     faults = []
     players = body.get("num_players", 2)
     simulations = body.get("simulations", None if is_registered else SIMULATIONS)
@@ -256,7 +262,7 @@ def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
         )
     elif by_seat:
         faults += [
-            Fault(f"/{name}", "is missing: seats and points go together") for name in SEAT_FIELDS if name not in body
+            Fault(f"/{name}", "is missing; send both seats and points") for name in SEAT_FIELDS if name not in body
         ]
         faults += [
             Fault(f"/{name}", f"has {len(body[name])} entries for {players} players; set num_players")
@@ -351,7 +357,7 @@ async def _status(call: Call) -> dict[str, Any]:
 
 
 async def sync_buckets(call: Call) -> Reply:
-    """Return the count and digest of each bucket, which voters compare."""
+    """Return the result count and digest of each hash bucket of the result log. Voters compare these to sync."""
     try:
         found = await results_of(call).buckets()
     except ArchiveBusy as error:

@@ -1,7 +1,7 @@
-"""Anti-entropy for the result log: voters compare bucket digests and fetch the buckets that differ.
+"""Anti-entropy for the log of game results: voters compare digests of hash buckets and fetch the buckets that differ.
 
-A voter that was down while items were retired lacks their results. Fetched results are validated like any other and
-added once. Nothing is ever removed.
+A voter that was down while items were moved to the archive lacks their results. Fetched results are validated like any
+other and added once. Nothing is ever removed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 ELO_SYNC_S: Final = 300.0
 """The sync interval. If two voters agree, a sync costs one request."""
 ELO_SYNC_DEADLINE_S: Final = 900.0
-"""A new voter may have to read years of results. An interrupted sync keeps what it has read."""
+"""The time limit of one sync. A new voter may have to read years of results; it keeps what it has read so far."""
 PAGE_RESULTS: Final = 500
 PAGES_MAX: Final = 10_000
 """The maximum number of pages per bucket, in case a peer never stops paging."""
@@ -100,14 +100,14 @@ class EloSync:
 def _buckets(reported: dict[str, Any]) -> dict[int, Bucket]:
     rows = reported.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
-        raise PeerError("malformed bucket list")
+        raise PeerError("another voter sent a malformed list of result buckets")
     found = {}
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
                 found[number] = Bucket(count, digest)
             case _:
-                raise PeerError("malformed bucket")
+                raise PeerError("another voter sent a malformed result bucket")
     return found
 
 

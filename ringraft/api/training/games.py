@@ -58,7 +58,10 @@ REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED
 
 
 async def add(call: Call) -> Reply:
-    """Register the game in a bundle. The leader reads its game.yaml, so the log has what workers will read."""
+    """Register the game in an uploaded bundle.
+
+    The leader reads game.yaml from the bundle itself, so the registered description matches what workers will run.
+    """
     sha256, auth = call.body["bundle"], call.node.settings.auth
     if call.service.credentials.is_open and auth.approved_bundles_dir is not None:
         why = await asyncio.to_thread(approval.refusal, auth.approved_bundles_dir, sha256)
@@ -80,7 +83,7 @@ async def add(call: Call) -> Reply:
 
 
 async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
-    """The game.yaml of a bundle, once the bundle is on enough nodes to outlive this one. Raises Problem."""
+    """Fetch a bundle, replicate it to other nodes, and return its parsed game.yaml. Raises Problem."""
     node = call.node
     try:
         async with asyncio.timeout_at(call.end_s):
@@ -130,7 +133,7 @@ def _ordered(value: Any) -> Any:
 
 
 def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
-    """The stages that no registered worker can run, by reason."""
+    """Return one warning for each reason why no registered worker can run some of the game's stages."""
     stages: dict[str, list[str]] = {}
     for work_type, name in STAGE_NAMES.items():
         if name in game.stages and work_type != "tournament":
@@ -142,7 +145,7 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
 
 
 def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
-    """Warnings for files that an earlier game of the name has left, such as OpenSpiel's."""
+    """Warn if a new game will inherit games or models from an earlier game of the same name, such as OpenSpiel's."""
     return [
         f"{key} already has games or models, and this game will get them; if another program made them, rename the game"
         for key in (f"{game.name}_{players}p" for players in game.players)
@@ -151,7 +154,7 @@ def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
 
 
 async def remove(call: Call) -> Reply:
-    """Remove a registered game. Its items keep their bundle."""
+    """Remove a registered game. Existing items keep using its bundle."""
     call.body = {"name": call.params["name"]}
     command = call.command(REMOVED, _remove(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", call.request.path, {}, None), REMOVED)
@@ -228,7 +231,7 @@ def routes() -> list[Route]:
                               EXAMPLE)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
-              answers=[Answer(200, "Its items keep their version.", shape({"status": word("removed"), "name": TEXT}),
+              answers=[Answer(200, "Existing items still run.", shape({"status": word("removed"), "name": TEXT}),
                               {"status": "removed", "name": "nim"})],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
               doc="Refused while a campaign or a schedule uses the game. Its models and ratings stay."),

@@ -1,4 +1,4 @@
-"""Routes of each config's promoted model. Campaigns play with it, and their trainings start from it."""
+"""Routes of the promoted (best) model of each config. Campaigns use it for self-play and to start trainings."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Routes of gauntlets, tournaments, loops and CMA-ES searches.
+"""Routes of plans: gauntlets, tournaments, training loops and CMA-ES searches.
 
-Each starts as one plan item. Its status is the result of the newest finished step.
+A plan runs as a chain of steps. Each step is a work item that adds the next games and the next step. The status of a
+plan is the result of its newest finished step.
 """
 
 from __future__ import annotations
@@ -38,17 +39,17 @@ from ringraft.worker.task import ArgumentError
 ID_DIGITS = 12
 """Hex digits in a run's id (48 bits), which is derived from the caller and the idempotency key."""
 STEPS_FOLLOWED_MAX = 2000
-"""The maximum number of steps followed. The longest search has 1501 if every step fails."""
+"""The maximum number of plan steps that a status request follows. The longest search has 1501 if all steps fail."""
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
 ENDED = ("done", "failed", "cancelled")
 """The final states of a plan."""
 LIST_DEFAULT, LIST_MAX = 50, 200
-"""Plans in one page of a list. Each takes a few reads of the archive."""
+"""The default and maximum number of plans in a page. Each plan costs a few reads of the archive."""
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
-"""A later step's config has one of these keys, with the id of its plan."""
+"""The config of every plan step but the first has one of these keys, with the id of its plan."""
 IS_ID = Checker(ID)
 BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
-"""Options of the built-in search and trainer. A registered game has its own in ``params``."""
+"""Options that only the built-in search and trainer have. A registered game declares its own in ``params``."""
 NEEDS = {
     "requirements": Field(REQUIREMENTS, "Resources that a worker needs for any of the games and trainings."),
     "stage_requirements": Field(
@@ -60,7 +61,7 @@ NEEDS = {
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of plan, with its own routes."""
+    """One kind of plan, such as a gauntlet or a tournament. Each kind has its own routes."""
 
     name: str
     body: Object
@@ -131,7 +132,7 @@ class Plans:
             why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
             if why is not None:
                 waiting.setdefault(why, []).append(new.work_type)
-        found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        found = [f"the plan's {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]
 
@@ -155,7 +156,7 @@ class Plans:
             firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
             rows = [await self._row(call, item) for item in firsts.values()]
         except BadCursor:
-            raise of_faults([Fault("?cursor", "is not a next_cursor of this list")]) from None
+            raise of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")]) from None
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
         rows.sort(key=lambda row: (row["state"] not in ENDED, row["created_at"]), reverse=True)
@@ -180,7 +181,7 @@ class Plans:
         ]
 
     async def _row(self, call: Call, first: dict[str, Any]) -> dict[str, Any]:
-        """The single-valued fields of a plan's report."""
+        """One row of the plan list: the fields of the plan's report that are neither lists nor objects."""
         name = first["work_id"]
         # Start at the newest step that has a result, to avoid following a long chain from its beginning.
         recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3)
@@ -210,7 +211,10 @@ class Plans:
         return {"id": name, "error": ended["error"], **report}
 
     async def _next(self, call: Call, ended: Mapping[str, Any]) -> dict[str, Any] | None:
-        """The step after ``ended``. A worker's result is untrusted, so the named item must be a child plan item."""
+        """The plan step after ``ended``, or None.
+
+        A worker's result is not trusted, so the item that it names must be a plan step and a child of ``ended``.
+        """
         result = ended["result"]
         name = result.get("next") if isinstance(result, dict) else None
         found = await find_item(call, name) if isinstance(name, str) and IS_ID.accepts(name) else None
@@ -234,7 +238,10 @@ def _result_of(step: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _as_params(game: game_catalog.GameInfo, config: dict[str, Any]) -> list[Fault]:
-    """Move options of the built-in programs into the game's ``params``. Returns a fault for each that it lacks."""
+    """Move options such as ``simulations`` into a registered game's ``params``.
+
+    Returns a fault for each option that the game does not declare.
+    """
     faults = []
     for name in BUILT_IN_OPTIONS:
         if name in config and name in game.params:

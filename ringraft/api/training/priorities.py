@@ -1,4 +1,4 @@
-"""Routes that explain the computed weights of configs and set the curriculum."""
+"""Routes that explain the scheduling weights computed for configs, and set their curriculum positions."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def set_curriculum(call: Call) -> Reply:
 
 
 async def priorities(call: Call) -> Reply:
-    """Return each config's weight with the points of each factor, and the weights of work types."""
+    """Return each config's scheduling weight with the factors that make it up, and the weights of work types."""
     tables = call.node.replica.machine.tables
     rows = []
     for (of, name), record in sorted(tables.factors.items()):

@@ -37,7 +37,7 @@ SPAN_S = 86_400
 BARS_MAX = 48
 BAR_MINUTES = (1, 2, 5, 10, 15, 30, 60, 120, 240)
 RATINGS_WAIT_S = 15.0
-"""The ratings are computed to the end even when the request gives up."""
+"""The time that a request waits for the ratings. Their computation continues after the request gives up."""
 UNTRAINED: dict[str, Any] = {"work_id": None, "parent": None, "name": None, "bytes": None, "losses": {}}
 """The details of a model that was rated or promoted here, but trained elsewhere."""
 
@@ -92,7 +92,11 @@ async def progress(call: Call) -> Reply:
 
 
 def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None, dict[str, Rating]]:
-    """The ratings by model at one number of simulations, since strengths with different searches make no curve."""
+    """Return a number of search simulations, and the ratings by model at that number.
+
+    Ratings at different numbers are not comparable. The number at which ``best`` is rated is preferred, then the one
+    with the most models.
+    """
     by_simulations: dict[int | None, dict[str, Rating]] = {}
     for rating in ratings:
         model, simulations = model_of(rating.model)
@@ -104,7 +108,7 @@ def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None
 def _models(
     trained: list[dict[str, Any]], known: Mapping[str, int], rated: Mapping[str, Rating], older: int
 ) -> list[dict[str, Any]]:
-    """The trained models and the other ``known`` ones, numbered from 1 in the order of their time."""
+    """List the trained models and the other ``known`` ones, oldest first, with generation numbers from 1."""
     by_model: dict[str, dict[str, Any]] = {
         model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED} for model, at_ms in known.items()
     }
@@ -123,7 +127,7 @@ def _models(
 
 
 def _games(by_minute: Mapping[int, int], now_ms: int) -> dict[str, Any]:
-    """Games in equal intervals from the first one until now."""
+    """Count the games in equal time intervals, from the first game until now."""
     now = max(now_ms // 60_000, *by_minute, 0)
     first = min(by_minute, default=now)
     step = next((minutes for minutes in BAR_MINUTES if now - first < BARS_MAX * minutes), BAR_MINUTES[-1])
@@ -170,17 +174,17 @@ def routes() -> list[Route]:
         "games": {"total": 20, "per_hour": 1200, "every_s": 60, "series": [{"at_s": 1767225600, "games": 20}]},
     }  # fmt: skip
     return [
-        Route("GET", "/training/configs", configs, (Role.READER,), "The configs that have games, models or ratings",
+        Route("GET", "/training/configs", configs, (Role.READER,), "List configs with games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
-              answers=[Answer(200, "Those with models or ratings first, then the most recently active.",
+              answers=[Answer(200, "Configs with models or ratings first, then the most recently active.",
                               shape({"items": listed(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
                               {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
-        Route("GET", "/training/progress", progress, (Role.READER,), "A config's models, ratings and games",
+        Route("GET", "/training/progress", progress, (Role.READER,), "Get a config's models, ratings and games",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
                   "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
                   "at `simulations`, and `error` is half of its 95 % interval. `games` counts self-play.",
               query={"config": Field(NAME, "A game and its players, such as `hex8_2p`.", required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S), f"Count games this far back. Default: {SPAN_S}.")},
-              answers=[Answer(200, "Empty lists for a config that is not known.", PROGRESS, example)]),
+              answers=[Answer(200, "The progress; empty for an unknown config.", PROGRESS, example)]),
     ]  # fmt: skip

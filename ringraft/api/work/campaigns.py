@@ -1,4 +1,4 @@
-"""Routes of campaigns: standing targets for which items are created as workers claim them."""
+"""Routes of campaigns. A campaign has a target, such as 100,000 games, and creates items as workers claim work."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ Body = dict[str, Any]
 
 TRAINING = "training"
 UNIT = "num_games"
-"""The default config field that counts a campaign's units."""
+"""The config field that by default gives an item's amount of work towards its campaign's target."""
 ELO_MAX = 10_000
 COOLDOWN_S_MAX = 366 * 86_400
 MILLION = 1_000_000
@@ -116,7 +116,7 @@ def _body(limits: Limits) -> Object:
 
 
 class Campaigns:
-    """The verbs of campaigns, bounded by the log's limits."""
+    """The handlers that create and control campaigns, with schemas for the cluster's current limits."""
 
     def __init__(self, submission: Submission) -> None:
         self.body = _body(submission.limits)
@@ -164,7 +164,7 @@ class Campaigns:
         if faults:
             raise of_faults(faults)
         if find("training") is not None and work_type != TRAINING:
-            message = f"applies only to {TRAINING} campaigns, not to {work_type}: leave it out"
+            message = f"applies only to {TRAINING} campaigns, not to {work_type}; leave it out"
             raise of_faults([Fault("/training", message)])
         rule = (find("training") or {}) if work_type == TRAINING else None
         sprt = stop.get("sprt")
@@ -201,7 +201,7 @@ class Campaigns:
 
 
 def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
-    """The config, and whether its items get the best model.
+    """Return a campaign's item config, and whether its items get the promoted model.
 
     They do if the work type's stage takes a model and the config has no ``model`` key.
     """
@@ -216,7 +216,7 @@ def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[B
 def _unit_field(
     work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
 ) -> tuple[str, int | None]:
-    """The config field that counts units (empty if there is none), and the maximum that the executor accepts."""
+    """The config field that gives an item's amount of work (empty if none), and the executor's maximum for it."""
     if work_type == RUN_TYPE:
         if unit is not None or item_units not in (None, 1):
             faults.append(Fault("/unit", "each run of a command counts as one; leave out unit and item_units"))
@@ -232,7 +232,7 @@ def _unit_field(
         message = f"is {item_units}, but an item of {work_type} has at most {most if unit else 1}"
         faults.append(Fault("/item_units", f"{message}; leave it out to size items by the speed of their node"))
     if "seed" in fields and "seed" in config:
-        faults.append(Fault("/config/seed", "would make every item play the same games: leave it out"))
+        faults.append(Fault("/config/seed", "would make every item play the same games; leave it out"))
     return unit, most
 
 
@@ -251,7 +251,7 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         for work_type in ("plan", "evaluation"):
             judging = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, judging))
-            found.append(why and f"its models cannot be evaluated, which needs {work_type} items: {why}")
+            found.append(why and f"its models cannot be evaluated, because {work_type} items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and game.stages and "match" not in game.stages:
             found.append(f"its models cannot be evaluated: game {game.name} has no match stage")
@@ -347,7 +347,10 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
 
 
 def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
-    """The sequential test with its current log-likelihood ratio. The test ends when ``llr`` leaves the bounds."""
+    """A campaign's sequential probability ratio test.
+
+    It ends when the log-likelihood ratio ``llr`` leaves the bounds.
+    """
     if order.sprt is None:
         return None
     elo0, elo1, alpha, beta = order.sprt[0], order.sprt[1], order.sprt[2] / MILLION, order.sprt[3] / MILLION

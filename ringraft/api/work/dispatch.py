@@ -1,8 +1,8 @@
-"""Runs stream calls: proposes them on the leader, and forwards them from a follower.
+"""Runs the calls of ``/work/stream``: proposes them on the leader, and forwards them from a follower.
 
-A follower has one stream to the leader, which all its clients share. A forwarded call has an idempotency key, minted if
-the client sent none. It is resent with that key to each new leader until it is answered or times out, so it has at most
-one effect.
+A follower has one stream to the leader, which all its clients share. A forwarded call has an idempotency key, generated
+if the client sent none. The call is resent with that key to each new leader until it is answered or times out, so it
+has at most one effect.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ PROTOCOL = "ringraft.v1"
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 
 FORGET = "forget"
-"""Sent by a node to cancel a forwarded call whose client has disconnected. It gets no response."""
+"""The stream verb with which a node cancels a forwarded call whose client has disconnected. It gets no response."""
 
 _DEADLINE_FLOOR_S = 0.01
 
@@ -209,7 +209,7 @@ class Dispatcher:
     def _enqueue(self, call: StreamCall) -> None:
         """Queue ``call`` for the leader. The response is delivered through ``call.answer``."""
         if len(self._calls) >= CALLS_MAX:
-            problem = Problem("rate_limited", f"{CALLS_MAX} calls are already waiting for the leader")
+            problem = Problem("rate_limited", f"{CALLS_MAX} calls are already waiting for the leader; retry later")
             call.answer(*problem_answer(self._service, problem))
             return
         if call.key is None and call.verb.is_keyed:

@@ -17,11 +17,11 @@ from ringraft.state.view import PAGE_SCAN_MAX, rfc3339
 
 PAGE_DEFAULT, PAGE_MAX = 100, 1000
 START = -(2**63)
-"""A position before that of every group."""
+"""The initial cursor position, which sorts before every group."""
 
 
 async def groups(call: Call) -> Reply:
-    """One page. It looks at a bounded number of groups, so a short page may still have a next one."""
+    """Return a page of groups. Only a bounded number is scanned, so a short page may still have a next page."""
     counts, query = call.node.replica.machine.tables.indexes.group_counts, call.query
     if "group" in query:
         named = counts.by_name.get(query["group"])
@@ -64,7 +64,7 @@ def routes() -> list[Route]:
         "group": Field(NAME, "Only this group."),
         "arrays": Field(Boolean(), "Only arrays, or only the other groups."),
         "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
-        "cursor": Field(String(18, 1, r"^[0-9]+$", "a next_cursor"), "`next_cursor` of the last page.", refers=True),
+        "cursor": Field(String(18, 1, r"^[0-9]+$", "a next_cursor"), "The previous page's cursor.", refers=True),
     }
     return [
         Route(

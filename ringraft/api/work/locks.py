@@ -35,7 +35,7 @@ def is_leader(call: Call) -> bool:
 
 
 def leader_lease(call: Call) -> LeaderLease:
-    """This voter's side of the leader lease. Raises Problem if the caller is not a peer or the mode has no lease."""
+    """Return this voter's leader lease interface. Raises Problem if the caller is no peer or the mode has no lease."""
     if not call.principal.may((Role.PEER,)):
         raise Problem("forbidden", f"the lease named {LEADER} is reserved for voters; choose another name for a lock")
     lease = call.node.leader_lease
@@ -68,7 +68,7 @@ async def _serve_leader(call: Call, verb: str) -> Reply:
 
 
 class Locks:
-    """The verbs of locks, bounded by the log's limits."""
+    """The handlers that request, renew and release locks, with schemas for the cluster's current limits."""
 
     def __init__(self, limits: Limits) -> None:
         ttl_s = Number(limits.lock_ttl_min_ms / 1000, limits.lock_ttl_max_ms / 1000)
@@ -153,7 +153,7 @@ def _view(call: Call, lock: LockRecord) -> dict[str, Any]:
 
 
 def _leader_view(call: Call) -> Reply:
-    """The current leader in the form of a lease. This is only a view: no mode derives leadership from it."""
+    """Show the current leader in the form of a lease. Leadership is never derived from this response."""
     status = call.service.status()
     election_s = call.node.settings.raft.election_max_ms / 1000
     holder, lease = status.acting_leader_id, call.node.leader_lease

@@ -40,7 +40,7 @@ LOCAL = {
     )
 }
 STORE_ON = frozenset({"no_leader", "no_quorum", "commit_unknown"})
-"""Errors after which an add is stored: it was not applied, or its key makes a retry safe."""
+"""Error codes after which an add is stored on this node: it was not applied, or its key makes a retry safe."""
 SUBMIT_S = 5.0
 """The timeout of one attempt to submit a stored add."""
 POLL_S = 0.2
@@ -48,11 +48,11 @@ POLL_S = 0.2
 PAUSE_S = 0.5
 """The pause after a retryable failure, such as an overloaded cluster or an election."""
 BUSY_STATUS = frozenset({429, 500, 503, 504})
-"""Statuses after which the add is submitted again."""
+"""HTTP statuses after which a stored add is submitted again."""
 
 
 class OfflineAdds:
-    """Stores adds while there is no quorum, and submits them later."""
+    """Stores requests to add items while there is no quorum, and submits them later."""
 
     def __init__(self, service: Service, dispatcher: Dispatcher, adds: LocalAdds) -> None:
         self._dispatcher = dispatcher
@@ -133,11 +133,11 @@ class OfflineAdds:
                 await self._advance(add)
             except OSError as error:
                 # The add is still queued on disk, so it is submitted again with the same key.
-                log.error("cannot write the spool action=local_disk key=%s error=%s", add.key, error)
+                log.error("cannot write the spool of offline adds action=local_disk key=%s error=%s", add.key, error)
                 await asyncio.sleep(PAUSE_S)
 
     async def _advance(self, add: LocalAdd) -> None:
-        """Take the next step for one stored add. Raises OSError."""
+        """Submit a stored add, expire it, or report its rejection, depending on its state. Raises OSError."""
         if add.state is not LocalState.QUEUED:
             await self._report_end(add)
         elif self._adds.is_too_old(add, self._retention_ms()):
@@ -167,7 +167,7 @@ class OfflineAdds:
             await self._end(add, LocalState.REFUSED, str(body.get("code")), str(body.get("detail")))
 
     async def _end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
-        log.warning("gave up an offline add action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
+        log.warning("gave up on an offline add action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
         await self._adds.end(add, state, code, detail)
 
     async def _report_end(self, add: LocalAdd) -> None:
@@ -198,7 +198,7 @@ class OfflineAdds:
 
 
 OFFLINE_ADDS = web.AppKey("offline_adds", OfflineAdds)
-"""Absent on a node without a log."""
+"""The application key of the node's ``OfflineAdds``. Only a voter has one."""
 
 
 class _Answer:

@@ -1,7 +1,7 @@
 """Routes that read the attempts of an item, with their output and metrics.
 
-Attempts are numbered in the order of their grants. Unlike an item's ``attempt``, which counts failures, this numbering
-includes released and preempted attempts and continues after a retry.
+Attempts are numbered in the order in which their leases were granted. An item's field ``attempt`` counts only failures.
+This numbering also includes released and preempted attempts, and continues after a retry.
 """
 
 from __future__ import annotations
@@ -35,22 +35,24 @@ from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
 POLL_S: Final = 0.2
 WAIT_S_MAX: Final = 60
 LATE_OUTPUT_S: Final = 15.0
-"""How long a stopped attempt may be silent before its worker counts as gone. A worker learns of the stop with its
-next renewal, by default within 10 s."""
+"""The time without new output after which a stopped attempt's output counts as complete.
+
+A worker learns that the attempt was stopped at its next lease renewal, by default within 10 s.
+"""
 
 
 @dataclass(slots=True)
 class Attempt:
-    """One grant of an item."""
+    """One run of an item under one lease."""
 
     number: int
     token: int
     node_id: str
     is_leased: bool = False
     end: Mapping[str, Any] = field(default_factory=dict)
-    """Its entry in the item's history. Empty while it is leased, and once the history has dropped it."""
+    """The attempt's entry in the item's history. Empty while it is leased, and after the history has dropped it."""
     streams: dict[int, Stream] = field(default_factory=dict)
-    """By rank."""
+    """The stored output, by the rank of the gang member (0 without a gang)."""
 
     def is_complete(self, rank: int) -> bool:
         """Whether no further output is expected."""
@@ -86,7 +88,7 @@ async def _attempts(call: Call) -> tuple[dict[str, Any], list[Attempt]]:
 
 
 async def _fresh_attempts(call: Call) -> tuple[dict[str, Any], list[Attempt]]:
-    """Like ``_attempts``, but first asks the other voters if this one may lack something."""
+    """Return the item and its attempts, after fetching from the other voters any output that may be missing here."""
     item, found = await _attempts(call)
     rank = call.query.get("rank", 0)
     if all(rank in one.streams and one.streams[rank].position.is_closed for one in found):
@@ -134,7 +136,7 @@ async def attempts(call: Call) -> Reply:
 
 
 async def output(call: Call) -> Reply:
-    """The output from an offset on. With ``wait_s``, waits for new output or for the end of the attempt."""
+    """Return an attempt's output from an offset on. With ``wait_s``, wait for new output or the attempt's end."""
     offset, until_s = call.query.get("offset", 0), time.monotonic() + call.wait_s
     item, found = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call))
     while True:
@@ -143,7 +145,7 @@ async def output(call: Call) -> Reply:
         if attempt is not None:
             is_complete = attempt.is_complete(call.query.get("rank", 0))
             data, end = await _read(call, attempt, offset)
-            # A character that is cut in two is left for the next request.
+            # A UTF-8 character that is split at the end is left for the next request.
             text, used = codecs.utf_8_decode(data, "replace", is_complete)
             end -= len(data) - used
         if text or is_complete or time.monotonic() >= until_s or call.service.stopping.is_set():
@@ -165,17 +167,17 @@ async def output(call: Call) -> Reply:
 
 
 async def log(call: Call) -> Reply | web.StreamResponse:
-    """The output as plain text. If no voter has any of the newest attempt, its worker is asked."""
+    """Return an attempt's output as plain text. If the voters have no output of the newest attempt, ask its worker."""
     if call.is_forwarded:
         return await local_log(call)
     if not call.service.has_log:
         return await from_cluster(call, Forwarded("GET", call.request.path, call.query, None))
     item, found = await _fresh_attempts(call)
     if (attempt := _chosen(call, item, found)) is None:
-        raise Problem("not_found", f"{item['work_id']} has not been tried yet")
+        raise Problem("not_found", f"{item['work_id']} has not been tried yet, so it has no output")
     has_uploaded = any(one.streams for one in found if one.node_id == attempt.node_id)
     if not has_uploaded and attempt is found[-1] and not call.query.get("rank"):
-        # The attempt has only just begun, or its worker is of a release that uploads nothing.
+        # The attempt has only just started, or its worker runs an earlier release that uploads no output.
         try:
             return await worker_log(call, attempt.node_id)
         except Problem as problem:
@@ -203,7 +205,7 @@ async def _follow(call: Call, attempt: Attempt | None) -> web.StreamResponse:
 
 
 async def metrics(call: Call) -> Reply:
-    """The metric points of one attempt, or one curve over all of them."""
+    """Return the metric points of one attempt, or one curve over all attempts."""
     sync, rank = call.request.app[OUTPUT_SYNC], call.query.get("rank", 0)
     item, found = await _fresh_attempts(call)
     if (attempt := _chosen(call, item, found)) is not None and "attempt" in call.query:
@@ -215,15 +217,15 @@ async def metrics(call: Call) -> Reply:
 
 
 def routes() -> list[Route]:
-    attempt = Field(Integer(1), "Which attempt, from 1, as `/attempts` numbers them. Default: the newest.")
-    rank = Field(Integer(0, GANG_SIZE_MAX), "Which member of a gang. Default: 0.")
+    attempt = Field(Integer(1), "The attempt's number in `/attempts`, from 1. Default: the newest.")
+    rank = Field(Integer(0, GANG_SIZE_MAX), "The rank of a gang member. Default: 0.")
     route = partial(Route, roles=(Role.READER,), tag="work", path_fields=ITEM_ID)
     problems = ("not_found", "rate_limited", "disk_full", "no_leader")
     row = {"attempt": 1, "token": 8192, "node_id": "w1", "outcome": "released", "reason": None,
            "ended_at": "2026-01-31T12:00:00.000Z", "output_bytes": 15}  # fmt: skip
     return [
         route("GET", "/work/item/{id}/attempts", attempts, summary="List an item's attempts", problems=problems,
-              answers=[Answer(200, "Every grant, oldest first. `outcome` is null while it runs.",
+              answers=[Answer(200, "All attempts, oldest first. A running attempt has no `outcome`.",
                               shape({"items": listed(MAP)}), {"items": [row]})]),
         route("GET", "/work/item/{id}/log", log, summary="Get the output of an attempt as text", is_local=True,
               answers=[Answer(200, "The beginning and the end of the output.", TEXT, "game 1 of 1000\n", "text/plain")],
@@ -234,8 +236,8 @@ def routes() -> list[Route]:
               doc="To follow an attempt, repeat the request with its `attempt` and `next_offset` until `is_complete`.",
               problems=problems,
               query={"attempt": attempt, "rank": rank,
-                     "offset": Field(Integer(0), "`next_offset` of the previous answer."),
-                     "wait_s": Field(Number(0, WAIT_S_MAX), "How long to wait for new output.")},
+                     "offset": Field(Integer(0), "`next_offset` from the previous response."),
+                     "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for new output.")},
               answers=[Answer(200, "The new output. `attempt` is 0 before the first attempt.",
                               shape({"attempt": COUNT, "attempts": COUNT, "token": ANY, "node_id": ANY, "state": TEXT,
                                      "text": TEXT, "next_offset": COUNT, "is_complete": FLAG}),
@@ -243,7 +245,7 @@ def routes() -> list[Route]:
                                "text": "game 1 of 1000\n", "next_offset": 15, "is_complete": False})]),
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
               query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank},
-              answers=[Answer(200, "The points, the field that counts their steps, and their number before thinning.",
+              answers=[Answer(200, "The points, their step field `x`, and their number before downsampling.",
                               shape({"items": listed(MAP), "x": ANY, "total": COUNT}),
                               {"items": [{"step": 10, "loss": 0.4}], "x": "step", "total": 1})]),
     ]  # fmt: skip

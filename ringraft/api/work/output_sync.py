@@ -38,14 +38,14 @@ log = logging.getLogger(__name__)
 OUTPUT_SYNC_S: Final = 5.0
 OUTPUT_SYNC_DEADLINE_S: Final = 3600.0
 PEERS_S: Final = 1.0
-"""How long an upload or a read waits for other voters."""
+"""The time that an upload or a read of output waits for other voters."""
 CHANGES_PER_PAGE: Final = 500
 PEER_FAULTS: Final = (PeerError, TimeoutError, aiohttp.ClientError, OSError, Problem, ValueError, KeyError, TypeError)
 T = TypeVar("T")
 
 
 class OutputSync:
-    """A voter's output store, with its thread and its replication."""
+    """Runs a voter's store of item output in a separate thread, and replicates it to the other voters."""
 
     def __init__(self, service: Service) -> None:
         settings = service.node.settings
@@ -83,7 +83,7 @@ class OutputSync:
         return [one.node_id for one in service.status().voters if one.node_id != service.node_id and one.connected]
 
     async def forward(self, call: Call, upload: Forwarded) -> None:
-        """Send an upload to the other voters. Those that are not needed for a majority finish in the background."""
+        """Send an upload to the other voters and wait for a majority. The remaining sends finish in the background."""
         tasks = {asyncio.create_task(_forward(call, node_id, upload)) for node_id in self._peers()}
         self._forwards |= tasks
         for task in tasks:
@@ -112,10 +112,12 @@ class OutputSync:
             while await self._pull_page(partial(ask_voter, self._service, node_id), node_id):
                 pass
         except PEER_FAULTS as error:
-            log.debug("cannot read a voter's output action=output_unread from=%s error=%r", node_id, error)
+            log.debug(
+                "cannot fetch item output from another voter action=output_unread from=%s error=%r", node_id, error
+            )
 
     async def _pull_page(self, ask: Callable[..., Coroutine[Any, Any, dict[str, Any]]], node_id: str) -> bool:
-        """Fetch what this store lacks of a voter's next page of changes. Returns whether more pages follow."""
+        """Read a voter's next page of changes and fetch the output missing here. Returns whether more pages follow."""
         store_id, after = await self.on_disk(self.store.cursor, node_id)
         page = await ask("/work/output/changes", {"after": after, "store_id": store_id or "none"})
         if not page["items"]:
@@ -151,7 +153,7 @@ async def _forward(call: Call, node_id: str, upload: Forwarded) -> bool:
 
 
 async def upload(call: Call) -> Reply:
-    """Store the updates of a worker. Updates for attempts that were never granted to it are answered with null."""
+    """Store the output that a worker uploads. The response has null for an attempt that was not leased to it."""
     sync, bodies = call.request.app[OUTPUT_SYNC], call.body["updates"]
     call.body = None  # The call is freed only by a garbage collection, and an upload can be large.
     for body in bodies:
@@ -199,18 +201,21 @@ def _was_granted(item: Mapping[str, Any], update: Mapping[str, Any]) -> bool:
 
 
 async def changes(call: Call) -> Reply:
-    """A page of the streams that changed. A cursor of another store, one that was lost, starts at the beginning."""
+    """Return a page of the output streams that changed on this voter.
+
+    If the cursor belongs to an earlier store of this voter, the listing starts from the beginning.
+    """
     sync = call.request.app[OUTPUT_SYNC]
     store_id, seq = await sync.on_disk(sync.store.cursor)
     after = call.query.get("after", 0) if call.query.get("store_id") == store_id else 0
-    # After a power cut the store may have lost its last changes, and numbers new ones again.
+    # After a power cut the store may have lost its last changes, and then reuses their sequence numbers.
     found = await sync.on_disk(sync.store.changes, after if after <= seq else 0, CHANGES_PER_PAGE)
     items = [[one.work_id, one.token, *one.position] for one in found]
     return Reply({"store_id": store_id, "items": items, "last": found[-1].seq if found else after})
 
 
 async def stream(call: Call) -> Reply:
-    """All that this voter has of one stream beyond a position."""
+    """Return this voter's copy of one attempt's output and metrics, from a given position on."""
     sync, query = call.request.app[OUTPUT_SYNC], call.query
 
     def read() -> dict[str, Any] | None:
@@ -230,12 +235,12 @@ def routes() -> list[Route]:
             "work_id": Field(ID, required=True),
             "token": count,
             "node_id": Field(NODE_ID, required=True),
-            "rank": Field(Integer(0, GANG_SIZE_MAX), "In a gang; else 0.", required=True),
+            "rank": Field(Integer(0, GANG_SIZE_MAX), "The rank in a gang; otherwise 0.", required=True),
             "start": Field(position, "The position that the voters last acknowledged.", required=True),
             "end": Field(position, "The position after this update.", required=True),
-            "data": Field(String(2 << 20), "The kept output between the two, in base64.", required=True),
-            "points": Field(String(4 * METRICS_BYTES_MAX), "Lines of NUMBER SERIES PLACE JSON.", required=True),
-            "strides": Field(Array(Integer(1), SERIES_MAX), "The thinning of each series.", required=True),
+            "data": Field(String(2 << 20), "The output from `start` to `end`, in base64.", required=True),
+            "points": Field(String(4 * METRICS_BYTES_MAX), "Metrics: NUMBER SERIES INDEX JSON lines.", required=True),
+            "strides": Field(Array(Integer(1), SERIES_MAX), "Each series' downsampling step.", required=True),
         }
     )
     start, end = Position()._asdict(), Position(3, 0, True)._asdict()

@@ -59,12 +59,12 @@ SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS), _weight
 
 
 async def set_weights(call: Call) -> Reply:
-    """Change the given weights."""
+    """Change the scheduling weights of the given work types and configs."""
     return await submit_verb(call, SET_WEIGHTS, call.command(SET_WEIGHTS, _weights(call.body, call.principal)))
 
 
 async def weights(call: Call) -> Reply:
-    """Return all weights that differ from the default."""
+    """Return all scheduling weights that differ from the default."""
     found: dict[str, dict[str, int]] = {"type": {}, "config": {}}
     for record in call.node.replica.machine.tables.weights.values():
         found[record.of][record.name] = record.weight
@@ -168,7 +168,7 @@ LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT), _
 
 
 async def set_limits(call: Call) -> Reply:
-    """Change the given limits."""
+    """Change the given limits on concurrent leases per node and work type."""
     return await submit_verb(call, SET_LIMITS, call.command(SET_LIMITS, _limits(call.body, call.principal)))
 
 
@@ -178,7 +178,7 @@ async def lift(call: Call) -> Reply:
 
 
 async def limits(call: Call) -> Reply:
-    """Return every limit, with the leases that count against it."""
+    """Return every limit on concurrent leases, with the leases that count against it."""
     tables = call.node.replica.machine.tables
     held = tables.indexes.held_types
     items = [
@@ -196,7 +196,7 @@ async def limits(call: Call) -> Reply:
 
 
 async def quarantine(call: Call) -> Reply:
-    """Return the configs whose items fail shortly after they start."""
+    """Return the configs that are quarantined, or close to it, because their items fail shortly after they start."""
     found = call.node.replica.machine.tables.faults
     items = [
         {
@@ -232,7 +232,7 @@ def _limit_routes() -> list[Route]:
     return [
         Route("POST", "/work/limits", set_limits, (Role.ADMIN,), "Limit the concurrent leases per node and work type",
               "work",
-              answers=[Answer(200, "The number of weights changed.", shape({"status": word("set"), "count": COUNT}),
+              answers=[Answer(200, "The number of limits changed.", shape({"status": word("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=WRITTEN, writes=True, body=LIMITS,
               body_example={"limits": [{"work_type": "selfplay", "limit": 4}]},
@@ -297,12 +297,12 @@ SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)
 
 
 async def set_shares(call: Call) -> Reply:
-    """Change the given weights and quotas."""
+    """Change the scheduling weights and quotas of the given submitters."""
     return await submit_verb(call, SET_SHARES, call.command(SET_SHARES, _shares(call.body, call.principal)))
 
 
 async def shares(call: Call) -> Reply:
-    """Return every submitter that has live items or its own share."""
+    """Return the usage and quotas of every submitter that has unfinished items or its own quota."""
     tables = call.node.replica.machine.tables
     live, leased = tables.indexes.live_of, tables.indexes.leased_of
     items = [

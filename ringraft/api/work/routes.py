@@ -45,13 +45,13 @@ FILTERS = {
 
 
 async def post(call: Call) -> Reply:
-    """Handle the POST of any queue verb."""
+    """Handle a POST to a queue operation such as ``/work/add``. The last path segment names the operation."""
     assert call.route is not None
     return await ask(call, call.route.path.rpartition("/")[2])
 
 
 async def ask(call: Call, name: str) -> Reply:
-    """Submit the verb ``name`` with the call's body."""
+    """Run the queue operation ``name`` with the call's body."""
     verb = call.service.submission.verbs[name]
     op = verb.build(call.body, call.principal)
     if call.query.get("local") and OFFLINE_ADDS in call.request.app:
@@ -83,7 +83,10 @@ async def item(call: Call) -> Reply:
         return Reply(found)
     elsewhere = None if call.is_forwarded else await _ask_voters(call, work_id)
     if elsewhere is None:
-        raise Problem("not_found", f"there is no item {work_id}; it may have been retired long ago")
+        raise Problem(
+            "not_found",
+            f"there is no item {work_id} in the queue or in any reachable voter's archive",
+        )
     return elsewhere
 
 
@@ -132,7 +135,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
 
 
 async def items(call: Call) -> Reply:
-    """Return a page of the items that are not retired."""
+    """Return a page of the items in the replicated state. Finished items leave it after their retention time."""
     query = call.query
     try:
         found, cursor = call.node.replica.machine.items(
@@ -178,7 +181,7 @@ def _work_type(query: Mapping[str, Any]) -> str | None:
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is not a next_cursor of this list")])
+    return of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
 
 
 async def work_status(call: Call) -> Reply:

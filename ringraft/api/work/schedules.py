@@ -52,7 +52,7 @@ def _item_object(limits: Limits) -> Object:
 
 
 class Schedules:
-    """The verbs of schedules, with items bounded by the log's limits."""
+    """The handlers that create and control schedules, with schemas for the cluster's current limits."""
 
     def __init__(self, submission: Submission) -> None:
         self._submission = submission
@@ -72,7 +72,7 @@ class Schedules:
                 "overlap": Field(
                     Nullable(Choice(OVERLAPS)), "The policy while the previous item is still live. Default: skip."
                 ),
-                "catch_up_s": Field(Nullable(Number(0, span_s)), "How late a missed run may still start. Default: 0."),
+                "catch_up_s": Field(Nullable(Number(0, span_s)), "The longest delay of a missed run. Default: 0."),
                 "item": Field(_item_object(submission.limits), "The item to add.", required=True),
             },
             one_of=("cron", "every_s"),
@@ -123,7 +123,7 @@ class Schedules:
 
 
 def _next(call: Call, order: ScheduleOrder) -> int | None:
-    """The next run time by this node's clock. It enters the log with the command. Raises Problem."""
+    """The schedule's next run time by this node's clock, which the command carries into the log. Raises Problem."""
     try:
         check(order)
         return next_after(order, call.node.clock.wall_ms())
@@ -219,7 +219,7 @@ def routes(submission: Submission) -> list[Route]:
               answers=[Answer(200, "The schedule.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
         control("POST", "/schedules/{id}/pause", "paused", "Pause a schedule",
-                "Runs that fall into the pause are skipped."),
+                "Runs that are due while it is paused are skipped."),
         control("POST", "/schedules/{id}/resume", "resumed", "Resume a schedule",
                 "It fires again from its next scheduled time."),
         control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add a schedule's item now",

@@ -40,11 +40,11 @@ from ringraft.state.training import unpacked_map
 PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 SLICE_MS = 4
 SEARCHES_MAX = 8
-"""Searches that run at once on one node. Each holds the id of every live item that matches."""
+"""The maximum number of concurrent searches on one node. Each holds the id of every live item that matches."""
 TEXT_CHARS_MAX = 200
 SPAN_MAX_S = 10 * 365 * 86_400
 NAMES_MAX = 10
-"""Types, nodes and groups named for one row."""
+"""The maximum number of work types, nodes or groups that one row of a response lists."""
 ROW_FIELDS = (
     "work_id", "work_type", "state", "group", "priority", "attempt", "max_attempts", "created_at", "started_at",
     "finished_at", "progress", "error",
@@ -239,7 +239,7 @@ def routes() -> list[Route]:
                   "`summary` is the command or config of the item, or of one item of the group.",
               answers=[Answer(200, "A page of rows.", FOUND, found)], query=SEARCH_QUERY, problems=("rate_limited",),
               consistency=Consistency.STALE),
-        Route("GET", "/work/failures", failures, (Role.READER,), "Failed items, grouped by error", "work",
+        Route("GET", "/work/failures", failures, (Role.READER,), "List failed items, grouped by error", "work",
               doc="Errors that differ only in numbers, hashes or ids are one group; exit codes are kept apart. "
                   "`error` and `work_id` are those of the group's newest item. `errors` is the number of groups and "
                   f"`failed` the number of items, of which the newest {FAILURES_MAX:,} are counted.",

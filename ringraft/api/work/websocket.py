@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 PING_S = 20.0
 CALLS_PER_FRAME_MAX = 65_536
 LONG_BYTES = 64 * 1024
-"""A frame of this size, such as a batch of 1000 items, takes 5 ms or more to decode."""
+"""After decoding a frame above this size, other tasks get to run. Decoding it takes 5 ms or more."""
 GROUP_BYTES = OWN_SLOTS * SLOT_BYTES
 """Calls of a frame are started in groups of this size, which is a submitter's own share of the fair queue."""
 SLICE_S = 0.02
@@ -46,7 +46,7 @@ VERBS = frozenset(
     | {"local_refused"}
 )
 PEER_WINDOW_FACTOR = 64
-"""Another node's stream carries the calls of all its clients, so its window is larger."""
+"""The factor by which another node's stream may exceed ``stream.window``. It carries the calls of all its clients."""
 CLOSE_PROTOCOL = 1002
 CLOSE_GOING_AWAY = 1001
 _NAME_FITS = NAME.predicate()
@@ -61,7 +61,7 @@ async def work_stream(call: Call) -> web.StreamResponse:
         )
     offered = [p.strip() for p in request.headers.get("Sec-WebSocket-Protocol", "").split(",")]
     if PROTOCOL not in offered:
-        raise Problem("bad_json", f"offer the subprotocol {PROTOCOL}")
+        raise Problem("bad_json", f"the WebSocket handshake must offer the subprotocol {PROTOCOL}")
     if not call.service.has_log:
         return await proxy_to_cluster(call, PROTOCOL, FRAME_BYTES_MAX)
     await call.service.wait_limits(call.end_s)
@@ -99,7 +99,7 @@ class Connection:
         self.claims: set[StreamCall] = set()
         """The unanswered claims that may wait for an item."""
         self._tickets: set[Ticket] = set()
-        """Tickets that are not granted yet."""
+        """The fair queue tickets of this connection that are not granted yet."""
 
     async def serve(self) -> None:
         """Read calls until the client or this node closes the connection."""
@@ -108,7 +108,9 @@ class Connection:
         try:
             async for message in self._socket:
                 if message.type is not WSMsgType.BINARY or not await self._take(message.data):
-                    await self._socket.close(code=CLOSE_PROTOCOL, message=b"a frame is an array of [seq, verb, body]")
+                    await self._socket.close(
+                        code=CLOSE_PROTOCOL, message=b"a frame must be an array of [seq, verb, body]"
+                    )
                     break
         finally:
             for ticket in self._tickets:
@@ -211,7 +213,7 @@ class Connection:
         ticket.granted.add_done_callback(decided)
 
     def _is_admitted(self, seq: int) -> bool:
-        """Whether the call fits into the window. If not, it is rejected."""
+        """Whether the call is within the stream's limit of calls in flight. If not, an error response is queued."""
         # A rejected call counts too, because its response uses memory until it is written.
         self._in_flight += 1
         if self._in_flight <= self._window:

@@ -1,4 +1,4 @@
-"""On a node without a log, ``/work/stream`` is proxied to a voter with the client's credential."""
+"""On a node without a Raft log, proxies ``/work/stream`` to a voter with the client's credential."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringraft.telemetry.trace import passed_on
 PATH = "/work/stream"
 PING_S = 20.0
 CLOSE_RESTART = 1012
-"""The close code for a lost upstream. The client should reconnect and resend with the same keys."""
+"""The close code for a lost connection to the voter. The client should reconnect and resend with the same keys."""
 
 
 async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
@@ -37,7 +37,7 @@ async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> w
             for task in ends:
                 task.cancel()
             await asyncio.gather(*ends, return_exceptions=True)
-        await near.close(code=CLOSE_RESTART, message=b"the cluster's end of this stream is gone")
+        await near.close(code=CLOSE_RESTART, message=b"the connection to the voter was lost")
     finally:
         await far.close()
     return near

@@ -18,7 +18,7 @@ from ringraft.relay.wire import Head
 from ringraft.worker.logs import HALF_BYTES
 
 TAIL_BYTES_MAX = 256 * 1024
-"""How much of the end of the file is sent."""
+"""The number of bytes that are sent from the end of a log file."""
 
 CHUNK_BYTES = 64 * 1024
 FOLLOW_POLL_S = 0.5
@@ -54,7 +54,7 @@ async def _local(call: Call, work_id: str, path: Path) -> Reply | web.StreamResp
 
 
 class GrowingFile:
-    """Follows a log file, also when it is replaced by one without its older half."""
+    """Follows a growing log file, even when the worker replaces it with a shortened copy."""
 
     def __init__(self, path: Path, file: BinaryIO) -> None:
         self._path = path
@@ -106,7 +106,7 @@ async def _follow(call: Call, work_id: str, growing: GrowingFile) -> web.StreamR
 
 
 async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse:
-    """Proxy the output from a worker, whose address and answer are not trusted."""
+    """Proxy an item's output from a worker, whose address and response are not trusted."""
     follows = bool(call.query.get("follow"))
     within_s = FOLLOW_S_MAX if follows else max(call.left_s(), 0.05)
     output = _Output(call, node_id, work_id, None if follows else TAIL_BYTES_MAX)
@@ -119,7 +119,7 @@ async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse
 
 
 class _Output(StreamProxy):
-    """Passes a worker's answer on as plain text of bounded length."""
+    """Proxies a worker's response as plain text of bounded length."""
 
     def __init__(self, call: Call, node_id: str, work_id: str, bytes_max: int | None) -> None:
         super().__init__(call, node_id)
@@ -130,7 +130,9 @@ class _Output(StreamProxy):
         if head["status"] == 404:
             raise Problem("not_found", f"{self.node_id} has no output of {self._work_id}")
         if head["status"] != 200:
-            raise Problem("unreachable", f"{self.node_id} gave no output of {self._work_id}: status {head['status']}")
+            raise Problem(
+                "unreachable", f"{self.node_id} did not return the output of {self._work_id}: status {head['status']}"
+            )
         await super().begin({"status": 200, "headers": {"Content-Type": TEXT_TYPE}})
 
     async def take(self, data: bytes) -> None:
