@@ -28,7 +28,7 @@ from ringraft.membership.base import Report
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.wire import BadHeartbeat
 from ringraft.node.membership import MembershipContext, build_detection, build_membership
-from ringraft.node.process import leave
+from ringraft.node.process import exit_immediately
 from ringraft.reach.address_book import AddressBook
 from ringraft.settings.choices import MembershipMode
 
@@ -157,7 +157,7 @@ async def run(options: Options) -> bool:
 def main() -> None:
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr)
     if asyncio.run(run(Options(**json.loads(sys.argv[1])))):
-        leave(0)
+        exit_immediately(0)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ import uvloop
 from ringraft.config import load_settings
 from ringraft.node.app import Node
 from ringraft.node.process import end_on_signals, print_ready
-from ringraft.telemetry.process_log import begin_logging
+from ringraft.telemetry.process_log import start_logging
 
 PERIOD_S = 0.001
 STALL_MS = 50
@@ -135,7 +135,7 @@ async def run(options: argparse.Namespace) -> int:
         },
         files=[Path(os.devnull)],
     )
-    begin_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
+    start_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
     probe = Probe(Path(options.data_dir) / "probe.json")
     loop = asyncio.get_running_loop()
     task = loop.create_task(probe.run())

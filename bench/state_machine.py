@@ -26,7 +26,7 @@ import psutil
 
 from chaos.machine import machine_line
 from ringraft.archive.row import to_row
-from ringraft.node.gc import NEVER, PORTIONS, YOUNG
+from ringraft.node.gc import NEVER, YOUNG, YOUNG_COLLECTIONS
 from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.machine import StateMachine
@@ -127,7 +127,7 @@ def main() -> int:
     parser.add_argument("--profile", choices=SCENARIOS, help="print the profile of one scenario instead")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    gc.set_threshold(YOUNG, PORTIONS, NEVER)
+    gc.set_threshold(YOUNG, YOUNG_COLLECTIONS, NEVER)
     if options.profile:
         with cProfile.Profile() as profile:
             cpu_us(SCENARIOS[options.profile], options.items)

@@ -7,7 +7,7 @@ import itertools
 from dataclasses import dataclass
 from typing import Any
 
-from ringraft.telemetry.trace import Facts, Kind, Span, Tracer
+from ringraft.telemetry.trace import Attributes, Kind, Span, Tracer
 
 
 @dataclass(slots=True)
@@ -16,8 +16,8 @@ class Told:
 
     name: str
     within: str
-    place: str
-    facts: dict[str, Any]
+    context: str
+    attributes: dict[str, Any]
     has_failed: bool
 
 
@@ -28,22 +28,22 @@ class Recorder(Tracer):
         self.told: list[Told] = []
         self.numbers = itertools.count(1)
 
-    def chain(self, place: str) -> list[Told]:
-        """What was done for ``place``, what was done for that, and so on; one thing for each."""
-        found = [one for one in self.told if one.within == place]
+    def chain(self, context: str) -> list[Told]:
+        """What was done for ``context``, what was done for that, and so on; one thing for each."""
+        found = [one for one in self.told if one.within == context]
         assert len(found) <= 2
         # A follower tries the log first, which leads nowhere.
-        found.sort(key=lambda one: any(other.within == one.place for other in self.told))
-        return [found[-1], *self.chain(found[-1].place)] if found else []
+        found.sort(key=lambda one: any(other.within == one.context for other in self.told))
+        return [found[-1], *self.chain(found[-1].context)] if found else []
 
-    def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
+    def begin(self, name: str, kind: Kind, attributes: Attributes, *, within: str, context: str) -> Span:
         return Recorded(
-            self, Told(name, within, f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01", {**facts}, False)
+            self, Told(name, within, f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01", {**attributes}, False)
         )
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
         if within:
-            span = self.begin(name, "INTERNAL", {}, within=within, place=within)
+            span = self.begin(name, "INTERNAL", {}, within=within, context=within)
             future.add_done_callback(lambda done: span.end({}))
 
 
@@ -51,13 +51,13 @@ class Recorded(Span):
     __slots__ = ("_left", "_recorder")
 
     def __init__(self, recorder: Recorder, told: Told) -> None:
-        super().__init__(told.place)
+        super().__init__(told.context)
         self._recorder = recorder
         self._left = [told]
 
-    def end(self, facts: Facts, *, has_failed: bool = False) -> None:
+    def end(self, attributes: Attributes, *, has_failed: bool = False) -> None:
         while self._left:
             told = self._left.pop()
-            told.facts |= facts
+            told.attributes |= attributes
             told.has_failed = has_failed
             self._recorder.told.append(told)

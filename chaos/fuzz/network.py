@@ -12,7 +12,7 @@ from ringraft.api.app import route_table
 from ringraft.api.server import strictjson
 from ringraft.api.server.verbs import Submission
 from ringraft.auth.principals import ADMIN
-from ringraft.auth.problems import LeaderHint, Problem, document, of_faults
+from ringraft.auth.problems import LeaderHint, Problem, document, problem_from_faults
 from ringraft.base.schema import Checker
 from ringraft.consensus.core import messages
 from ringraft.gossip import wire as gossip
@@ -71,7 +71,7 @@ class RequestBodyTarget:
         if not checker.accepts(body):
             faults = checker.faults(body)
             assert faults, "the body was rejected without a validation error"
-            self._render_problem(of_faults(faults))
+            self._render_problem(problem_from_faults(faults))
             return False
         verb = self._submission.verbs.get(self.routes[number].path.removeprefix(WORK))
         if verb is not None:

@@ -151,7 +151,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     return app
 
 
-def begin_loops(app: web.Application, loops: Loops) -> None:
+def start_loops(app: web.Application, loops: Loops) -> None:
     """Start the background loops of a voter's API."""
     service = app[SERVICE]
     loops.continuous("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))

@@ -58,7 +58,7 @@ class ReplayGuard:
 
     def __init__(self, wall_s: Callable[[], float] = time.time) -> None:
         self._wall_s = wall_s
-        self._taken: dict[str, float] = {}
+        self._seen: dict[str, float] = {}
         """The expiry time of each nonce, oldest first."""
 
     def take(self, signature: NodeSignature) -> None:
@@ -78,46 +78,46 @@ class ReplayGuard:
                 "this request needs the role admin; send it directly to this node, and check the clocks with ringraft "
                 "doctor",
             )
-        while self._taken and next(iter(self._taken.values())) < now_s:
-            del self._taken[next(iter(self._taken))]
-        if signature.nonce in self._taken:
+        while self._seen and next(iter(self._seen.values())) < now_s:
+            del self._seen[next(iter(self._seen))]
+        if signature.nonce in self._seen:
             raise Problem("forbidden", f"this request from {signature.sender} is a replay")
-        if len(self._taken) >= NONCES_MAX:
+        if len(self._seen) >= NONCES_MAX:
             raise Problem(
                 "rate_limited", f"{NONCES_MAX} privileged requests were recently forwarded to this node; retry later"
             )
-        self._taken[signature.nonce] = now_s + 2 * AGE_S_MAX
+        self._seen[signature.nonce] = now_s + 2 * AGE_S_MAX
 
 
 class NodeSigner:
     """Signs and verifies signature headers. The first secret signs, and all secrets are accepted."""
 
-    def __init__(self, *secrets_taken: str | None) -> None:
-        self._keys = [hashlib.sha256(b"ringraft hop v2\n" + (one or "").encode()).digest() for one in secrets_taken]
-        self.is_guest = False
+    def __init__(self, *accepted_secrets: str | None) -> None:
+        self._keys = [hashlib.sha256(b"ringraft hop v2\n" + (one or "").encode()).digest() for one in accepted_secrets]
+        self.lacks_secret = False
         self._has_key = True
 
     @classmethod
-    def guest(cls) -> NodeSigner:
+    def without_secret(cls) -> NodeSigner:
         """A signer for a node without the cluster secret. It accepts nothing until it has received its node key."""
-        made = cls(secrets.token_hex(32))
-        made.is_guest, made._has_key = True, False
-        return made
+        signer = cls(secrets.token_hex(32))
+        signer.lacks_secret, signer._has_key = True, False
+        return signer
 
     def learn(self, key: bytes) -> None:
         """Set the node key that a voter sent to this node, which does not have the cluster secret."""
-        assert self.is_guest
+        assert self.lacks_secret
         self._keys, self._has_key = [key], True
 
-    def guest_key(self, node_id: str) -> bytes:
+    def node_key(self, node_id: str) -> bytes:
         """The key with which ``node_id`` can verify requests to itself, and no others."""
-        return _guest_key(self._keys[0], node_id)
+        return _node_key(self._keys[0], node_id)
 
     def sign(
         self, principal: Principal, *, sender: str, to: str, request_id: str, method: str, target: str, body: bytes
     ) -> str:
         """The header value for a request to node ``to``. ``target`` is the path and query as sent."""
-        reported = {
+        claims = {
             "from": sender,
             "to": to,
             "name": principal.name,
@@ -128,10 +128,10 @@ class NodeSigner:
             "at": time.time(),
             "nonce": secrets.token_hex(NONCE_BYTES),
         }
-        text = base64.urlsafe_b64encode(json.dumps(reported, separators=(",", ":")).encode()).decode()
+        text = base64.urlsafe_b64encode(json.dumps(claims, separators=(",", ":")).encode()).decode()
         # The signature of a node without the secret is valid only at that node itself.
         own = self._keys[0]
-        keys = (own, own) if self.is_guest else (own, *(_guest_key(key, to) for key in self._keys))
+        keys = (own, own) if self.lacks_secret else (own, *(_node_key(key, to) for key in self._keys))
         macs = (_mac(key, text, method, target) for key in keys)
         return f"v2.{text}.{'.'.join(macs)}"
 
@@ -145,20 +145,20 @@ class NodeSigner:
         version, _, rest = value.partition(".")
         text, *macs = rest.split(".")
         good = len(macs) >= 2 and len(value) <= HEADER_CHARS_MAX and version == "v2" and value.isascii()
-        shown = macs[1:] if self.is_guest else macs[:1]
-        taken = [_mac(key, text, method, target) for key in self._keys]
-        if not good or not any(hmac.compare_digest(mac, one) for mac in shown for one in taken):
+        presented = macs[1:] if self.lacks_secret else macs[:1]
+        expected = [_mac(key, text, method, target) for key in self._keys]
+        if not good or not any(hmac.compare_digest(mac, one) for mac in presented for one in expected):
             raise Problem(
                 "forbidden",
                 f"the {SIGNATURE_HEADER} header is not signed for this request with a secret that {to} knows; "
                 "compare the cluster secrets of both nodes",
             )
         try:
-            reported = json.loads(base64.urlsafe_b64decode(text))
-            principal = Principal(reported["name"], Role(reported["role"]), reported["node"])
-            at_s, nonce = float(reported["at"]) if "at" in reported else None, str(reported.get("nonce", ""))
-            signature = NodeSignature(reported["from"], principal, reported["id"], reported["body"], at_s, nonce)
-            addressee = reported["to"]
+            claims = json.loads(base64.urlsafe_b64decode(text))
+            principal = Principal(claims["name"], Role(claims["role"]), claims["node"])
+            at_s, nonce = float(claims["at"]) if "at" in claims else None, str(claims.get("nonce", ""))
+            signature = NodeSignature(claims["from"], principal, claims["id"], claims["body"], at_s, nonce)
+            addressee = claims["to"]
         except (ValueError, KeyError, TypeError):
             raise Problem("forbidden", f"the {SIGNATURE_HEADER} header is malformed") from None
         if addressee != to:
@@ -166,7 +166,7 @@ class NodeSigner:
         return signature
 
 
-def _guest_key(key: bytes, node_id: str) -> bytes:
+def _node_key(key: bytes, node_id: str) -> bytes:
     return hmac.new(key, b"guest " + node_id.lower().encode(), hashlib.sha256).digest()
 
 

@@ -122,23 +122,23 @@ def document(problem: Problem, *, instance: str, where: LeaderHint) -> dict[str,
     return out
 
 
-MAY_BE_OWN_EFFECT = frozenset({"already_final", "stale_token", "wrong_state"})
+CAUSED_BY_FIRST_ATTEMPT = frozenset({"already_final", "stale_token", "wrong_state"})
 """Error codes that a retry can get because its first attempt was applied, if the request has no idempotency key."""
 
 
 def mark_unknown(problem: Problem) -> Problem:
     """Mark the outcome as unknown if the error may result from an earlier attempt that was applied."""
-    if problem.code in MAY_BE_OWN_EFFECT:
+    if problem.code in CAUSED_BY_FIRST_ATTEMPT:
         problem.outcome = "unknown"
     return problem
 
 
 def with_unknown_outcome(body: Mapping[str, Any]) -> Mapping[str, Any]:
     """Like ``mark_unknown``, for a problem document that another node returned."""
-    return {**body, "outcome": "unknown"} if body.get("code") in MAY_BE_OWN_EFFECT else body
+    return {**body, "outcome": "unknown"} if body.get("code") in CAUSED_BY_FIRST_ATTEMPT else body
 
 
-def of_faults(faults: list[Fault]) -> Problem:
+def problem_from_faults(faults: list[Fault]) -> Problem:
     """Combine validation faults into one error response, with the code of the most important fault."""
     for code in ("too_large", "token_required", "invalid_field", "unknown_field"):
         first = next((f for f in faults if f.code == code), None)
@@ -150,7 +150,7 @@ def of_faults(faults: list[Fault]) -> Problem:
     return Problem(first.code, f"{first.pointer or 'the body'} {first.message}", faults=faults)
 
 
-def of_rejected(rejected: Rejected) -> Problem:
+def problem_from_rejection(rejected: Rejected) -> Problem:
     """Convert a command's rejection by the state machine into an error response."""
     code = rejected.code if rejected.code in KINDS else "internal"
     faults = [Fault(pointer, message, code) for pointer, message in rejected.errors]

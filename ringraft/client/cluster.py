@@ -24,7 +24,7 @@ from ringraft.client.errors import ApiError, ClientError, Unreachable
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
 from ringraft.reach.address_book import AddressBook, strip_scheme
 from ringraft.reach.backoff import pause_s
-from ringraft.telemetry.trace import passed_on, traced_request
+from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.tls.channel import trusting
 
 TIMEOUT_S: Final = 10.0
@@ -191,7 +191,7 @@ class Client:
             headers["Idempotency-Key"] = key or self.new_key()
         if data is not None:
             headers["Content-Type"] = "application/json"
-        headers |= passed_on(traced_request())
+        headers |= trace_headers(traced_request())
         query = f"?{urlencode(params)}" if params else ""
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + (self.timeout_s + wait_s if deadline_s is None else deadline_s)
@@ -241,7 +241,7 @@ class Client:
 
         ``target`` is the path and query. Raises ApiError, Unreachable.
         """
-        all_headers = {**headers, **passed_on(traced_request()), **self._credential(address)}
+        all_headers = {**headers, **trace_headers(traced_request()), **self._credential(address)}
         body = None if data is None else io.BytesIO(data)  # aiohttp warns when a large body is passed as bytes.
         return await self._once(method, URL(address + target, encoded=True), body, all_headers, timeout_s)
 

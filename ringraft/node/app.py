@@ -13,7 +13,7 @@ import aiohttp
 from aiohttp import web
 
 from ringraft import __version__
-from ringraft.api.app import SERVICE, begin_loops, build_app
+from ringraft.api.app import SERVICE, build_app, start_loops
 from ringraft.api.server.context import LeaderLease
 from ringraft.archive.results import Results
 from ringraft.archive.store import Archive
@@ -37,7 +37,7 @@ from ringraft.membership.base import Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.machines import Machine, machines
 from ringraft.membership.worker import WorkerMembership
-from ringraft.node.certificate import follow_files, open_channel
+from ringraft.node.certificate import open_channel, watch_certificate_files
 from ringraft.node.detection import Detection
 from ringraft.node.file_transfer import build_announcer, open_client
 from ringraft.node.gc import LOOK_S, GcPolicy
@@ -272,10 +272,10 @@ class Node:
         log.error("node is stopping action=node_failed reason=%s", reason)
         self._end(EXIT_FAILED)
 
-    def _refuse(self, sentence: str) -> None:
+    def _refuse(self, reason: str) -> None:
         """Shut down because this node's configuration conflicts with the cluster."""
-        log.error("node is stopping action=node_refused reason=%s", sentence)
-        self._refusal = sentence
+        log.error("node is stopping action=node_refused reason=%s", reason)
+        self._refusal = reason
         self._end(EXIT_FAILED)
 
     async def stop(self, *, graceful: bool) -> None:
@@ -346,8 +346,8 @@ class Node:
             if self._founders():
                 proposed = propose_cluster_id(self._founders())
             else:
-                met = await ask_cluster(settings, self.channel)
-                proposed, self._contacts = met.cluster_id, met.voters
+                cluster = await ask_cluster(settings, self.channel)
+                proposed, self._contacts = cluster.cluster_id, cluster.voters
         self.identity = directory.identify(
             node_id=settings.node.node_id, cluster_id=settings.cluster.cluster_id, proposed=proposed
         )
@@ -359,13 +359,13 @@ class Node:
         self._files = Files(store)
         await self._files.load_newest()
         peers = PeersFile(directory.path)
-        self.book = open_book(self.clock, self._advertised, peers.kept)
+        self.book = open_book(self.clock, self._advertised, peers.saved)
         if settings.node.is_voter:
             with self._gc.restoring():
                 await self._open_log(directory)
         directory.save(self.identity)
         self._client = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX))
-        self._begin_membership(peers)
+        self._build_membership(peers)
         if self.voter is not None:
             self.usage = Usage(self.voter.archive, self._machines, self.clock)
         self.metrics = Metrics(self, version=__version__, node_id=self.identity.node_id)
@@ -395,10 +395,10 @@ class Node:
         self._server = await HttpServer.open(self._app, bound, self.settings.http, self.channel.contexts())
         self._bound = None  # The server owns the socket now.
         self.outgoing = build_outgoing(self._network, self._app[SERVICE].signer, own_address)
-        await self._begin_detection()
+        await self._start_detection()
         self._run_once_admitted("gossip", self.gossip.run)
-        follow_files(self.channel, self.loops)
-        self._begin_loops()
+        watch_certificate_files(self.channel, self.loops)
+        self._start_loops()
         self._run_once_admitted("announce", self.announcer.run)
         assert self._own_client is not None
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
@@ -408,7 +408,7 @@ class Node:
         self._gc.settle()
         self.loops.every("memory", LOOK_S, self._gc.look)
 
-    def _begin_loops(self) -> None:
+    def _start_loops(self) -> None:
         if self.voter is not None:
             assert isinstance(self.membership, VoterMembership)
             self.voter.begin(self.membership)
@@ -417,7 +417,7 @@ class Node:
             replica.listen(self.metrics.applied)
             self.voter.consensus.meter.report_to(self.metrics)
             self.voter.replica.listen(self._rates.applied)
-            begin_loops(self._app, self.loops)
+            start_loops(self._app, self.loops)
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))
@@ -464,7 +464,7 @@ class Node:
         await voter.open()
         self.voter = voter
 
-    def _begin_membership(self, peers: PeersFile) -> None:
+    def _build_membership(self, peers: PeersFile) -> None:
         assert self._directory is not None
         own = Report(
             node_id=self.identity.node_id,
@@ -483,7 +483,7 @@ class Node:
             client=self.client,
             channel=self.channel,
             book=self.book,
-            join=bootstrap_addresses(self.settings.cluster.join, peers.kept),
+            join=bootstrap_addresses(self.settings.cluster.join, peers.saved),
             clock=self.clock,
             resources=lambda: machine_report(self.load, self.worker, self.settings.node.cost_per_hour),
             leader=self.leader,
@@ -546,7 +546,7 @@ class Node:
 
         self.loops.continuous(name, run)
 
-    async def _begin_detection(self) -> None:
+    async def _start_detection(self) -> None:
         voter = self.voter
         if voter is not None:
             await self._membership_mode.begin(voter)

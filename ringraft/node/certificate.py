@@ -28,7 +28,7 @@ def open_channel(settings: Settings, advertised: Sequence[str]) -> Channel:
         raise StartRefused(str(fault)) from fault
 
 
-def follow_files(channel: Channel, loops: Loops) -> None:
+def watch_certificate_files(channel: Channel, loops: Loops) -> None:
     """Watch the certificate files and reload them when they change."""
     contexts = channel.contexts()
     if contexts is not None:

@@ -50,16 +50,16 @@ def build_announcer(
         files,
         _build_transfers(network, files, holders, lambda: announcer.trainers),
         client,
-        locate=lambda name: next(iter(_places(network, [name])), None),
+        locate=lambda name: next(iter(_peers(network, [name])), None),
         every_s=network.settings.data.sync_s,
     )
     return announcer
 
 
-def _places(network: Network, names: Iterable[str]) -> list[Peer]:
+def _peers(network: Network, names: Iterable[str]) -> list[Peer]:
     """Return the routes to these nodes, leaving out this node and unknown ones."""
     found = [network.route_to(name) for name in names if name != network.node_id]
-    return [Peer(way.base, way.node_id) for way in found if way is not None]
+    return [Peer(route.base, route.node_id) for route in found if route is not None]
 
 
 def _build_transfers(
@@ -70,36 +70,36 @@ def _build_transfers(
     trusted = {network.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
     signer = NodeSigner(*settings.auth.keys())
 
-    def credential(place: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
+    def credential(peer: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
         # An address that a node advertises is not trusted. Credentials are sent only to configured addresses.
-        if secret is not None and place.node_id is not None:
+        if secret is not None and peer.node_id is not None:
             principal = Principal(own_id, Role.PEER, own_id)
             signature = signer.sign(
                 principal,
                 sender=own_id,
-                to=place.node_id,
+                to=peer.node_id,
                 request_id=secrets.token_hex(8),
                 method=method,
-                target=urlsplit(place.url).path + target,
+                target=urlsplit(peer.url).path + target,
                 body=body,
             )
             return {SIGNATURE_HEADER: signature}
         token = settings.auth.token
-        shown = secret or (token.reveal() if token is not None else None)
-        return {"Authorization": f"Bearer {shown}"} if shown is not None and origin(place.url) in trusted else {}
+        bearer = secret or (token.reveal() if token is not None else None)
+        return {"Authorization": f"Bearer {bearer}"} if bearer is not None and origin(peer.url) in trusted else {}
 
     def nodes() -> Sequence[Peer]:
         leader_id = network.leader().node_id
         voters = [name for name, member in network.membership.members().items() if "voter" in member.roles]
         names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
-        return [*_places(network, names), *(Peer(network.channel.url(address)) for address in settings.cluster.join)]
+        return [*_peers(network, names), *(Peer(network.channel.url(address)) for address in settings.cluster.join)]
 
     def targets(sha256: str) -> Sequence[Peer]:
         members = network.membership.members().values()
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
         # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
         voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
-        return _places(network, voters) or ([] if network.consensus is not None else nodes())
+        return _peers(network, voters) or ([] if network.consensus is not None else nodes())
 
     def origin(url: str) -> str:
         return network.channel.url(urlsplit(url).netloc)
@@ -108,9 +108,9 @@ def _build_transfers(
         files,
         network.client,
         nodes=nodes,
-        holders=lambda sha256: _places(network, holders(sha256)),
+        holders=lambda sha256: _peers(network, holders(sha256)),
         targets=targets,
-        trainers=lambda: _places(network, trainers()),
+        trainers=lambda: _peers(network, trainers()),
         credential=credential,
         channel=network.channel,
         copies=settings.data.copies,

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 YOUNG = 2_000
 """Net allocations between two collections of the youngest generation."""
-PORTIONS = 10
+YOUNG_COLLECTIONS = 10
 NEVER = 1_000_000_000
 LOOK_S = 5.0
 OLD_MAX = 20_000
@@ -50,7 +50,7 @@ class GcPolicy:
     @contextmanager
     def restoring(self) -> Iterator[None]:
         """Disable collection while the state is restored, then freeze the result. This saves a tenth of the time."""
-        gc.set_threshold(YOUNG, PORTIONS, NEVER)
+        gc.set_threshold(YOUNG, YOUNG_COLLECTIONS, NEVER)
         gc.disable()
         try:
             yield
@@ -65,14 +65,14 @@ class GcPolicy:
 
     async def look(self) -> None:
         """Collect or freeze the old generation. Call this every ``LOOK_S``."""
-        portions = gc.get_count()[2]
-        self._old += portions * PORTIONS * YOUNG
+        young_collections = gc.get_count()[2]
+        self._old += young_collections * YOUNG_COLLECTIONS * YOUNG
         if self._is_full_due():
             self._collect_all()
         elif self._old > OLD_MAX:
             gc.freeze()
             self._old = 0
-        elif portions:
+        elif young_collections:
             gc.collect()
 
     def _is_full_due(self) -> bool:

@@ -41,7 +41,7 @@ PEERS_FILE: Final = "peers.json"
 PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
 MODELS_PUBLISHED_MAX: Final = 32
 """The maximum number of models that a node publishes through gossip. This leaves room for its file list."""
-NAMED: Final = re.compile(ID_PATTERN)
+PUBLISHED_NAME: Final = re.compile(ID_PATTERN)
 """Only configs whose names match this pattern are published through gossip. Names with spaces do not."""
 
 
@@ -122,7 +122,7 @@ class PeersFile:
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / PEERS_FILE
-        self.kept = self._load()
+        self.saved = self._load()
         """The file's content at start-up."""
 
     def _load(self) -> SavedPeers:
@@ -131,7 +131,7 @@ class PeersFile:
             if self._path.stat().st_size > PEERS_BYTES_MAX:
                 raise ValueError(f"the file has more than {PEERS_BYTES_MAX} bytes")
             found = json.loads(self._path.read_bytes())
-            kept = {
+            saved = {
                 str(node_id): {
                     "addresses": [address for address in peer["addresses"] if split_address(address)[1] != 0],
                     "votes": peer["votes"] is True,
@@ -145,29 +145,29 @@ class PeersFile:
                 "ignoring the unreadable peers file action=peers_unreadable path=%s fault=%s", self._path, fault
             )
             return {}
-        return dict(list(kept.items())[:NODES_MAX])
+        return dict(list(saved.items())[:NODES_MAX])
 
-    async def store(self, kept: SavedPeers) -> None:
+    async def store(self, saved: SavedPeers) -> None:
         """Replace the file durably."""
-        raw = json.dumps(dict(list(kept.items())[:NODES_MAX]), separators=(",", ":")).encode()
+        raw = json.dumps(dict(list(saved.items())[:NODES_MAX]), separators=(",", ":")).encode()
         try:
             await asyncio.to_thread(write_durably, self._path, raw)
         except OSError as fault:
             log.warning("cannot write the peers file action=peers_not_kept path=%s fault=%s", self._path, fault)
 
 
-def bootstrap_addresses(join: Sequence[str], kept: SavedPeers) -> Sequence[str]:
+def bootstrap_addresses(join: Sequence[str], saved: SavedPeers) -> Sequence[str]:
     """Return the bootstrap addresses: those in ``join``, then the last known addresses of the voters."""
-    met = [address for peer in kept.values() if peer["votes"] for address in peer["addresses"]]
-    return list(dict.fromkeys((*join, *met))) if join else join
+    voters = [address for peer in saved.values() if peer["votes"] for address in peer["addresses"]]
+    return list(dict.fromkeys((*join, *voters))) if join else join
 
 
-def open_book(clock: Clock, advertised: tuple[str, ...], kept: SavedPeers) -> AddressBook:
+def open_book(clock: Clock, advertised: tuple[str, ...], saved: SavedPeers) -> AddressBook:
     """Return the address book, filled with the saved peers. Tailnet addresses are used if this machine has one."""
     local = [one.address for found in psutil.net_if_addrs().values() for one in found]
     here = [*advertised, *(f"[{ip}]:1" if ":" in ip else f"{ip}:1" for ip in local if _is_ip(ip))]
     book = AddressBook(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))
-    for node_id, peer in kept.items():
+    for node_id, peer in saved.items():
         book.learn(node_id, peer["addresses"])
     return book
 
@@ -178,14 +178,14 @@ def _is_ip(text: str) -> bool:
 
 def promoted_models(tables: Tables) -> list[Model]:
     """Return the promoted model of each config, most recently promoted first."""
-    known = (one for one in tables.configs.values() if one.model and NAMED.match(one.class_key))
+    known = (one for one in tables.configs.values() if one.model and PUBLISHED_NAME.match(one.class_key))
     newest = heapq.nlargest(MODELS_PUBLISHED_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
     return [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]
 
 
 def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dict[str, Any]]) -> Gossiper:
     """Build this node's gossip service. Does not start it. ``own_state`` returns the state to publish."""
-    whole, settings = network.settings, network.settings.gossip
+    all_settings, settings = network.settings, network.settings.gossip
     if settings.trace:
         for name in ("ringraft.gossip", __name__):
             logging.getLogger(name).setLevel(logging.DEBUG)
@@ -196,12 +196,12 @@ def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dic
         rng=random.Random(),
         interval_s=settings.interval_s,
         fanout=settings.fanout,
-        message_bytes_max=min(settings.message_bytes_max, whole.http.body_bytes_max),
+        message_bytes_max=min(settings.message_bytes_max, all_settings.http.body_bytes_max),
     )
 
     return Gossiper(
         core,
-        transport=HttpGossip(whole, network.client, network.book, network.clock, network.channel),
+        transport=HttpGossip(all_settings, network.client, network.book, network.clock, network.channel),
         book=network.book,
         clock=network.clock,
         members=network.membership.members,
@@ -209,5 +209,5 @@ def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dic
         own_state=own_state,
         cluster_id=lambda: network.identity().cluster_id,
         keep=peers.store,
-        is_guest=whole.auth.secret is None and whole.auth.token is not None,
+        is_guest=all_settings.auth.secret is None and all_settings.auth.token is not None,
     )

@@ -22,11 +22,11 @@ class ClusterInfo:
     voters: Mapping[str, str]
 
 
-def differing_mode(mode: str, origin: str, counts: str) -> str:
+def mode_conflict_message(mode: str, origin: str, cluster_mode: str) -> str:
     """Return the error message for a new node whose consensus mode differs from the cluster's."""
     return (
-        f"consensus.mode {mode} ({origin}) differs from this cluster's mode {counts}; leave it out or set it to "
-        f"{counts}, or change the cluster with: ringraft node mode {mode}"
+        f"consensus.mode {mode} ({origin}) differs from this cluster's mode {cluster_mode}; leave it out or set it to "
+        f"{cluster_mode}, or change the cluster with: ringraft node mode {mode}"
     )
 
 
@@ -44,9 +44,9 @@ async def ask_cluster(settings: Settings, channel: Channel) -> ClusterInfo:
         ) from fault
     finally:
         await client.close()
-    mode, counts = str(settings.consensus.mode), status["mode"]["consensus"]
-    if mode != counts and settings.origin("consensus.mode") != "default":
-        raise StartRefused(differing_mode(mode, settings.origin("consensus.mode"), counts))
+    mode, cluster_mode = str(settings.consensus.mode), status["mode"]["consensus"]
+    if mode != cluster_mode and settings.origin("consensus.mode") != "default":
+        raise StartRefused(mode_conflict_message(mode, settings.origin("consensus.mode"), cluster_mode))
     cluster_id = status.get("cluster_id")
     if not isinstance(cluster_id, str):
         raise StartRefused(f"{join} has not joined a cluster yet; name a voter with --join")

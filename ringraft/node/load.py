@@ -23,7 +23,7 @@ SAMPLE_S = 2.0
 LAG_S = 0.25
 """Interval between measurements of the event loop's lag."""
 
-LAG_KEPT = 0.9
+LAG_DECAY = 0.9
 """Decay factor of the peak lag per measurement."""
 
 
@@ -91,7 +91,7 @@ class Load:
         while True:
             expected_s = loop.time() + LAG_S
             await asyncio.sleep(LAG_S)
-            self.lag_s = max(loop.time() - expected_s, self.lag_s * LAG_KEPT)
+            self.lag_s = max(loop.time() - expected_s, self.lag_s * LAG_DECAY)
 
     def close(self) -> None:
         self._thread.shutdown(wait=False, cancel_futures=True)

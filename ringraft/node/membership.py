@@ -56,76 +56,76 @@ class MembershipContext:
     on_id_in_use: Callable[[str], None] = lambda reason: None
 
 
-def build_membership(at: MembershipContext) -> VoterMembership | WorkerMembership:
+def build_membership(context: MembershipContext) -> VoterMembership | WorkerMembership:
     """Build the heartbeat service, which every mode uses. Does not start it. Raises StartRefused."""
-    settings = at.settings.membership
+    settings = context.settings.membership
     if settings.trace:
         logging.getLogger("ringraft.membership").setLevel(logging.DEBUG)
-    timers = _timers(at.settings)
-    credential = at.settings.auth.credential()
+    timers = _timers(context.settings)
+    credential = context.settings.auth.credential()
     token = credential.reveal if credential is not None else lambda: None
-    transport = HttpTransport(at.client, token, at.book, at.channel)
-    consensus = at.consensus
+    transport = HttpTransport(context.client, token, context.book, context.channel)
+    consensus = context.consensus
     if consensus is None:
         return WorkerMembership(
-            own=at.own,
-            cluster_id=at.identity.cluster_id,
-            founding_id=at.identity.founding_id,
-            join=at.join,
+            own=context.own,
+            cluster_id=context.identity.cluster_id,
+            founding_id=context.identity.founding_id,
+            join=context.join,
             timers=timers,
             transport=transport,
-            clock=at.clock,
-            raise_incarnation=at.raise_incarnation,
-            learn_cluster=at.learn_cluster,
-            resources=at.resources,
-            learn_mode=at.learn_mode,
-            on_id_in_use=at.on_id_in_use,
+            clock=context.clock,
+            raise_incarnation=context.raise_incarnation,
+            learn_cluster=context.learn_cluster,
+            resources=context.resources,
+            learn_mode=context.learn_mode,
+            on_id_in_use=context.on_id_in_use,
         )
-    assert at.identity.cluster_id is not None
+    assert context.identity.cluster_id is not None
     return VoterMembership(
-        own=at.own,
-        cluster_id=at.identity.cluster_id,
-        voters=at.voters,
+        own=context.own,
+        cluster_id=context.identity.cluster_id,
+        voters=context.voters,
         timers=timers,
         transport=transport,
-        clock=at.clock,
-        leader=at.leader,
-        raise_incarnation=at.raise_incarnation,
-        resources=at.resources,
+        clock=context.clock,
+        leader=context.leader,
+        raise_incarnation=context.raise_incarnation,
+        resources=context.resources,
         applied_index=lambda: consensus.status().applied_index,
-        registered=at.registered,
+        registered=context.registered,
     )
 
 
 def build_detection(
-    at: MembershipContext, membership: VoterMembership | WorkerMembership, *, on_failure: Callable[[str], None]
+    context: MembershipContext, membership: VoterMembership | WorkerMembership, *, on_failure: Callable[[str], None]
 ) -> Detection:
     """Build the failure detection, with no mode set yet. Raises StartRefused if the timers are inconsistent."""
-    timers = _timers(at.settings)
+    timers = _timers(context.settings)
     try:
         swim_timers = SwimTimers.derive(heartbeat_s=timers.heartbeat_s, dead_s=timers.dead_s)
     except ValueError as fault:
         raise StartRefused(str(fault)) from fault
 
     def seeds() -> Mapping[str, str]:
-        return {**_presumed_seeds(at.voters, at.settings.cluster.nodes), **membership.swim_seeds()}
+        return {**_presumed_seeds(context.voters, context.settings.cluster.nodes), **membership.swim_seeds()}
 
     def make() -> Swim | None:
-        place = _place(at.settings, at.own.addresses[0])
+        place = _swim_endpoint(context.settings, context.own.addresses[0])
         if place is None:
             log.warning("SWIM needs the cluster secret; this node uses heartbeats only action=swim_without_secret")
             return None
         return Swim(
             place=place,
             timers=swim_timers,
-            clock=at.clock,
+            clock=context.clock,
             own=membership.own,
             seeds=seeds,
             on_change=membership.refresh,
             on_failure=on_failure,
         )
 
-    return Detection(membership=membership, make_swim=make, grace_s=timers.grace_s, clock=at.clock)
+    return Detection(membership=membership, make_swim=make, grace_s=timers.grace_s, clock=context.clock)
 
 
 def _timers(settings: Settings) -> Timers:
@@ -153,7 +153,7 @@ def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry])
     }
 
 
-def _place(settings: Settings, address: str) -> SwimEndpoint | None:
+def _swim_endpoint(settings: Settings, address: str) -> SwimEndpoint | None:
     """Return SWIM's addresses and keys, or None on a node that has a token and not the secret. Raises SwimRefused."""
     member, secret = settings.membership, settings.auth.secret
     bind = member.swim_bind

@@ -53,15 +53,15 @@ class VoterLease:
         lease = self._bully.lease
         return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
 
-    def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    def handle_announcement(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle ``{holder, epoch, priority}``, a leader's announcement.
 
         ``accepted`` is False if a newer epoch is known.
         """
         accepted = self._bully.announced(body["holder"], epoch=body["epoch"], priority=body["priority"])
-        return {"accepted": accepted, **self.greeted({})}
+        return {"accepted": accepted, **self.handle_heartbeat({})}
 
-    def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    def handle_heartbeat(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle ``{node_id, priority}``, another voter's heartbeat, and return this voter's own state."""
         if "node_id" in body:
             self._bully.on_heartbeat_request(body["node_id"], priority=body["priority"])

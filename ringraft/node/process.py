@@ -38,7 +38,7 @@ def connections_allowed(wanted: int) -> int:
     return allowed
 
 
-def leave(code: int) -> NoReturn:
+def exit_immediately(code: int) -> NoReturn:
     """Flush all output and exit without interpreter shutdown.
 
     This is for processes that ran SWIM, whose library thread can abort the interpreter during a normal shutdown.

@@ -11,10 +11,10 @@ import uvloop
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
-from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, leave, print_ready
+from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, exit_immediately, print_ready
 from ringraft.settings.tree import Settings
 from ringraft.telemetry import trace
-from ringraft.telemetry.process_log import begin_logging
+from ringraft.telemetry.process_log import start_logging
 
 log = logging.getLogger(__name__)
 
@@ -29,13 +29,13 @@ def run(settings: Settings) -> int:
         print("ringraft: a node relies on assertions and does not run under python -O", file=sys.stderr)
         return EXIT_REFUSED
     try:
-        begin_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
+        start_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
     except OSError as fault:
         print(f"ringraft: node.log_dir {settings.node.log_dir}: {fault.strerror}", file=sys.stderr)
         return EXIT_REFUSED
     node = Node(settings)
     try:
-        begin_tracing(settings)
+        start_tracing(settings)
         # uvloop saves a voter about a tenth of its CPU time. A worker's time goes to its items.
         with asyncio.Runner(loop_factory=None if settings.node.is_worker else uvloop.new_event_loop) as runner:
             code = runner.run(_run(node))
@@ -50,11 +50,11 @@ def run(settings: Settings) -> int:
     finally:
         trace.tracer.close()
     if node.has_run_swim:
-        leave(code)
+        exit_immediately(code)
     return code
 
 
-def begin_tracing(settings: Settings) -> None:
+def start_tracing(settings: Settings) -> None:
     """Start the OpenTelemetry exporter if ``tracing.export`` is set. Raises StartRefused."""
     if not settings.tracing.export:
         return

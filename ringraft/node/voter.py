@@ -36,7 +36,7 @@ from ringraft.duties.populator import Populator
 from ringraft.duties.scheduler import POLL_S, Scheduler
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import VoterMembership
-from ringraft.node.joining import differing_mode
+from ringraft.node.joining import mode_conflict_message
 from ringraft.node.modes import modes, times_of
 from ringraft.reach.address_book import AddressBook
 from ringraft.replica.elections import Elections
@@ -254,7 +254,7 @@ class Voter:
         """Compare the log's consensus mode with the configured one."""
         may_be_refused, self._may_be_refused = self._may_be_refused, False
         if mode != self._mode and may_be_refused:
-            self._on_refused(differing_mode(self._mode, self._mode_origin, mode))
+            self._on_refused(mode_conflict_message(self._mode, self._mode_origin, mode))
         elif mode != self._mode:
             log.warning(
                 "consensus.mode is %s here, but the cluster's mode %s applies action=mode_differs", self._mode, mode

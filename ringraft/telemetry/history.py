@@ -35,22 +35,22 @@ class History:
     """Rows of ``FIELDS``, oldest first."""
 
     def __init__(
-        self, path: Path, look: Callable[[], Snapshot], rates: Callable[[], Mapping[str, float]], clock: Clock
+        self, path: Path, snapshot: Callable[[], Snapshot], rates: Callable[[], Mapping[str, float]], clock: Clock
     ) -> None:
         self._path = path
-        self._look = look
+        self._snapshot = snapshot
         self._rates = rates
         self._clock = clock
         self._rows: deque[list[Any]] = deque(maxlen=ROWS_MAX)
-        self._taken = 0
+        self._sample_count = 0
 
     async def sample(self) -> None:
         """Add a row, and periodically write the file. Raises OSError if it cannot be written."""
-        if self._taken == 0:
+        if self._sample_count == 0:
             self._rows.extend(await asyncio.to_thread(self._read))
-        self._rows.append(row_of(self._look(), self._rates(), self._clock.wall_ms() / 1000))
-        self._taken += 1
-        if self._taken % WRITE_EVERY == 0:
+        self._rows.append(row_of(self._snapshot(), self._rates(), self._clock.wall_ms() / 1000))
+        self._sample_count += 1
+        if self._sample_count % WRITE_EVERY == 0:
             rows = list(self._rows)
             await asyncio.to_thread(lambda: write_durably(self._path, json.dumps(view(rows)).encode()))
 
@@ -63,9 +63,9 @@ class History:
         if not self._path.exists():
             return []
         try:
-            kept = json.loads(self._path.read_bytes())
-            rows = [list(row) for row in kept["rows"] if len(row) == len(FIELDS) and isinstance(row[0], int | float)]
-            return rows if kept["fields"] == list(FIELDS) else []
+            stored = json.loads(self._path.read_bytes())
+            rows = [list(row) for row in stored["rows"] if len(row) == len(FIELDS) and isinstance(row[0], int | float)]
+            return rows if stored["fields"] == list(FIELDS) else []
         except (OSError, ValueError, KeyError, TypeError) as fault:
             log.warning(
                 "ignoring the unreadable metrics history action=history_unread file=%s fault=%r", self._path, fault
@@ -78,19 +78,19 @@ def view(rows: list[list[Any]]) -> dict[str, Any]:
     return {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": rows}
 
 
-def row_of(seen: Snapshot, rates: Mapping[str, float], at_s: float) -> list[Any]:
+def row_of(snapshot: Snapshot, rates: Mapping[str, float], at_s: float) -> list[Any]:
     """Build the row for one sample."""
-    states = seen.work["by_status"] if seen.work is not None else None
+    states = snapshot.work["by_status"] if snapshot.work is not None else None
     row: dict[str, Any] = dict.fromkeys(FIELDS)
-    row |= {"at_s": round(at_s, 1), "workers_alive": seen.workers.get("alive", 0)}
-    row["loop_lag_s"] = round(seen.gauges.get("loop_lag_seconds", 0.0), 3)
-    if states is not None and seen.work is not None:
+    row |= {"at_s": round(at_s, 1), "workers_alive": snapshot.workers.get("alive", 0)}
+    row["loop_lag_s"] = round(snapshot.gauges.get("loop_lag_seconds", 0.0), 3)
+    if states is not None and snapshot.work is not None:
         row["waiting"] = states[WorkState.PENDING.value] + states[WorkState.BLOCKED.value]
         row["leased"] = sum(states[state.value] for state in LEASED)
-        row["oldest_age_s"] = seen.work["oldest_pending_age_s"]
+        row["oldest_age_s"] = snapshot.work["oldest_pending_age_s"]
         row["completed_per_minute"] = rates.get("completed_per_minute", 0)
         row["failed_per_minute"] = rates.get("failed_per_minute", 0)
-    if seen.status is not None:
-        row["term"], row["applied_index"] = seen.status.epoch.number, seen.status.applied_index
-        row["is_leader"] = seen.status.role.value == "leader"
+    if snapshot.status is not None:
+        row["term"], row["applied_index"] = snapshot.status.epoch.number, snapshot.status.applied_index
+        row["is_leader"] = snapshot.status.role.value == "leader"
     return [row[name] for name in FIELDS]

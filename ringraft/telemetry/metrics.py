@@ -133,7 +133,7 @@ class Metrics:
             "LEADER_ELECTED": elections,
             **{kind: finished.labels(outcome) for kind, outcome in FINISHED.items()},
         }
-        self._verdicts = {
+        self._membership_events = {
             name: self._counter(f"ringraft_membership_{name}", text)
             for name, text in {
                 "suspicions": "Nodes that became suspect.",
@@ -213,11 +213,11 @@ class Metrics:
 
     def suspected(self) -> None:
         """Count a node that the failure detector has started to suspect."""
-        self._verdicts["suspicions"].inc()
+        self._membership_events["suspicions"].inc()
 
     def reappeared(self, *, was_dead: bool) -> None:
         """Count a suspect or dead node that returned without having restarted."""
-        self._verdicts["flaps" if was_dead else "false_suspicions"].inc()
+        self._membership_events["flaps" if was_dead else "false_suspicions"].inc()
 
     def follow_items(self, find: Callable[[str], Item | None]) -> None:
         """Set the item lookup that is needed to measure wait and run times."""

@@ -29,7 +29,7 @@ from opentelemetry.trace import (
 )
 
 import ringraft
-from ringraft.telemetry.trace import Facts, Kind, Span, Tracer, span_context_of
+from ringraft.telemetry.trace import Attributes, Kind, Span, Tracer, span_context_of
 
 log = logging.getLogger(__name__)
 
@@ -48,9 +48,9 @@ class ExportedSpan(Span):
         super().__init__(f"{at.trace_id:032x}-{at.span_id:016x}-{at.trace_flags:02x}")
         self._span = span
 
-    def end(self, facts: Facts, *, has_failed: bool = False) -> None:
+    def end(self, attributes: Attributes, *, has_failed: bool = False) -> None:
         if self._span.is_recording():
-            self._span.set_attributes(facts)
+            self._span.set_attributes(attributes)
             if has_failed:
                 self._span.set_status(StatusCode.ERROR)
             self._span.end()
@@ -75,14 +75,14 @@ class Collector(Tracer):
         self._tracer = self._provider.get_tracer("ringraft", ringraft.__version__)
         self._is_disabled = isinstance(self._tracer, NoOpTracer)
 
-    def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
+    def begin(self, name: str, kind: Kind, attributes: Attributes, *, within: str, context: str) -> Span:
         if self._is_disabled:
-            return super().begin(name, kind, facts, within=within, place=place)
-        return ExportedSpan(self._tracer.start_span(name, _context(within), SpanKind[kind], facts))
+            return super().begin(name, kind, attributes, within=within, context=context)
+        return ExportedSpan(self._tracer.start_span(name, _context(within), SpanKind[kind], attributes))
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
         if within:
-            span = self.begin(name, "INTERNAL", {}, within=within, place=within)
+            span = self.begin(name, "INTERNAL", {}, within=within, context=within)
             future.add_done_callback(lambda done: span.end({"ringraft.outcome": _outcome(done)}))
 
     def close(self) -> None:
@@ -100,15 +100,15 @@ class Exporter(logging.Handler):
     def __init__(self, exporter: SpanExporter) -> None:
         super().__init__(logging.WARNING)
         self._exporter = exporter
-        self._loses = False
+        self._is_failing = False
         libraries = logging.getLogger("opentelemetry")
         libraries.addHandler(self)
         libraries.propagate = False
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
         result = self._exporter.export(spans)
-        if self._loses and result is SpanExportResult.SUCCESS:
-            self._loses = False
+        if self._is_failing and result is SpanExportResult.SUCCESS:
+            self._is_failing = False
             log.info("span export has recovered action=spans_arrive")
         return result
 
@@ -116,17 +116,17 @@ class Exporter(logging.Handler):
         self._exporter.shutdown()
 
     def emit(self, record: logging.LogRecord) -> None:
-        if not self._loses:
-            self._loses = True
+        if not self._is_failing:
+            self._is_failing = True
             log.warning("span export is failing: %s action=spans_lost", record.getMessage())
 
 
 def _context(within: str) -> Any:
     """Return the parent context for the SDK, or None if ``within`` is not a valid span context."""
-    place = span_context_of(f"00-{within}")
-    if not place:
+    context = span_context_of(f"00-{within}")
+    if not context:
         return None
-    trace_id, span_id, flags = (int(part, 16) for part in place.split("-"))
+    trace_id, span_id, flags = (int(part, 16) for part in context.split("-"))
     return set_span_in_context(NonRecordingSpan(SpanContext(trace_id, span_id, True, TraceFlags(flags))))
 
 

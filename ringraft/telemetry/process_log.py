@@ -39,7 +39,7 @@ class OneLine(logging.Formatter):
         return "\n".join("    " + line.translate(ESCAPES) for line in text.split("\n"))
 
 
-def begin_logging(level: str, directory: Path | None, node_id: str) -> None:
+def start_logging(level: str, directory: Path | None, node_id: str) -> None:
     """Send the package's log lines to stderr and, with ``directory``, to ``NODE_ID.log`` in it.
 
     Raises OSError when the file cannot be written.

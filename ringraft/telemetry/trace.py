@@ -19,40 +19,40 @@ from contextvars import ContextVar
 from typing import Any, Final, Literal
 
 TRACE_HEADER: Final = "traceparent"
-FORM: Final = re.compile(
+TRACEPARENT_PATTERN: Final = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-((?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?", re.ASCII
 )
 """A ``traceparent`` header: version, trace id, parent id and flags. Later versions may append fields."""
 
 Kind = Literal["SERVER", "CONSUMER", "INTERNAL"]
 """OpenTelemetry's span kinds: serving a request, running an item, and a step of either."""
-Facts = Mapping[str, str | int | float]
+Attributes = Mapping[str, str | int | float]
 
-_served: ContextVar[str] = ContextVar("served", default="")
+_request_id: ContextVar[str] = ContextVar("served", default="")
 
 
 class Span:
     """A timed operation. This base class records nothing."""
 
-    __slots__ = ("place",)
+    __slots__ = ("context",)
 
-    def __init__(self, place: str) -> None:
-        self.place = place
+    def __init__(self, context: str) -> None:
+        self.context = context
         """The span context that child spans name as their parent."""
 
-    def end(self, facts: Facts, *, has_failed: bool = False) -> None:
+    def end(self, attributes: Attributes, *, has_failed: bool = False) -> None:
         """End the span. Later calls are ignored."""
 
 
 class Tracer:
     """Receives spans on the event loop. Its methods do not block or raise."""
 
-    def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
+    def begin(self, name: str, kind: Kind, attributes: Attributes, *, within: str, context: str) -> Span:
         """Start a span as a child of the span context ``within``. If that is empty, start a new trace.
 
-        ``place`` is the new span's context if the tracer records nothing.
+        ``context`` is the new span's context if the tracer records nothing.
         """
-        return Span(place)
+        return Span(context)
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
         """Record a span that ends with ``future``, but only if ``within`` belongs to a trace."""
@@ -70,7 +70,7 @@ tracer = Tracer()
 
 def span_context_of(traceparent: str | None) -> str:
     """Return the span context of a ``traceparent`` header, or an empty string if the header is invalid."""
-    found = FORM.fullmatch(traceparent) if traceparent else None
+    found = TRACEPARENT_PATTERN.fullmatch(traceparent) if traceparent else None
     return found[1] if found else ""
 
 
@@ -80,26 +80,26 @@ def new_request_id(traceparent: str | None) -> str:
     return f"{caller[:32]}-{own}{caller[-3:]}" if caller else own
 
 
-def passed_on(request_id: str) -> dict[str, str]:
+def trace_headers(request_id: str) -> dict[str, str]:
     """Return the ``traceparent`` header for calls made on behalf of a request."""
     return {TRACE_HEADER: f"00-{request_id}"} if "-" in request_id else {}
 
 
 def serve(request_id: str) -> None:
     """Set the current task's request, so that its log lines carry the trace id."""
-    _served.set(request_id if "-" in request_id else "")
+    _request_id.set(request_id if "-" in request_id else "")
 
 
 @contextmanager
 def serving(request_id: str) -> Iterator[None]:
     """Like ``serve``, but restore the previous request at the end of the block."""
-    before = _served.set(request_id if "-" in request_id else "")
+    before = _request_id.set(request_id if "-" in request_id else "")
     try:
         yield
     finally:
-        _served.reset(before)
+        _request_id.reset(before)
 
 
 def traced_request() -> str:
     """Return the current request's id if it belongs to a trace, or else an empty string."""
-    return _served.get()
+    return _request_id.get()

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, Protocol
 
 from ringraft.client import ApiError, ClientError
-from ringraft.telemetry.trace import passed_on, serving, traced_request
+from ringraft.telemetry.trace import serving, trace_headers, traced_request
 from ringraft.worker.reports import Reports
 from ringraft.worker.spool import Spooled
 
@@ -65,7 +65,7 @@ class Batches:
 
     def start(self, work_id: str, token: int, on_failure: Callable[[], None]) -> None:
         """Queue an item's start. ``on_failure`` is called if the cluster does not confirm it."""
-        self._starts.append(({"work_id": work_id, "token": token, **passed_on(traced_request())}, on_failure))
+        self._starts.append(({"work_id": work_id, "token": token, **trace_headers(traced_request())}, on_failure))
         self._linger()
 
     async def report(
@@ -142,7 +142,7 @@ class Batches:
             with serving(spooled.report.trace):
                 self._reports.settle(spooled, is_accepted=answer is not None)
 
-        self._call(spooled.report.verb, spooled.report.request() | passed_on(spooled.report.trace), answered)
+        self._call(spooled.report.verb, spooled.report.request() | trace_headers(spooled.report.trace), answered)
 
     def _send_completions(self, spooled: list[Spooled]) -> None:
         def answered(answer: Any) -> None:

@@ -28,7 +28,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
 from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
-from ringraft.telemetry.trace import passed_on, traced_request
+from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.worker.artifacts import Sources
 from ringraft.worker.cgroups import Group, Groups
 from ringraft.worker.environment import (
@@ -480,7 +480,7 @@ def input_variables(executor: Executor, config: Mapping[str, Any], context: RunC
 
 def traced() -> dict[str, str]:
     """The attempt's trace context, in the variables that OpenTelemetry libraries read."""
-    return {name.upper(): value for name, value in passed_on(traced_request()).items()}
+    return {name.upper(): value for name, value in trace_headers(traced_request()).items()}
 
 
 def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | AttemptFailure:

@@ -205,13 +205,13 @@ class Run:
     async def run(self, cluster: Cluster, reports: Reports, logs: Logs) -> None:
         """Start the item, run it and spool its report, within the item's trace. Cancellation kills the process."""
         within = trace.span_context_of(self._item.get("traceparent"))
-        facts: trace.Facts = {
+        facts: trace.Attributes = {
             "ringraft.work_id": self.work_id,
             "ringraft.work_type": self.work_type,
             "ringraft.attempt": attempt_of(self._item),
         }
-        span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, place=within)
-        trace.serve(span.place)
+        span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
+        trace.serve(span.context)
         try:
             with contextlib.nullcontext() if self._bundle is None else self._services.bundles.in_use(self._bundle):
                 await self._run(cluster, reports, logs)

@@ -237,14 +237,14 @@ def test_where_a_voter_is_nobody_else_says() -> None:
 
 async def test_kept_peers_are_found_after_a_restart(tmp_path: Path) -> None:
     peers = PeersFile(tmp_path)
-    assert peers.kept == {}
+    assert peers.saved == {}
     kept = {"n1": {"addresses": ["10.0.0.1:8770"], "votes": True}, "w1": {"addresses": ["10.0.0.9:1"], "votes": False}}
     await peers.store(kept)
-    assert PeersFile(tmp_path).kept == kept
+    assert PeersFile(tmp_path).saved == kept
     assert bootstrap_addresses(["10.0.0.7:1"], kept) == ["10.0.0.7:1", "10.0.0.1:8770"]
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"n1":{}}', b'{"n1":{"addresses":["x"],"votes":true}}', b"\xff"])
 def test_kept_peers_that_cannot_be_read_are_ignored(tmp_path: Path, raw: bytes) -> None:
     (tmp_path / PEERS_FILE).write_bytes(raw)
-    assert PeersFile(tmp_path).kept == {}
+    assert PeersFile(tmp_path).saved == {}

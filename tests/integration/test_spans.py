@@ -43,7 +43,7 @@ async def test_one_trace_leads_from_who_asked_to_the_program_and_its_result(tmp_
         one[:3] == attempt and one[-2:] == [f"{leader} POST /work/complete", f"{leader} propose"] for one in ways
     )
     (ran,) = [span for span in spans.values() if span.name == "attempt t-env"]
-    assert (ran.facts["ringraft.attempt"], ran.facts["ringraft.outcome"]) == (1, "complete")
+    assert (ran.attributes["ringraft.attempt"], ran.attributes["ringraft.outcome"]) == (1, "complete")
     assert {span.parent for span in spans.values()} - spans.keys() == {CALLER}
 
 

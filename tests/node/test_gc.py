@@ -10,7 +10,7 @@ import msgpack
 import pytest
 
 from ringraft.node import gc as memory
-from ringraft.node.gc import FULL_PERIOD_S, OLD_MAX, PORTIONS, YOUNG, GcPolicy
+from ringraft.node.gc import FULL_PERIOD_S, OLD_MAX, YOUNG, YOUNG_COLLECTIONS, GcPolicy
 from ringraft.state import commands as ops
 from ringraft.state.machine import SnapshotRestore, StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Limits, NewItem
@@ -74,7 +74,7 @@ def test_nothing_is_collected_while_a_state_is_restored(collector: Collector) ->
 
 async def test_little_that_is_old_is_collected_and_much_is_frozen(collector: Collector) -> None:
     policy = GcPolicy(clock=ManualClock(), items=lambda: 1_000_000)
-    many = OLD_MAX // (PORTIONS * YOUNG)
+    many = OLD_MAX // (YOUNG_COLLECTIONS * YOUNG)
     assert await look(policy, collector) == []
     assert [await look(policy, collector, 1) for _ in range(many + 1)] == [["collect"]] * many + [["freeze"]]
     assert await look(policy, collector, many + 1) == ["freeze"]

@@ -29,7 +29,7 @@ class Taken:
     parent: str
     kind: int
     has_failed: bool
-    facts: dict[str, Any]
+    attributes: dict[str, Any]
 
 
 class Collector:

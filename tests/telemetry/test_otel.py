@@ -43,9 +43,9 @@ async def test_a_span_arrives_with_its_parent_and_its_facts() -> None:
     async with Collector() as collector:
         tracer = otel.Collector(collector.url, "n1")
         within = f"{TRACE}-{CALLER}-01"
-        span = tracer.begin("POST /work/add", "SERVER", {"http.route": "/work/add"}, within=within, place="")
+        span = tracer.begin("POST /work/add", "SERVER", {"http.route": "/work/add"}, within=within, context="")
         proposal = asyncio.get_running_loop().create_future()
-        tracer.follow("propose", proposal, within=span.place)
+        tracer.follow("propose", proposal, within=span.context)
         tracer.follow("propose", proposal, within="")
         proposal.set_exception(TimeoutError())
         await asyncio.sleep(0)
@@ -53,11 +53,11 @@ async def test_a_span_arrives_with_its_parent_and_its_facts() -> None:
         span.end({"http.response.status_code": 200})
         proposed, answered = await collector.until(lambda taken: len(taken) == 2)
         await asyncio.to_thread(tracer.close)
-    trace_id, own, flags = span.place.split("-")
+    trace_id, own, flags = span.context.split("-")
     assert (trace_id, flags) == (TRACE, "01")
-    facts = {"http.route": "/work/add", "http.response.status_code": 503}
-    assert answered == Taken("n1", "POST /work/add", TRACE, own, CALLER, 2, True, facts)
-    assert (proposed.parent, proposed.facts) == (own, {"ringraft.outcome": "TimeoutError"})
+    attributes = {"http.route": "/work/add", "http.response.status_code": 503}
+    assert answered == Taken("n1", "POST /work/add", TRACE, own, CALLER, 2, True, attributes)
+    assert (proposed.parent, proposed.attributes) == (own, {"ringraft.outcome": "TimeoutError"})
 
 
 async def test_proxy_variables_are_ignored(monkeypatch):
@@ -66,7 +66,7 @@ async def test_proxy_variables_are_ignored(monkeypatch):
     async with Collector() as collector:
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
         tracer = otel.Collector(collector.url, "n1")
-        tracer.begin("direct", "SERVER", {}, within="", place="").end({})
+        tracer.begin("direct", "SERVER", {}, within="", context="").end({})
         assert len(await collector.until(lambda taken: len(taken) == 1)) == 1
         await asyncio.to_thread(tracer.close)
 
@@ -79,14 +79,14 @@ async def test_what_is_left_is_sent_at_the_end_unless_the_caller_records_nothing
     async with Collector() as collector:
         tracer = otel.Collector(collector.url, "n1")
         begun = [
-            tracer.begin(name, "SERVER", {}, within=within, place="")
+            tracer.begin(name, "SERVER", {}, within=within, context="")
             for name, within in (("one", f"{TRACE}-{CALLER}-00"), ("two", ""), ("three", "no place"))
         ]
         for span in begun:
             span.end({})
         await asyncio.to_thread(tracer.close)
     assert [(one.node, one.name, one.parent) for one in collector.spans] == [("mine", "two", ""), ("mine", "three", "")]
-    assert begun[0].place.startswith(f"{TRACE}-") and begun[0].place.endswith("-00")
+    assert begun[0].context.startswith(f"{TRACE}-") and begun[0].context.endswith("-00")
 
 
 async def test_a_collector_that_takes_nothing_is_told_once_and_so_is_its_return(
@@ -104,7 +104,7 @@ async def test_a_collector_that_takes_nothing_is_told_once_and_so_is_its_return(
     async with serving(answer) as url:
         tracer = otel.Collector(url, "n1")
         for _ in range(6):
-            tracer.begin("one", "INTERNAL", {}, within="", place="").end({})
+            tracer.begin("one", "INTERNAL", {}, within="", context="").end({})
             await asked.get()
         await asyncio.to_thread(tracer.close)
     told = [record.getMessage().partition("action=")[2] for record in caplog.records]
@@ -123,7 +123,7 @@ async def test_a_collector_that_hangs_holds_up_no_end(monkeypatch: pytest.Monkey
 
     async with serving(hang) as url:
         tracer = otel.Collector(url, "n1")
-        tracer.begin("one", "INTERNAL", {}, within="", place="").end({})
+        tracer.begin("one", "INTERNAL", {}, within="", context="").end({})
         await is_asked.wait()
         await asyncio.to_thread(tracer.close)
         assert "last-spans" in {thread.name for thread in threading.enumerate()}, "it still waits, and nobody for it"
@@ -133,5 +133,5 @@ async def test_a_collector_that_hangs_holds_up_no_end(monkeypatch: pytest.Monkey
 async def test_the_libraries_switch_turns_it_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
     tracer = otel.Collector(None, "n1")
-    assert tracer.begin("one", "SERVER", {}, within=f"{TRACE}-{CALLER}-01", place="own").place == "own"
+    assert tracer.begin("one", "SERVER", {}, within=f"{TRACE}-{CALLER}-01", context="own").context == "own"
     await asyncio.to_thread(tracer.close)

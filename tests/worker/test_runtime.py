@@ -52,16 +52,16 @@ async def test_each_attempt_is_told_with_its_outcome_in_the_trace_of_its_item(
     await until(lambda: "gone" in cluster.progress)
     cluster.cancel("gone")
     await until(lambda: len(recorder.told) == 3)
-    told = {one.facts["ringraft.work_id"]: one for one in recorder.told}
+    told = {one.attributes["ringraft.work_id"]: one for one in recorder.told}
     assert (told["good"].within, told["bad"].within) == (place, "")
-    assert told["good"].facts == {
+    assert told["good"].attributes == {
         "ringraft.work_id": "good",
         "ringraft.work_type": "answer",
         "ringraft.attempt": 2,
         "ringraft.outcome": "complete",
     }
-    assert (told["bad"].facts["ringraft.outcome"], told["bad"].has_failed) == ("fail", True)
-    assert (told["gone"].facts["ringraft.outcome"], told["gone"].has_failed) == ("cancelled", False)
+    assert (told["bad"].attributes["ringraft.outcome"], told["bad"].has_failed) == ("fail", True)
+    assert (told["gone"].attributes["ringraft.outcome"], told["gone"].has_failed) == ("cancelled", False)
 
 
 # The program exits only when its child is in a new session. Until then the child would be killed with the old one.

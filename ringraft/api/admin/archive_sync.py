@@ -15,7 +15,7 @@ from typing import Any, Final
 import aiohttp
 
 from ringraft.api.server.peer_call import PeerError, ask_voter
-from ringraft.api.server.responses import ANY, COUNT, FLAG, listed, shape
+from ringraft.api.server.responses import ANY, COUNT, FLAG, array, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.archive.row import ArchiveRow
@@ -40,7 +40,7 @@ class ArchiveSync:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._places: dict[str, int] = {}
+        self._positions: dict[str, int] = {}
 
     async def run(self) -> None:
         """Fetch the missing rows, if there are any."""
@@ -66,15 +66,15 @@ class ArchiveSync:
     async def _read(self, node_id: str) -> bool:
         """Copy one voter's archive. Returns whether that archive is complete."""
         while True:
-            after = self._places.get(node_id, 0)
-            reported = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
-            rows, last = rows_of(reported), reported.get("last")
+            after = self._positions.get(node_id, 0)
+            response = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
+            rows, last = rows_of(response), response.get("last")
             if type(last) is not int or last < after:
                 raise PeerError(f"{node_id} returned an archive page with an invalid position")
             await self._service.node.archive.add(rows)
-            self._places[node_id] = last
+            self._positions[node_id] = last
             if last == after:
-                return reported.get("is_whole") is True
+                return response.get("is_whole") is True
 
 
 async def page(call: Call) -> Reply:
@@ -89,11 +89,11 @@ async def page(call: Call) -> Reply:
     return Reply({"rows": items, "last": last, "is_whole": not archive.is_lacking})
 
 
-def rows_of(reported: dict[str, Any]) -> list[ArchiveRow]:
+def rows_of(response: dict[str, Any]) -> list[ArchiveRow]:
     """Decode the rows of a page. Raises PeerError."""
     found = []
     try:
-        for key, state, work_type, group, node_id, finished_wall_ms, body in reported["rows"]:
+        for key, state, work_type, group, node_id, finished_wall_ms, body in response["rows"]:
             texts = (key, state, work_type, group or "", node_id or "", body)
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
                 raise PeerError("another voter sent a malformed archive row")
@@ -108,7 +108,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/work/archive", page, (Role.PEER,), "Read this voter's archive", "work", is_local=True,
               answers=[Answer(200, "A page of rows and the position of the last one.",
-                              shape({"rows": listed(ANY), "last": COUNT, "is_whole": FLAG}),
+                              shape({"rows": array(ANY), "last": COUNT, "is_whole": FLAG}),
                               {"rows": [], "last": 0, "is_whole": True})],
               problems=("rate_limited",),
               query={"after": Field(Integer(0, 2**53), "The position of the last row already read.")}),

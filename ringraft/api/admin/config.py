@@ -100,14 +100,14 @@ async def _change_limits(call: Call) -> Reply:
     try:
         outcome = await submit(call, command, Forwarded("POST", "/admin/config", {}, call.body), LIMITS)
     except Problem as problem:
-        raise _in_settings(problem) from None
+        raise _with_setting_names(problem) from None
     if isinstance(outcome, Reply):
         return outcome
     log.info("changed limits action=limits_set %s by=%s", call.body, call.principal.name)
     return Reply(_answer(outcome.value, None, call.body))
 
 
-def _in_settings(problem: Problem) -> Problem:
+def _with_setting_names(problem: Problem) -> Problem:
     """Replace the internal names of limits in an error with the names of their settings."""
 
     key_of = {limit: key for key, limit in LIMIT_OF.items()}

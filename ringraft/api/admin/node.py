@@ -9,7 +9,7 @@ from typing import Any
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.partition import reached_voters, voter_ids
-from ringraft.api.server.responses import COUNT, FLAG, TEXT, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, enum, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -125,17 +125,17 @@ def _voter_faults(call: Call) -> list[str]:
 def _worker_faults(node: Any) -> list[str]:
     if node.worker is None:
         return []
-    reported = node.worker.status()
+    worker_status = node.worker.status()
     faults = []
-    if reported["running"]:
-        faults.append(f"the node is running {len(reported['running'])} items; drain it first")
-    if reported["spooled"]:
-        faults.append(f"{reported['spooled']} results are not delivered to the cluster yet")
+    if worker_status["running"]:
+        faults.append(f"the node is running {len(worker_status['running'])} items; drain it first")
+    if worker_status["spooled"]:
+        faults.append(f"{worker_status['spooled']} results are not delivered to the cluster yet")
     return faults
 
 
 def _reset_routes() -> list[Route]:
-    done = shape({"status": word("reset"), "scope": TEXT, "count": COUNT})
+    done = shape({"status": enum("reset"), "scope": TEXT, "count": COUNT})
     return [
         Route("POST", "/admin/reset", reset, (Role.ADMIN,), "Reset the queue or this node", "admin", is_local=True,
               writes=True,

@@ -10,7 +10,7 @@ from typing import Any
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
-from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, page, shape, word
+from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -53,11 +53,11 @@ _BY_ORIGIN: tuple[Body, ...] = (
 )
 FORMS = tuple(
     {
-        "required": ["role", *whose["required"], *made["required"]],
-        "properties": whose["properties"] | made["properties"],
+        "required": ["role", *by_role["required"], *by_origin["required"]],
+        "properties": by_role["properties"] | by_origin["properties"],
     }
-    for whose in _BY_ROLE
-    for made in _BY_ORIGIN
+    for by_role in _BY_ROLE
+    for by_origin in _BY_ORIGIN
 )
 """Only a worker token has a node id. A token is generated either by the server or by the client."""
 REVOKE = Object({"token_id": Field(TOKEN_ID, "The id from the token list.", required=True)})
@@ -88,18 +88,18 @@ async def create(call: Call) -> Reply:
     """Generate a token, or register one that the client generated."""
     if call.service.credentials.is_open:
         raise Problem("conflict", "this cluster has no secret, so it does not use tokens; set auth.secret_file first")
-    asked = call.body
-    if ("token_id" in asked) != ("sha256" in asked):
+    request = call.body
+    if ("token_id" in request) != ("sha256" in request):
         raise Problem("invalid_field", "send both token_id and sha256, or neither to have a token generated")
     token = None
-    if "sha256" in asked:
-        body = asked
+    if "sha256" in request:
+        body = request
     else:
         token_id = secrets.token_hex(TOKEN_ID_BYTES)
         token = make_token(token_id)
-        body = {**asked, "token_id": token_id, "sha256": digest_of(token).hex()}
+        body = {**request, "token_id": token_id, "sha256": digest_of(token).hex()}
     # A retry is the same request even though it generates another token.
-    keyed = {name: value for name, value in asked.items() if name not in ("token_id", "sha256")}
+    keyed = {name: value for name, value in request.items() if name not in ("token_id", "sha256")}
     command = call.command(CREATED, _create(body, call.principal), keyed)
     outcome = await submit(call, command, Forwarded("POST", "/admin/tokens", {}, body), CREATED)
     if isinstance(outcome, Reply):
@@ -113,8 +113,8 @@ async def create(call: Call) -> Reply:
             "token_id": value["token_id"],
             "token": None,
             "sha256": value["sha256"].hex(),
-            "role": asked["role"],
-            "node_id": asked.get("node_id"),
+            "role": request["role"],
+            "node_id": request.get("node_id"),
             "expires_at": rfc3339(expires_at),
         }
     # A retry gets the first token's id, but never the token itself.
@@ -155,9 +155,9 @@ def _view(call: Call, one: TokenRecord) -> Body:
 
 
 def routes() -> list[Route]:
-    created = {"token_id": TEXT, "token": TEXT_OR_NULL, "sha256": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL,
+    created = {"token_id": TEXT, "token": TEXT_OR_NULL, "sha256": TEXT, "role": enum(*ROLES), "node_id": TEXT_OR_NULL,
                "expires_at": TEXT_OR_NULL}  # fmt: skip
-    row = {"token_id": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL, "name": TEXT_OR_NULL, "created_at": TEXT,
+    row = {"token_id": TEXT, "role": enum(*ROLES), "node_id": TEXT_OR_NULL, "name": TEXT_OR_NULL, "created_at": TEXT,
            "expires_at": TEXT_OR_NULL, "is_expired": FLAG, "by": TEXT}  # fmt: skip
     example = {"token_id": "4c1f09ab77", "role": "worker", "node_id": "w1", "name": None, "created_at": AT,
                "expires_at": None, "is_expired": False, "by": "admin"}  # fmt: skip
@@ -178,7 +178,7 @@ def routes() -> list[Route]:
               body_example={"role": "worker", "node_id": "w1", "expires_in_s": 2_592_000}),
         Route("POST", "/admin/tokens/revoke", revoke, (Role.ADMIN,), "Revoke a token", "admin", writes=True,
               body=REVOKE,
-              answers=[Answer(200, "The token is revoked.", shape({"status": word("revoked"), "token_id": TEXT}),
+              answers=[Answer(200, "The token is revoked.", shape({"status": enum("revoked"), "token_id": TEXT}),
                               {"status": "revoked", "token_id": "4c1f09ab77"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), body_example={"token_id": "4c1f09ab77"}),
     ]  # fmt: skip

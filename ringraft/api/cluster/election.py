@@ -9,7 +9,7 @@ from ringraft.api.cluster.health import local_leader, voters
 from ringraft.api.server import responses
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.partition import voter_ids
-from ringraft.api.server.responses import AT, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape
+from ringraft.api.server.responses import AT, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, array, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.work.locks import ask_leader_lease, leader_lease
 from ringraft.auth.principals import Role
@@ -57,24 +57,24 @@ async def election_status(call: Call) -> Reply:
 
 async def vote(call: Call) -> Reply:
     """Grant the leader lease to a candidate."""
-    reported = await ask_leader_lease(call, "request")
-    if not reported["granted"]:
+    response = await ask_leader_lease(call, "request")
+    if not response["granted"]:
         raise Problem(
             "lease_held",
-            f"this voter has granted the lease to {reported['holder'] or 'nobody else'}",
-            members=dict(reported),
+            f"this voter has granted the lease to {response['holder'] or 'nobody else'}",
+            members=dict(response),
         )
-    return Reply(reported)
+    return Reply(response)
 
 
 async def coordinator(call: Call) -> Reply:
     """Handle another voter's announcement that it holds the leader lease."""
-    return Reply(leader_lease(call).announced(call.body))
+    return Reply(leader_lease(call).handle_announcement(call.body))
 
 
 async def heartbeat(call: Call) -> Reply:
     """Handle another voter's heartbeat."""
-    return Reply(leader_lease(call).greeted(call.body))
+    return Reply(leader_lease(call).handle_heartbeat(call.body))
 
 
 async def election_start(call: Call) -> Reply:
@@ -84,22 +84,22 @@ async def election_start(call: Call) -> Reply:
     status = service.status()
     leader = status.acting_leader_id
     if leader is None:
-        without = service.no_leader()
-        if without.code == "no_quorum":
-            raise Problem("conflict", f"an election cannot succeed now: {without.detail}")
+        no_leader = service.no_leader()
+        if no_leader.code == "no_quorum":
+            raise Problem("conflict", f"an election cannot succeed now: {no_leader.detail}")
         call.node.consensus.campaign(reason)
         log.info("election requested action=election_start kind=campaign by=%s", call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
     if leader == service.node_id:
         try:
-            following = await call.node.consensus.transfer(None, deadline_s=call.left_s())
+            new_leader = await call.node.consensus.transfer(None, deadline_s=call.left_s())
         except NotLeader:
             raise Problem("conflict", "the leader changed during the request; retry") from None
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"could not transfer leadership away from {leader}: {error}") from None
-        log.info("election requested action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
+        log.info("election requested action=election_start kind=transfer to=%s by=%s", new_leader, call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
-    url = service.leader_url(leader)
+    url = service.node_url(leader)
     if call.is_forwarded or url is None:
         raise Problem("conflict", f"the leader changed to {leader} during the request; retry")
     try:
@@ -123,22 +123,22 @@ async def election_transfer(call: Call) -> Reply:
     if leader == to:
         return Reply({"leader_id": leader, "term": service.status().epoch.number})
     if leader != service.node_id:
-        return await _transfer_by(call, leader)
+        return await _forward_transfer(call, leader)
     try:
-        following = await call.node.consensus.transfer(to, deadline_s=call.left_s())
+        new_leader = await call.node.consensus.transfer(to, deadline_s=call.left_s())
     except NotLeader:
         raise Problem("conflict", "the leader changed during the request; retry") from None
     except Unavailable as error:
         raise Problem("conflict", str(error)) from None
     except Indeterminate as error:
         raise Problem("commit_unknown", f"{error}; GET /election/status shows the leader") from None
-    log.info("transferred leadership action=election_transfer to=%s by=%s", following, call.principal.name)
-    return Reply({"leader_id": following, "term": service.status().epoch.number})
+    log.info("transferred leadership action=election_transfer to=%s by=%s", new_leader, call.principal.name)
+    return Reply({"leader_id": new_leader, "term": service.status().epoch.number})
 
 
-async def _transfer_by(call: Call, leader: str) -> Reply:
+async def _forward_transfer(call: Call, leader: str) -> Reply:
     """Forward the transfer request to the leader."""
-    url = call.service.leader_url(leader)
+    url = call.service.node_url(leader)
     if call.is_forwarded or url is None:
         raise Problem("conflict", f"the leader changed to {leader} during the request; retry")
     try:
@@ -152,7 +152,7 @@ async def _transfer_by(call: Call, leader: str) -> Reply:
 
 def _lease_routes() -> list[Route]:
     """The HTTP routes of the leader lease election. Voters themselves send these messages over the Raft transport."""
-    reported = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
+    response = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
                  optional={"accepted": FLAG})  # fmt: skip
     contacts = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
     grant = shape({"granted": FLAG, "holder": TEXT, "epoch": COUNT, "expires_in_s": NUMBER, "voter_id": TEXT})
@@ -172,10 +172,10 @@ def _lease_routes() -> list[Route]:
             Answer(200, "The lease was granted.", grant, granted)),
         row("coordinator", coordinator, "Announce the holder of the leader lease",
             {"holder": sender, **own, "epoch": epoch},
-            Answer(200, "`accepted` is false if this voter knows a newer epoch.", reported,
+            Answer(200, "`accepted` is false if this voter knows a newer epoch.", response,
                    {"accepted": True, **contacts})),
         row("heartbeat", heartbeat, "Send a voter's heartbeat", {"node_id": sender, **own},
-            Answer(200, "This voter's own state.", reported, contacts)),
+            Answer(200, "This voter's own state.", response, contacts)),
     ]  # fmt: skip
 
 
@@ -197,11 +197,11 @@ def routes() -> list[Route]:
             "leader_id": TEXT_OR_NULL,
             "local_leader_id": TEXT_OR_NULL,
             "term": COUNT,
-            "candidates": listed(TEXT),
-            "voters": listed(voter),
+            "candidates": array(TEXT),
+            "voters": array(voter),
             "quorum_size": COUNT,
             "in_progress": FLAG,
-            "last_elections": listed(past),
+            "last_elections": array(past),
         }
     )
     example = {

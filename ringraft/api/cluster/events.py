@@ -10,10 +10,10 @@ from aiohttp import web
 
 from ringraft.api.server.bodies import WAIT_S_MAX
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
-from ringraft.api.server.responses import COUNT, EVENT_EXAMPLE, FLAG, TEXT, listed, ref, shape
+from ringraft.api.server.responses import COUNT, EVENT_EXAMPLE, FLAG, TEXT, array, ref, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Array, Boolean, Fault, Field, Integer, Number
 from ringraft.replica.events import EventPage
 from ringraft.state.model import Event
@@ -95,7 +95,7 @@ def _resumed_at(call: Call) -> int:
     text = call.request.headers.get("Last-Event-ID")
     if text is not None:
         if not text.isascii() or not text.isdigit() or len(text) > 16:
-            raise of_faults([Fault("Last-Event-ID", "must be the id of an event")])
+            raise problem_from_faults([Fault("Last-Event-ID", "must be the id of an event")])
         return int(text)
     since: int = call.query.get("since", call.node.replica.events.newest_seq)
     return since
@@ -113,7 +113,7 @@ def routes() -> list[Route]:
             answers=[
                 Answer(
                     200, "A page. Pass `next` as `since` to continue.",
-                    shape({"items": listed(ref("Event")), "next": COUNT}, optional={"lost": FLAG}),
+                    shape({"items": array(ref("Event")), "next": COUNT}, optional={"lost": FLAG}),
                     {"items": [EVENT_EXAMPLE], "next": EVENT_EXAMPLE["seq"], "lost": False},
                 ),
                 Answer(200, "A stream of new events.", TEXT, "id: 7\nevent: WORK_ADDED\ndata: {…}\n\n", SSE_TYPE),

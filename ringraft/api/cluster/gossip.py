@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from ringraft.api.server import responses
-from ringraft.api.server.responses import COUNT, FLAG, MAP, NUMBER, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, MAP, NUMBER, TEXT, TEXT_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -36,7 +36,7 @@ async def peers(call: Call) -> Reply:
 
 def _gossip_routes() -> list[Route]:
     held = shape({"config": TEXT, "version": COUNT, "sha256": TEXT})
-    row = shape({"node_id": TEXT, "incarnation": COUNT, "sequence": COUNT, "age_s": NUMBER, "models": listed(held)})
+    row = shape({"node_id": TEXT, "incarnation": COUNT, "sequence": COUNT, "age_s": NUMBER, "models": array(held)})
     row_example = {"node_id": "w1", "incarnation": 3, "sequence": 12, "age_s": 4.2,
                    "models": [{"config": "hex8_2p", "version": 4, "sha256": "0f" * 32}]}  # fmt: skip
     answer = shape(
@@ -44,8 +44,8 @@ def _gossip_routes() -> list[Route]:
         optional={
             "versions": responses.MAP,
             "complete": responses.FLAG,
-            "want": listed(TEXT),
-            "entries": listed(responses.MAP),
+            "want": array(TEXT),
+            "entries": array(responses.MAP),
         },
     )
     example = {"cluster_id": "c-1f2e3d4c5b6a7980", "sender": "n1", "incarnation": 3, "want": ["w1"]}
@@ -57,7 +57,7 @@ def _gossip_routes() -> list[Route]:
               body_example={"sender": "w1", "incarnation": 3, "versions": {"w1": [3, 12]}}),
         Route("GET", "/gossip/peers", peers, (Role.READER,), "List the nodes known through gossip", "nodes",
               is_local=True,
-              answers=[Answer(200, "Sorted by id.", shape({"items": listed(row)}), {"items": [row_example]})]),
+              answers=[Answer(200, "Sorted by id.", shape({"items": array(row)}), {"items": [row_example]})]),
     ]  # fmt: skip
 
 
@@ -108,7 +108,7 @@ def _swim_routes() -> list[Route]:
         {
             "node_id": TEXT,
             "incarnation": COUNT,
-            "state": word(*STATES),
+            "state": enum(*STATES),
             "since_s": {"type": "number"},
             "address": TEXT,
             "addresses": {"type": "array"},
@@ -137,7 +137,7 @@ def _swim_routes() -> list[Route]:
             "counters": MAP,
         }
     )
-    reported = {
+    status_example = {
         "enabled": True,
         "mode": "swim",
         "members": counts,
@@ -149,10 +149,10 @@ def _swim_routes() -> list[Route]:
         "probe_timeout_s": 0.25,
         "counters": {"probes_sent": 120, "probes_failed": 0},
     }
-    listing = shape({"items": listed(row), "next_cursor": TEXT_OR_NULL})
+    listing = shape({"items": array(row), "next_cursor": TEXT_OR_NULL})
     return [
         Route("GET", "/swim/status", swim_status, (Role.READER,), "Get this node's SWIM status", "membership",
-              answers=[Answer(200, "The status and the protocol's counters.", overview, reported)], is_local=True),
+              answers=[Answer(200, "The status and the counters.", overview, status_example)], is_local=True),
         Route("GET", "/swim/members", swim_members, (Role.READER,), "List the nodes known to SWIM", "membership",
               answers=[Answer(200, "All nodes, sorted by id.", listing, {"items": [example], "next_cursor": None})],
               is_local=True),

@@ -15,10 +15,10 @@ from ringraft.api.server.responses import (
     PEER_EXAMPLE,
     TEXT,
     TEXT_OR_NULL,
-    listed,
+    array,
+    enum,
     ref,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
@@ -60,7 +60,7 @@ def checks(call: Call) -> list[Check]:
         out.append(
             ("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority is in contact with a leader")
         )
-        out.append(_standing(status))
+        out.append(_voter_check(status))
     else:
         leader = call.node.leader_url()
         out.append(("cluster", leader is not None, leader or call.node.membership.explain_no_leader()))
@@ -69,16 +69,16 @@ def checks(call: Call) -> list[Check]:
         out.append(("disk", disk < DISK_PERCENT_MAX, f"{disk:.0f} % used"))
     if call.node.worker is not None:
         worker = call.node.worker.status()
-        unhealthy, wrong, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
+        unhealthy, gpu_problems, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
         out.append(("machine", not unhealthy, "; ".join(unhealthy) or "healthy"))
-        if wrong or notes:
-            out.append(("gpus", not wrong, "; ".join([*wrong, *notes])))
+        if gpu_problems or notes:
+            out.append(("gpus", not gpu_problems, "; ".join([*gpu_problems, *notes])))
     faults = call.node.loops.faults()
     out.append(("loops", not faults, "; ".join(faults) or "running"))
     return out
 
 
-def _standing(status: Status) -> Check:
+def _voter_check(status: Status) -> Check:
     """Check that this node is a voter. A learner is not one yet."""
     if status.standing == "learner":
         behind = max(0, status.leader_last_index - status.applied_index)
@@ -251,7 +251,7 @@ def voters(call: Call) -> list[dict[str, Any]]:
         rows.append(
             {
                 "node_id": node_id,
-                "url": service.leader_url(node_id),
+                "url": service.node_url(node_id),
                 "role": role,
                 "applied_index": applied,
                 "behind": max(0, status.last_index - reached),
@@ -311,10 +311,10 @@ async def peers(call: Call) -> Reply:
 
 def _peer(call: Call, member: Member) -> dict[str, Any]:
     """A node as ``/peers`` shows it, with missing resource data filled in from gossip."""
-    view, reported = member.view(), call.node.gossip.content(member.node_id)
+    view, gossiped = member.view(), call.node.gossip.content(member.node_id)
     for name in ("resources", "gpus", "addresses"):
-        if not view[name] and name in reported:
-            view[name] = reported[name]
+        if not view[name] and name in gossiped:
+            view[name] = gossiped[name]
     # A node without a log does not know which nodes are drained.
     view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.has_log else None
     return view
@@ -334,21 +334,21 @@ GPU = shape(
 )
 HEALTH = shape(
     {
-        "status": word("ok", "degraded", "unavailable"),
+        "status": enum("ok", "degraded", "unavailable"),
         "healthy": FLAG,
         "node_id": TEXT,
-        "role": word("leader", "follower", "candidate", "worker"),
+        "role": enum("leader", "follower", "candidate", "worker"),
         "leader_id": TEXT_OR_NULL,
         "local_leader_id": TEXT_OR_NULL,
         "has_quorum": FLAG,
         "at": responses.TIME,
         "uptime_s": NUMBER,
         "version": TEXT,
-        "checks": listed(CHECK),
+        "checks": array(CHECK),
         "cpu_percent": responses.NUMBER_OR_NULL,
         "memory_percent": responses.NUMBER_OR_NULL,
         "disk_percent": responses.NUMBER_OR_NULL,
-        "gpus": listed(GPU),
+        "gpus": array(GPU),
     }
 )
 HEALTH_EXAMPLE = {
@@ -396,13 +396,13 @@ STATUS = shape(
     {
         "node_id": TEXT,
         "cluster_id": TEXT_OR_NULL,
-        "role": word("leader", "follower", "candidate", "worker"),
+        "role": enum("leader", "follower", "candidate", "worker"),
         "is_leader": FLAG,
         "leader_id": TEXT_OR_NULL,
         "local_leader_id": TEXT_OR_NULL,
         "term": COUNT,
         "mode": shape({"consensus": TEXT, "membership": TEXT}),
-        "voters": listed(VOTER),
+        "voters": array(VOTER),
         "voters_alive": COUNT,
         "quorum_size": COUNT,
         "has_quorum": FLAG,
@@ -414,7 +414,7 @@ STATUS = shape(
         "snapshot_index": COUNT,
         "state_digest": {"anyOf": [shape({"index": COUNT, "sha256": TEXT}), {"type": "null"}]},
         "work": shape({"by_state": responses.COUNTS, "by_type": responses.MAP}),
-        "drained": listed(shape({"node_id": TEXT, "since": responses.TIME, "by": TEXT})),
+        "drained": array(shape({"node_id": TEXT, "since": responses.TIME, "by": TEXT})),
         "leases": COUNT,
         "background_loops": responses.ANY,
         "membership": responses.MAP,
@@ -474,5 +474,5 @@ def routes() -> list[Route]:
               doc="`config_version` is the index of the log entry that last changed the cluster-wide settings. Nodes "
                   "with the same value have the same settings. It is 0 on a node that is not a voter."),
         Route("GET", "/peers", peers, (Role.READER,), "List all known nodes", "health", consistency=Consistency.STALE,
-              answers=[Answer(200, "Sorted by id.", listed(ref("Peer")), [PEER_EXAMPLE])]),
+              answers=[Answer(200, "Sorted by id.", array(ref("Peer")), [PEER_EXAMPLE])]),
     ]  # fmt: skip

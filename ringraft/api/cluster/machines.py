@@ -16,9 +16,9 @@ from ringraft.api.server.responses import (
     TEXT_OR_NULL,
     TIME_OR_NULL,
     WORK_ID,
-    listed,
+    array,
+    enum,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.archive.progress import SPAN_MAX_S
@@ -112,14 +112,14 @@ USAGE = shape(dict.fromkeys(SUMS, NUMBER))
 GPU = shape(
     {
         "index": COUNT, "name": TEXT, **dict.fromkeys(MEASURES, NUMBER_OR_NULL), "is_idle": FLAG,
-        "work_ids": listed(TEXT), "usage": USAGE,
+        "work_ids": array(TEXT), "usage": USAGE,
     }
 )  # fmt: skip
 MACHINE = shape(
     {
-        "node_id": TEXT, "state": word(*MemberState), "roles": listed(TEXT), "version": TEXT, "drained": FLAG,
+        "node_id": TEXT, "state": enum(*MemberState), "roles": array(TEXT), "version": TEXT, "drained": FLAG,
         "unhealthy": TEXT_OR_NULL, **dict.fromkeys(("last_seen_s", *LOADS, "cost_per_hour"), NUMBER_OR_NULL),
-        "leases": COUNT, "work_ids": listed(TEXT), "usage": USAGE, "gpus": listed(GPU),
+        "leases": COUNT, "work_ids": array(TEXT), "usage": USAGE, "gpus": array(GPU),
     }
 )  # fmt: skip
 TOTALS = shape(
@@ -146,7 +146,7 @@ def routes() -> list[Route]:
         "spend": 0.4, "idle_spend": 0.1, "cost_per_thousand_games": 0.2,
     }  # fmt: skip
     point = shape({"at_s": COUNT, "gpus": NUMBER, "busy": NUMBER})
-    body = shape({"items": listed(MACHINE), "totals": TOTALS, "since": TIME_OR_NULL, "series": listed(point)})
+    body = shape({"items": array(MACHINE), "totals": TOTALS, "since": TIME_OR_NULL, "series": array(point)})
     example = {
         "items": [machine],
         "totals": totals,

@@ -11,7 +11,7 @@ from ringraft.api.cluster.health import progress_of
 from ringraft.api.server import responses
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -81,7 +81,7 @@ async def add(call: Call) -> Reply:
     if isinstance(outcome, Reply):
         return outcome
     log.info("added a node action=member_add node=%s by=%s", node_id, call.principal.name)
-    await _wait_admitted(call, node_id, wait_s)
+    await _wait_promoted(call, node_id, wait_s)
     record = _record(call, node_id)
     if record is None:
         raise Problem("conflict", f"{node_id} was added, but another request removed it before this one finished")
@@ -100,7 +100,7 @@ async def _change(call: Call, make: Callable[[int], Op], forwarded: Forwarded) -
         await asyncio.sleep(RETRY_S)
 
 
-async def _wait_admitted(call: Call, node_id: str, wait_s: float) -> None:
+async def _wait_promoted(call: Call, node_id: str, wait_s: float) -> None:
     """Wait until the node is a voter or is removed, at most ``wait_s`` seconds."""
     replica, loop = call.node.replica, asyncio.get_running_loop()
     until_s = loop.time() + min(wait_s, call.left_s())
@@ -127,12 +127,12 @@ async def remove(call: Call) -> Reply:
     voters = [one for one in call.node.replica.voter_table.voters.values() if one.is_voter]
     if node_id.lower() == service.node_id.lower() and status.role is LogRole.LEADER and len(voters) > 1:
         try:
-            following = await call.node.consensus.transfer(None, deadline_s=max(0.01, call.left_s()))
+            new_leader = await call.node.consensus.transfer(None, deadline_s=max(0.01, call.left_s()))
         except NotLeader:
-            following = None
+            new_leader = None
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"{node_id} is the leader and could not transfer leadership: {error}") from None
-        log.info("transferred leadership before leaving action=member_hand_over node=%s to=%s", node_id, following)
+        log.info("transferred leadership before leaving action=member_hand_over node=%s to=%s", node_id, new_leader)
     outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), forwarded)
     if isinstance(outcome, Reply):
         return outcome
@@ -145,7 +145,7 @@ def routes() -> list[Route]:
         {
             "node_id": TEXT,
             "address": TEXT,
-            "role": word("voter", "learner"),
+            "role": enum("voter", "learner"),
             "data_id": TEXT_OR_NULL,
             "incarnation": COUNT,
             "command_version": COUNT,
@@ -167,7 +167,7 @@ def routes() -> list[Route]:
     }
     listing = shape(
         {
-            "items": listed(row),
+            "items": array(row),
             "next_cursor": TEXT_OR_NULL,
             "cluster_id": TEXT_OR_NULL,
             "formation_id": TEXT_OR_NULL,

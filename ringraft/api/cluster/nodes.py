@@ -9,7 +9,7 @@ from ringraft.api.server.bodies import REGISTRATION, WORK_TYPE_ALIASES
 from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, enum, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.verbs import Verb, capabilities, games_offer
 from ringraft.auth.principals import Principal, Role
@@ -102,7 +102,7 @@ async def register(call: Call) -> Reply:
     if isinstance(outcome, Reply):
         return outcome
     is_worker = call.principal.role is Role.WORKER
-    fields = {"hop_key": call.service.signer.guest_key(body["node_id"]).hex()} if is_worker else {}
+    fields = {"hop_key": call.service.signer.node_key(body["node_id"]).hex()} if is_worker else {}
     return Reply({**outcome.value, **fields})
 
 
@@ -158,7 +158,7 @@ def _membership_routes() -> list[Route]:
     return [
         Route("POST", "/nodes/register", register, (Role.WORKER, Role.PEER), "Register a node", "nodes",
               answers=[Answer(200, "The node is registered.",
-                              shape({"status": word("registered"), "freed": responses.ANY},
+                              shape({"status": enum("registered"), "freed": responses.ANY},
                                                      optional={"hop_key": TEXT, "knows_games": FLAG}),
                               {"status": "registered", "freed": 0})],
               problems=("conflict", "queue_full"), body=REGISTRATION, writes=True,
@@ -202,7 +202,7 @@ def _drain_routes() -> list[Route]:
 
     def one(name: str, status: str, summary: str, doc: str) -> Route:
         return Route("POST", f"/admin/{name}", set_drained, (Role.ADMIN,), summary, "admin", writes=True, body=NODE,
-                     answers=[Answer(200, "The change was committed.", shape({"status": word(status), "node_id": TEXT}),
+                     answers=[Answer(200, "The change was committed.", shape({"status": enum(status), "node_id": TEXT}),
                                      {"status": status, "node_id": "w1"})],
                      problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"),
                      body_example={"node_id": "w1"}, doc=doc)  # fmt: skip

@@ -11,7 +11,7 @@ from aiohttp import web
 import ringraft
 from ringraft.api.cluster.health import VOTER, VOTER_EXAMPLE, voters
 from ringraft.api.server import responses
-from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -105,10 +105,10 @@ async def raft_log(call: Call) -> Reply:
     status = call.service.status()
     limit = call.query.get("limit") or LOG_DEFAULT
     first_index = consensus.first_index()
-    asked = call.query.get("from")
-    begin = max(first_index, status.last_index - limit + 1) if asked is None else max(first_index, asked)
+    from_index = call.query.get("from")
+    begin = max(first_index, status.last_index - limit + 1) if from_index is None else max(first_index, from_index)
     logged = await consensus.read_log(begin, limit)
-    following = logged[-1].index + 1 if logged else begin
+    next_index = logged[-1].index + 1 if logged else begin
     return Reply(
         {
             "node_id": status.node_id,
@@ -118,7 +118,7 @@ async def raft_log(call: Call) -> Reply:
             "applied_index": status.applied_index,
             "snapshot_index": status.snapshot_index,
             "items": [entry_view(one) for one in logged],
-            "next": following if following <= status.last_index else None,
+            "next": next_index if next_index <= status.last_index else None,
         }
     )
 
@@ -160,32 +160,34 @@ async def raft_snapshot(call: Call) -> Reply:
     """Take a snapshot now. A retry with the same idempotency key returns the same snapshot."""
     try:
         async with asyncio.timeout(call.left_s()):
-            made = await _snapshot_once(call)
+            snapshot = await _snapshot_once(call)
     except TimeoutError:
         raise Problem("not_reached", "the snapshot did not finish in time and is still being written; retry") from None
     except Unavailable as error:
         raise Problem(error.code, str(error)) from None
-    return Reply({"node_id": call.service.node_id, "index": made.index, "bytes": made.size_bytes, "ms": made.took_ms})
+    return Reply(
+        {"node_id": call.service.node_id, "index": snapshot.index, "bytes": snapshot.size_bytes, "ms": snapshot.took_ms}
+    )
 
 
 async def _make_snapshot(consensus: Any) -> SnapshotInfo:
-    made: SnapshotInfo = await consensus.snapshot()
-    return made
+    snapshot: SnapshotInfo = await consensus.snapshot()
+    return snapshot
 
 
 async def _snapshot_once(call: Call) -> SnapshotInfo:
     known = call.service.snapshots
     name = (call.principal.name, call.key or "")
-    making = known.get(name) if call.key is not None else None
-    if making is None or (making.done() and (making.cancelled() or making.exception() is not None)):
-        making = asyncio.get_running_loop().create_task(_make_snapshot(call.node.consensus))
+    task = known.get(name) if call.key is not None else None
+    if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
+        task = asyncio.get_running_loop().create_task(_make_snapshot(call.node.consensus))
         if call.key is None:
-            return await making
-        known[name] = making
+            return await task
+        known[name] = task
         while len(known) > SNAPSHOT_KEYS_MAX:
             del known[next(iter(known))]
     # A retry waits for the same snapshot, even if the first request has timed out.
-    return await asyncio.shield(making)
+    return await asyncio.shield(task)
 
 
 SNAPSHOT_KEYS_MAX = 64
@@ -209,7 +211,7 @@ LOG = shape(
         "commit_index": COUNT,
         "applied_index": COUNT,
         "snapshot_index": COUNT,
-        "items": listed(
+        "items": array(
             shape(
                 {
                     "index": COUNT,
@@ -218,7 +220,7 @@ LOG = shape(
                     "epoch": responses.MAP_OR_NULL,
                     "log_ms": responses.COUNT_OR_NULL,
                     "at": responses.TIME_OR_NULL,
-                    "commands": listed(shape({"kind": TEXT})),
+                    "commands": array(shape({"kind": TEXT})),
                     "commands_total": COUNT,
                 }
             )
@@ -254,7 +256,7 @@ def routes() -> list[Route]:
         {
             "node_id": TEXT,
             "mode": TEXT,
-            "role": word("leader", "follower", "candidate"),
+            "role": enum("leader", "follower", "candidate"),
             "leader_id": TEXT_OR_NULL,
             "term": COUNT,
             "generation": COUNT,
@@ -267,7 +269,7 @@ def routes() -> list[Route]:
             "leader_contact_s": responses.NUMBER_OR_NULL,
             "sync_p99_ms": responses.NUMBER_OR_NULL,
             "version": TEXT,
-            "voters": listed(VOTER),
+            "voters": array(VOTER),
         }
     )
     example = {

@@ -12,7 +12,7 @@ from ringraft.api.server import strictjson
 from ringraft.api.server.audit import audit_request, is_audited
 from ringraft.api.server.middleware import authorise, check_replay
 from ringraft.api.server.relay import PREFIX, RELAY
-from ringraft.api.server.responses import ANY, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import ANY, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import StreamProxy, ask_node
@@ -54,7 +54,7 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     socket = web.WebSocketResponse(heartbeat=relay.config.ping_s, max_msg_size=FRAME_BYTES_MAX, compress=False)
     await socket.prepare(call.request)
     link = Link(socket, streams_max=relay.config.streams_max)
-    stopping = asyncio.create_task(_close_at_end(service, link), name="relay-stopping")
+    stopping = asyncio.create_task(_close_at_shutdown(service, link), name="relay-stopping")
     try:
         await relay.holder.hold(node_id, query["incarnation"], link)
     except Refused as fault:
@@ -65,7 +65,7 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     return socket
 
 
-async def _close_at_end(service: Service, link: Link) -> None:
+async def _close_at_shutdown(service: Service, link: Link) -> None:
     await service.stopping.wait()
     await link.close(message=b"this node is shutting down")
 
@@ -127,9 +127,9 @@ async def status(call: Call) -> Reply:
 
 def routes() -> list[Route]:
     held = shape({"node_id": TEXT, "incarnation": COUNT, "age_s": NUMBER, "requests": COUNT, "under_way": COUNT})
-    own = shape({"reachable_via": word("unknown", "direct", "relay"), "holder": TEXT_OR_NULL, "requests": COUNT,
+    own = shape({"reachable_via": enum("unknown", "direct", "relay"), "holder": TEXT_OR_NULL, "requests": COUNT,
                  "under_way": COUNT, "last_fault": TEXT_OR_NULL})  # fmt: skip
-    fields = shape({"node_id": TEXT, "holds": listed(held), "own": own, "is_holder": FLAG, "connections_max": COUNT,
+    fields = shape({"node_id": TEXT, "holds": array(held), "own": own, "is_holder": FLAG, "connections_max": COUNT,
                   "streams_max": COUNT})  # fmt: skip
     example: dict[str, Any] = {
         "node_id": "n1",

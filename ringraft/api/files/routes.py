@@ -14,7 +14,7 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
-from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, page, shape, word
+from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -77,18 +77,18 @@ def _headers(sha256: str, name: FileName | None) -> dict[str, str]:
 
 async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.StreamResponse:
     """Proxy the range, or the whole file, from another node without storing it."""
-    transfers, asked = call.node.transfers, RANGE.match(call.request.headers.get("Range", ""))
-    first = int(asked[1]) if asked else 0
-    length = int(asked[2]) - first + 1 if asked and asked[2] else PIECE_BYTES
+    transfers, byte_range = call.node.transfers, RANGE.match(call.request.headers.get("Range", ""))
+    first = int(byte_range[1]) if byte_range else 0
+    length = int(byte_range[2]) - first + 1 if byte_range and byte_range[2] else PIECE_BYTES
     try:
         piece = await transfers.read(sha256, first, max(1, length), skip=skip)
     except TransferFailed as fault:
         raise Problem("not_found", str(fault)) from None
     headers = _headers(sha256, piece.name)
     call.headers["X-Ringraft-Served-By"] = piece.peer.label
-    if asked and (not piece.data or length < 1):
+    if byte_range and (not piece.data or length < 1):
         return web.Response(status=416, headers=headers | {"Content-Range": f"bytes */{piece.file_bytes}"})
-    if asked:
+    if byte_range:
         headers["Content-Range"] = f"bytes {first}-{first + len(piece.data) - 1}/{piece.file_bytes}"
         return web.Response(status=206, body=piece.data, headers=headers)
     response = web.StreamResponse(headers=headers)
@@ -132,11 +132,11 @@ async def write(call: Call) -> Reply:
     # garbage collection.
     sha256, body, call.body = call.params["sha256"], call.body, None
     first, size = 0, len(body)
-    reported = call.request.headers.get("Content-Range")
-    if reported is not None:
-        found = CONTENT_RANGE.match(reported)
+    content_range = call.request.headers.get("Content-Range")
+    if content_range is not None:
+        found = CONTENT_RANGE.match(content_range)
         if found is None or int(found[2]) - int(found[1]) + 1 != len(body) or int(found[2]) >= int(found[3]):
-            message = f"Content-Range {reported[:80]!r} does not match the body of {len(body)} bytes"
+            message = f"Content-Range {content_range[:80]!r} does not match the body of {len(body)} bytes"
             raise Problem("conflict", f"{message}; the format is bytes FIRST-LAST/SIZE")
         first, size = int(found[1]), int(found[3])
     try:
@@ -259,7 +259,7 @@ def _pin_routes() -> list[Route]:
         done = {"status": f"{name}ned", "sha256": EXAMPLE}
         return Route("POST", f"/data/{name}", pin_or_unpin, (Role.SUBMITTER,), summary, "data", writes=True, body=body,
                      answers=[Answer(200, "The change was committed.",
-                                     shape({"status": word(f"{name}ned"), "sha256": TEXT}),
+                                     shape({"status": enum(f"{name}ned"), "sha256": TEXT}),
                                      done)],
                      problems=(*problems, "idempotency_mismatch", "queue_full"),
                      body_example={"sha256": EXAMPLE})  # fmt: skip

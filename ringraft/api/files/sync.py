@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.api.files.routes import EXAMPLE, SHA256
-from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, TEXT, listed, shape, word
+from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, TEXT, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -47,7 +47,7 @@ ANNOUNCEMENT = Object(
 )
 
 
-def leading(call: Call) -> FileReplicator:
+def leader_replicator(call: Call) -> FileReplicator:
     """The replication planner. Raises Problem if this node is not the leader."""
     replicator = call.node.replicator
     if replicator is None or not replicator.leads():
@@ -58,13 +58,13 @@ def leading(call: Call) -> FileReplicator:
 async def announce(call: Call) -> Reply:
     """Record which files a node has, and return the files that it should fetch and remove."""
     call.principal.check_node(call.body["node_id"])
-    return Reply(await leading(call).take(call.body))
+    return Reply(await leader_replicator(call).take(call.body))
 
 
 async def where(call: Call) -> Reply:
     """Return the nodes that have a file."""
     sha256 = call.params["sha256"]
-    found = leading(call).catalog.holders(sha256)
+    found = leader_replicator(call).catalog.holders(sha256)
     if found is None:
         raise Problem("not_found", f"no node has announced the file {sha256}")
     pins = call.node.replica.machine.tables.pins
@@ -74,17 +74,17 @@ async def where(call: Call) -> Reply:
 
 async def preview(call: Call) -> Reply:
     """Compute the file replication plan without executing it."""
-    return Reply(_view(await leading(call).preview()))
+    return Reply(_view(await leader_replicator(call).preview()))
 
 
-async def carry_out(call: Call) -> Reply:
+async def execute(call: Call) -> Reply:
     """Compute the file replication plan and execute it."""
-    return Reply(_view(await leading(call).carry_out(collect_garbage=True)))
+    return Reply(_view(await leader_replicator(call).carry_out(collect_garbage=True)))
 
 
 async def status(call: Call) -> Reply:
     """Return the replication status."""
-    return Reply(leading(call).status())
+    return Reply(leader_replicator(call).status())
 
 
 def _view(plan: Plan) -> dict[str, Any]:
@@ -108,24 +108,24 @@ def _view(plan: Plan) -> dict[str, Any]:
 
 def routes() -> list[Route]:
     copy = shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT, "to": TEXT})
-    removal = shape({"sha256": TEXT, "size_bytes": COUNT, "at": TEXT, "why": word("expired", "surplus")})
+    removal = shape({"sha256": TEXT, "size_bytes": COUNT, "at": TEXT, "why": enum("expired", "surplus")})
     counts = ("copies_count", "copies_bytes", "removals_count", "removals_bytes", "lacking", "waiting")
-    planned = shape({"copies": listed(copy), "removals": listed(removal), **dict.fromkeys(counts, COUNT)})
+    planned = shape({"copies": array(copy), "removals": array(removal), **dict.fromkeys(counts, COUNT)})
     plan_example = {"copies": [{"sha256": EXAMPLE, "size_bytes": 4, "from": "n1", "to": "n2"}], "removals": [],
                     **dict.fromkeys(counts, 0), "copies_count": 1, "copies_bytes": 4, "lacking": 1}  # fmt: skip
     node = shape({"node_id": TEXT, "files": COUNT, "size_bytes": COUNT, "room_bytes": COUNT, "is_short": FLAG,
                   "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
-                    "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": listed(node),
-                    "faults": listed(fault)})  # fmt: skip
+                    "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),
+                    "faults": array(fault)})  # fmt: skip
     status_example = {"is_settled": True, "files": 120, "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
                       "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": []}  # fmt: skip
-    answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": listed(TEXT),
-                      "fetch": listed(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),
-                      "remove": listed(TEXT)})  # fmt: skip
-    located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": listed(TEXT), "is_pinned": FLAG})
-    movers, at_leader = (Role.SUBMITTER, Role.WORKER, Role.PEER), Consistency.LEADER
+    answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": array(TEXT),
+                      "fetch": array(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),
+                      "remove": array(TEXT)})  # fmt: skip
+    located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": array(TEXT), "is_pinned": FLAG})
+    plan_roles, at_leader = (Role.SUBMITTER, Role.WORKER, Role.PEER), Consistency.LEADER
     return [
         Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Announce a node's files to the leader",
               "data",
@@ -145,7 +145,7 @@ def routes() -> list[Route]:
               doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
                   "is deleted unless an item, campaign, schedule or pin refers to it, it is one of the ten newest "
                   "models of its config, or the newest model was trained on it."),
-        Route("POST", "/sync/plan", carry_out, movers, "Execute the replication plan now", "data",
+        Route("POST", "/sync/plan", execute, plan_roles, "Execute the replication plan now", "data",
               answers=[Answer(200, "The instructions for the nodes.", planned, plan_example)], problems=("conflict",),
               consistency=at_leader, body=Object({}), body_required=False, body_example={},
               doc="The leader does this automatically: copies every `data.sync_s`, removals every ten minutes."),

@@ -70,11 +70,11 @@ def _check(answer: Reply) -> None:
     if answer.status < 400:
         return
     try:
-        reported: dict[str, Any] = json.loads(answer.body) if isinstance(answer.body, bytes) else dict(answer.body)
+        document: dict[str, Any] = json.loads(answer.body) if isinstance(answer.body, bytes) else dict(answer.body)
     except ValueError:
-        reported = {}
-    code = str(reported.get("code"))
-    detail = f"the request could not be audited: {reported.get('detail', answer.status)}"
+        document = {}
+    code = str(document.get("code"))
+    detail = f"the request could not be audited: {document.get('detail', answer.status)}"
     raise Problem(code if code in KINDS else "no_leader", detail)
 
 

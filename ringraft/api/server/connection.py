@@ -100,7 +100,7 @@ class ConnectionLimiter:
         }
         if problem.kind.status == 429:
             headers["Retry-After"] = str(RETRY_AFTER_S)
-        return strictjson.dump(document(problem, instance=request_id, where=self._service.where())), headers
+        return strictjson.dump(document(problem, instance=request_id, where=self._service.leader_hint())), headers
 
     def full(self) -> bytes:
         """The complete HTTP response for a rejected connection."""
@@ -150,10 +150,10 @@ class Connection(web.RequestHandler):
         if self._is_reserved is None:
             self._reject()
         else:
-            self._await_head()
+            self._start_header_timer()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._forget_deadline()
+        self._cancel_header_timer()
         if self._is_reserved is not None:
             self._limiter.release(self._address, reserved=self._is_reserved)
             self._is_reserved = None
@@ -185,9 +185,9 @@ class Connection(web.RequestHandler):
             return
         super().data_received(data)
         if not self._is_between_requests:
-            self._forget_deadline()
+            self._cancel_header_timer()
         elif self._deadline is None:
-            self._await_head()
+            self._start_header_timer()
 
     def handle_error(
         self,
@@ -203,8 +203,8 @@ class Connection(web.RequestHandler):
             )
         if isinstance(exc, HttpProcessingError):
             log.debug("malformed HTTP request action=bad_request from=%s error=%r", request.remote, exc)
-            reported = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")
-            problem = Problem("bad_json", f"malformed HTTP request: {reported[:DETAIL_CHARS_MAX]}")
+            reason = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")
+            problem = Problem("bad_json", f"malformed HTTP request: {reason[:DETAIL_CHARS_MAX]}")
         else:
             log.error("request failed action=request_failed from=%s", request.remote, exc_info=exc)
             problem = Problem("internal", "internal error; see the node's log")
@@ -222,24 +222,24 @@ class Connection(web.RequestHandler):
     def _served(self, _serving: asyncio.Task[None]) -> None:
         self._serving = None
 
-    def _await_head(self) -> None:
+    def _start_header_timer(self) -> None:
         loop = asyncio.get_running_loop()
-        self._deadline = loop.call_later(self._limiter.header_timeout_s, self._too_slow)
+        self._deadline = loop.call_later(self._limiter.header_timeout_s, self._on_header_timeout)
 
-    def _too_slow(self) -> None:
+    def _on_header_timeout(self) -> None:
         self._deadline = None
         if self._is_between_requests:
             self._limiter.count("slow_head")
             self.force_close()
 
     def _reject(self) -> None:
-        self._forget_deadline()
+        self._cancel_header_timer()
         self._limiter.count("full")
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(self._limiter.full())
         self.force_close()
 
-    def _forget_deadline(self) -> None:
+    def _cancel_header_timer(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None

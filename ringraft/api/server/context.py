@@ -44,11 +44,11 @@ class LeaderLease(Protocol):
         """Seconds until the leader lease expires: by the holder's clock on the holder, else by this voter's grant."""
         ...
 
-    def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    def handle_announcement(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle another voter's announcement that it holds the leader lease."""
         ...
 
-    def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    def handle_heartbeat(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
         """Handle another voter's heartbeat."""
         ...
 

@@ -67,7 +67,7 @@ class FairQueue:
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
-        self._asked_s: dict[str, float] = {}
+        self._last_request_s: dict[str, float] = {}
         """The time of each active account's last request."""
         self._held: Counter[str] = Counter()
         """Granted slots by account; no zero counts."""
@@ -80,7 +80,7 @@ class FairQueue:
         """Queue a ticket for ``calls`` calls of ``body_bytes`` in total. It may be granted at once."""
         granted = asyncio.get_running_loop().create_future()
         ticket = Ticket(self, account, 1 + body_bytes // SLOT_BYTES, calls, granted)
-        self._asked_s[account] = self._now_s()
+        self._last_request_s[account] = self._now_s()
         if self._waiting or account in self._held:
             self._waiting.setdefault(account, deque()).append(ticket)
             self._grant()
@@ -139,12 +139,12 @@ class FairQueue:
     def _bound(self) -> int:
         """The number of shared slots: zero while an active account has no waiting ticket."""
         self._forget_inactive()
-        return SHARED_SLOTS if self._asked_s.keys() <= self._waiting.keys() else 0
+        return SHARED_SLOTS if self._last_request_s.keys() <= self._waiting.keys() else 0
 
     def _forget_inactive(self) -> None:
         since_s = self._now_s() - ACTIVE_S
-        for account in [one for one, asked_s in self._asked_s.items() if asked_s < since_s]:
-            del self._asked_s[account]
+        for account in [one for one, last_s in self._last_request_s.items() if last_s < since_s]:
+            del self._last_request_s[account]
 
     def _forget(self, account: str) -> None:
         """Drop cancelled tickets from the head of the account's queue, and the queue if it is empty."""

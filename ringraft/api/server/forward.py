@@ -20,7 +20,7 @@ from ringraft.api.server.route import JSON_TYPE, Call, Reply
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
 from ringraft.reach.address_book import strip_scheme
-from ringraft.telemetry.trace import passed_on
+from ringraft.telemetry.trace import trace_headers
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +84,7 @@ async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) 
     The first of ``urls`` is tried first, unless it recently failed. Addresses that failed are tried last.
     """
     raw = forwarded.raw
-    headers = _headers(call, forwarded) | passed_on(call.request_id)
+    headers = _headers(call, forwarded) | trace_headers(call.request_id)
     authorization = call.request.headers.get("Authorization")
     if authorization is not None:
         headers["Authorization"] = authorization

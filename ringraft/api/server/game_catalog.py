@@ -46,18 +46,18 @@ class GameInfo:
 def description(manifest: Manifest) -> bytes:
     """The part of a game.yaml that is stored in the log. ``registered`` decodes it."""
     tune = manifest.stages.get("tune")
-    reported = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
-    packed: bytes = msgpack.packb(reported | {"weights": None if tune is None else tune.weights})
+    value = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
+    packed: bytes = msgpack.packb(value | {"weights": None if tune is None else tune.weights})
     return packed
 
 
 @lru_cache(maxsize=256)
 def registered(record: GameRecord) -> GameInfo:
     """Decode a registered game."""
-    reported = msgpack.unpackb(record.description)
-    weights = tuple(reported["weights"]) if reported["weights"] else None
-    players, stages = tuple(reported["players"]), tuple(reported["stages"])
-    return GameInfo(record.name, BUNDLE, players, stages, record.agents, reported["params"], weights)
+    value = msgpack.unpackb(record.description)
+    weights = tuple(value["weights"]) if value["weights"] else None
+    players, stages = tuple(value["players"]), tuple(value["stages"])
+    return GameInfo(record.name, BUNDLE, players, stages, record.agents, value["params"], weights)
 
 
 @cache
@@ -144,15 +144,15 @@ def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[st
             hint = _hint(name, game.params, "declare it under params in game.yaml")
             faults.append(Fault(f"{at}/params", f"{game.name} has no parameter {shown(name)}; {hint}"))
     for member in ("candidate", "opponent", "opponents", "agents", "seats"):
-        reported = config.get(member)
-        for agent in reported if isinstance(reported, list) else [reported]:
-            if isinstance(agent, str) and not _plays(game, agent):
+        value = config.get(member)
+        for agent in value if isinstance(value, list) else [value]:
+            if isinstance(agent, str) and not _is_agent(game, agent):
                 hint = _hint(agent, game.agents, f"give a model's full SHA-256, or one of {', '.join(game.agents)}")
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {hint}"))
     return faults
 
 
-def _plays(game: GameInfo, agent: str) -> bool:
+def _is_agent(game: GameInfo, agent: str) -> bool:
     if game.source == BUILT_IN:
         return _is_built_in_agent(agent)
     return agent in game.agents or MODEL.fullmatch(agent) is not None

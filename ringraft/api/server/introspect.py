@@ -17,11 +17,11 @@ from ringraft.reach.address_book import strip_scheme
 
 log = logging.getLogger(__name__)
 
-KNOWN_S = 2.0
+CACHE_S = 2.0
 """The time for which a lookup result is cached. A revoked token works on this node for at most this long."""
 
-KNOWN_MAX = 1024
-ASKED_MAX = 32
+CACHE_MAX = 1024
+LOOKUPS_MAX = 32
 """The limit on concurrent lookups, so that invented credentials cannot cause unbounded requests."""
 
 REQUEST_S = 2.0
@@ -32,27 +32,27 @@ class Introspector:
 
     def __init__(self, node: ServedNode) -> None:
         self._node = node
-        self._known: dict[bytes, tuple[float, Principal | None]] = {}
-        self._asked = 0
+        self._cache: dict[bytes, tuple[float, Principal | None]] = {}
+        self._lookups = 0
 
     async def principal(self, authorization: str) -> Principal | None:
         """The credential's owner, or None if it is unknown. Raises Problem if no voter responds."""
         if len(authorization) > CREDENTIAL_CHARS_MAX:
             return None
         digest, now_s = digest_of(authorization), asyncio.get_running_loop().time()
-        until_s, known = self._known.get(digest, (0.0, None))
+        until_s, known = self._cache.get(digest, (0.0, None))
         if now_s < until_s:
             return known
-        if self._asked >= ASKED_MAX:
-            raise Problem("rate_limited", f"{ASKED_MAX} credential lookups are already in progress; retry later")
-        self._asked += 1
+        if self._lookups >= LOOKUPS_MAX:
+            raise Problem("rate_limited", f"{LOOKUPS_MAX} credential lookups are already in progress; retry later")
+        self._lookups += 1
         try:
             found = await self._ask(authorization)
         finally:
-            self._asked -= 1
-        if len(self._known) >= KNOWN_MAX:
-            del self._known[next(iter(self._known))]
-        self._known[digest] = (now_s + KNOWN_S, found)
+            self._lookups -= 1
+        if len(self._cache) >= CACHE_MAX:
+            del self._cache[next(iter(self._cache))]
+        self._cache[digest] = (now_s + CACHE_S, found)
         return found
 
     async def _ask(self, authorization: str) -> Principal | None:
@@ -75,9 +75,9 @@ class Introspector:
         raise Problem("no_leader", "no voter could be reached to verify this credential")
 
 
-def _principal(reported: Any) -> Principal:
+def _principal(response: Any) -> Principal:
     """Parse a ``/whoami`` response. Raises ValueError."""
-    if not isinstance(reported, dict) or not isinstance(reported.get("name"), str):
+    if not isinstance(response, dict) or not isinstance(response.get("name"), str):
         raise ValueError("the response to /whoami has no name")
-    node_id = reported.get("node_id")
-    return Principal(reported["name"], Role(str(reported.get("role"))), node_id if isinstance(node_id, str) else None)
+    node_id = response.get("node_id")
+    return Principal(response["name"], Role(str(response.get("role"))), node_id if isinstance(node_id, str) else None)

@@ -20,7 +20,7 @@ from ringraft.training.resolve import NO_GAMES, NO_MODEL
 from ringraft.training.stages import STAGES
 
 BUILT_IN_TYPES: Final = frozenset({*STAGES, *WORK_TYPE_ALIASES, "sync", "plan"})
-LIKENESS: Final = 0.75
+SIMILARITY_MIN: Final = 0.75
 """The similarity to a known work type, from 0 to 1, above which an unknown type is reported as a typo."""
 WARNINGS_MAX: Final = 5
 BOARD_TYPE: Final = "/config/board_type"
@@ -30,14 +30,14 @@ PLAYERS_FIELD: Final = {"evaluation": "candidate", "tournament": "seats"}
 """By work type, the config field that names the players. Without that field the item uses the newest models."""
 
 
-def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: bool = False) -> list[Fault]:
+def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: bool = False) -> list[Fault]:
     """Return the probable mistakes in an item.
 
     ``waits`` means that the item runs later, when more games and models may exist.
     """
     work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
     if work_type not in BUILT_IN_TYPES:
-        return _of_type(tables, work_type)
+        return _work_type_warnings(tables, work_type)
     name = config.get("board_type")
     if work_type not in STAGES:
         return []
@@ -71,7 +71,7 @@ def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
     return f"{name} is a built-in game, which needs a worker with the extra ringraft[selfplay]"
 
 
-def sentence(fault: Fault) -> str:
+def as_text(fault: Fault) -> str:
     """Format a validation fault as a warning message."""
     return f"{fault.pointer} {fault.message}" if fault.code != "unsatisfiable" else fault.message
 
@@ -83,7 +83,7 @@ def _without_game(tables: Tables, work_type: str, config: Mapping[str, Any]) -> 
     return [fault for fault in _checker(work_type, False).faults(config, "/config") if fault.pointer == BOARD_TYPE]
 
 
-def _of_type(tables: Tables, work_type: str) -> list[Fault]:
+def _work_type_warnings(tables: Tables, work_type: str) -> list[Fault]:
     offered = offered_types(tables)
     if offered is None or work_type in offered:
         return []
@@ -94,7 +94,7 @@ def _of_type(tables: Tables, work_type: str) -> list[Fault]:
 
 @lru_cache(maxsize=1024)
 def _nearest_type(work_type: str, offered: frozenset[str]) -> str | None:
-    return nearest(work_type.lower(), sorted(BUILT_IN_TYPES | offered), likeness=LIKENESS)
+    return nearest(work_type.lower(), sorted(BUILT_IN_TYPES | offered), likeness=SIMILARITY_MIN)
 
 
 @cache

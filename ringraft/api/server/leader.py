@@ -12,9 +12,9 @@ from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
 from ringraft.api.server.route import Call, Consistency, Reply
-from ringraft.api.server.service import mint_key
+from ringraft.api.server.service import generate_key
 from ringraft.api.server.verbs import Verb
-from ringraft.auth.problems import Problem, mark_unknown, of_rejected, with_unknown_outcome
+from ringraft.auth.problems import Problem, mark_unknown, problem_from_rejection, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Role, Unavailable
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import Command, Done, Outcome, Rejected
@@ -76,7 +76,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
                     call.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
                 return outcome
             if outcome.code not in RETRY_OUTCOMES:
-                problem = of_rejected(outcome)
+                problem = problem_from_rejection(outcome)
                 raise mark_unknown(problem) if is_unknown and not _is_keyed(verb) else problem
             code = "starting" if outcome.code == "starting" else code
         if call.is_forwarded:
@@ -201,7 +201,7 @@ async def _write_at_leader(call: Call, leader: str, forwarded: Forwarded) -> Rep
 
 
 async def _ask_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
-    url = call.service.leader_url(leader)
+    url = call.service.node_url(leader)
     if url is None:
         raise NotSent(f"no address of {leader} is known")
     if call.query.get("redirect"):
@@ -233,7 +233,7 @@ def ensure_key(call: Call, forwarded: Forwarded) -> None:
     """Give a forwarded write an idempotency key if it has none, and return the key in a response header."""
     # An offline add must be identified by the caller's key or item ids. A generated key would hide that it has neither.
     if call.key is None and forwarded.method == "POST" and not forwarded.query.get("local"):
-        call.key = mint_key()
+        call.key = generate_key()
         call.headers["Idempotency-Key"] = call.key
 
 

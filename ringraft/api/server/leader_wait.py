@@ -26,9 +26,9 @@ class LeaderWait:
         """The number of waiting requests."""
         return len(self._waiting)
 
-    async def follow(self, news: AsyncIterator[Leadership]) -> None:
+    async def follow(self, leaderships: AsyncIterator[Leadership]) -> None:
         """Wake the waiting requests whenever a leader is elected. Runs until cancelled."""
-        async for leadership in news:
+        async for leadership in leaderships:
             if leadership.leader_id is not None:
                 self.changes += 1
                 self._wake()

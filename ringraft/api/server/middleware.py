@@ -20,12 +20,12 @@ from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, forward_to_cluster, read_own_writes
 from ringraft.api.server.query import parse_query, parse_text
-from ringraft.api.server.route import CALL, JSON_TYPE, Bound, Call, Consistency, Reply, Route
+from ringraft.api.server.route import CALL, JSON_TYPE, BodyLimit, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import from_cluster
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
-from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document, of_faults
+from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document, problem_from_faults
 from ringraft.base.schema import NAME, Checker, Number, Object, shown
 from ringraft.client.cluster import CLUSTER_HEADER, FOUNDING_HEADER
 from ringraft.telemetry import trace
@@ -110,7 +110,7 @@ class Middleware:
         await self._authenticate(call, route)
         call.route = route
         authorise(call, route)
-        begin_span(call, route)
+        start_span(call, route)
         check_replay(call, route)
         check_cluster(call)
         self._read_query(call, route, endpoint.query)
@@ -186,7 +186,7 @@ class Middleware:
             NAME.explain(key, KEY_HEADER, faults)
             call.key = key
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         call.end_s = asyncio.get_running_loop().time() + (timeout_s or http.request_timeout_s)
 
     async def _read_body(
@@ -204,7 +204,7 @@ class Middleware:
             call.body = {}
         else:
             self._check_media_type(request)
-            limit = http.batch_body_bytes_max if route.body_bound is Bound.BATCH else http.body_bytes_max
+            limit = http.batch_body_bytes_max if route.body_limit is BodyLimit.BATCH else http.body_bytes_max
             raw = await _read(request, limit, http.body_timeout_s)
         if signature is not None:
             signature.check_body(call.body if route.takes_bytes else raw or b"")
@@ -221,7 +221,7 @@ class Middleware:
             assert newest is not None
             checker = newest
         if not checker.accepts(call.body):
-            raise of_faults(checker.faults(call.body))
+            raise problem_from_faults(checker.faults(call.body))
 
     def _parse(self, raw: bytes) -> object:
         try:
@@ -244,7 +244,7 @@ class Middleware:
         if not service.has_log and not route.is_local and not route.upgrades:
             if call.is_forwarded:
                 raise Problem("conflict", f"{service.node_id} is not a voter; send the request directly to a voter")
-            forwarded = self._passed(call, route)
+            forwarded = self._as_forwarded(call, route)
             if route.method == "GET" and EVENT_STREAM in call.request.headers.get("Accept", ""):
                 return await from_cluster(call, forwarded)
             return await forward_to_cluster(call, forwarded)
@@ -252,17 +252,17 @@ class Middleware:
             asked = call.query.pop("consistency", None)
             consistency = Consistency(asked or route.consistency)
             if consistency is Consistency.STALE:
-                forwarded = self._passed(call, route, Consistency.LINEARIZABLE)
+                forwarded = self._as_forwarded(call, route, Consistency.LINEARIZABLE)
                 reply = await read_own_writes(call, forwarded, may_be_old=asked is not None)
             else:
-                reply = await ensure_fresh(call, consistency, self._passed(call, route, consistency))
+                reply = await ensure_fresh(call, consistency, self._as_forwarded(call, route, consistency))
             if reply is not None:
                 return reply
         elif service.has_log and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
             await service.acknowledged.wait_applied(service.acknowledged.needed_by(call.request.headers))
         return await route.handler(call)
 
-    def _passed(self, call: Call, route: Route, consistency: Consistency | None = None) -> Forwarded:
+    def _as_forwarded(self, call: Call, route: Route, consistency: Consistency | None = None) -> Forwarded:
         query = {name: value for name, value in call.query.items() if name != "redirect"}
         if consistency is not None:
             query["consistency"] = str(consistency)
@@ -275,7 +275,7 @@ class Middleware:
         return web.Response(body=raw, status=reply.status, headers={"Content-Type": reply.content_type})
 
     def _problem(self, call: Call, problem: Problem) -> web.Response:
-        body = document(problem, instance=call.request_id, where=self._service.where())
+        body = document(problem, instance=call.request_id, where=self._service.leader_hint())
         response = web.Response(
             body=strictjson.dump(body),
             status=problem.kind.status,
@@ -308,18 +308,18 @@ def authorise(call: Call, route: Route) -> None:
         raise Problem("forbidden", f"{route.path} needs the role {need}; this credential has {call.principal.role}")
 
 
-def begin_span(call: Call, route: Route) -> None:
+def start_span(call: Call, route: Route) -> None:
     """Start the request's span, in the caller's trace or in a new one."""
     header = call.request.headers.get(trace.TRACE_HEADER)
     within = trace.traced_request() if call.is_forwarded else trace.span_context_of(header)
     if not within and route.is_routine:
         return
-    facts = {"http.request.method": route.method, "http.route": route.path}
+    attributes = {"http.request.method": route.method, "http.route": route.path}
     name = f"{route.method} {route.path}"
-    call.span = trace.tracer.begin(name, "SERVER", facts, within=within, place=call.request_id)
-    trace.serve(call.span.place)
+    call.span = trace.tracer.begin(name, "SERVER", attributes, within=within, context=call.request_id)
+    trace.serve(call.span.context)
     if not call.is_forwarded:
-        call.request_id = call.span.place
+        call.request_id = call.span.context
 
 
 def check_replay(call: Call, route: Route) -> None:
@@ -330,16 +330,19 @@ def check_replay(call: Call, route: Route) -> None:
 
 def check_cluster(call: Call) -> None:
     """Raise Problem (403) for a request to another cluster, whose item ids and lease tokens could match items here."""
-    meant, own = call.request.headers.get(CLUSTER_HEADER), call.node.identity.cluster_id
-    if meant is not None and own is not None and meant != own:
-        message = f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(meant)}"
-        raise Problem("forbidden", message)
-    founding, founded = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
-    if founding is not None and founded is None and call.service.has_log:
-        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet; retry later")
-    if founding is not None and founded is not None and founding != founded:
+    target_cluster, own = call.request.headers.get(CLUSTER_HEADER), call.node.identity.cluster_id
+    if target_cluster is not None and own is not None and target_cluster != own:
         message = (
-            f"foreign_cluster: this cluster {own} was founded as {founded}, and this request is for {shown(founding)}"
+            f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(target_cluster)}"
+        )
+        raise Problem("forbidden", message)
+    target_founding_id, own_founding_id = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
+    if target_founding_id is not None and own_founding_id is None and call.service.has_log:
+        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet; retry later")
+    if target_founding_id is not None and own_founding_id is not None and target_founding_id != own_founding_id:
+        message = (
+            f"foreign_cluster: this cluster {own} was founded as {own_founding_id}, "
+            f"and this request is for {shown(target_founding_id)}"
         )
         raise Problem("forbidden", message)
 
@@ -381,8 +384,8 @@ async def add_headers(request: web.Request, response: web.StreamResponse) -> Non
     call = request.get(CALL)
     if call is None:
         return
-    facts = {"http.response.status_code": response.status, "ringraft.wait_s": call.wait_s}
-    call.span.end(facts, has_failed=response.status >= 500)
+    attributes = {"http.response.status_code": response.status, "ringraft.wait_s": call.wait_s}
+    call.span.end(attributes, has_failed=response.status >= 500)
     headers = response.headers
     service = call.service
     headers["X-Ringraft-Node"] = service.node_id

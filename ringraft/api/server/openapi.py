@@ -64,9 +64,9 @@ HEADERS: Doc = {
 }
 SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang": "Gang", "capabilities": "Capabilities"}
 """Body fields whose schema occurs in many places, and the component name of each."""
-EVERYWHERE = ("timeout_s", "redirect")
+COMMON_PARAMETERS = ("timeout_s", "redirect")
 """Query parameters that every cluster route accepts."""
-ON_EVERY_ANSWER = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
+COMMON_HEADERS = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 
 
 class DocumentText:
@@ -80,20 +80,20 @@ class DocumentText:
         self._routes = routes
         self._timeout_s_max = timeout_s_max
         self._text = b""
-        self._making = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def get(self, clock: Clock) -> bytes:
         """Return the JSON text. Concurrent requests wait for one generation."""
-        async with self._making:
+        async with self._lock:
             if not self._text:
                 await in_slices(self._make(), clock, SLICE_MS)
         return self._text
 
     def _make(self) -> Iterator[None]:
-        made: Doc = {}
-        yield from _fill(made, self._routes, self._timeout_s_max)
+        result: Doc = {}
+        yield from _fill(result, self._routes, self._timeout_s_max)
         pieces = []
-        for piece in _json_pieces(made, depth=2):
+        for piece in _json_pieces(result, depth=2):
             pieces.append(piece)
             yield
         self._text = b"".join(pieces)
@@ -116,37 +116,37 @@ def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
 
     ``timeout_s_max`` is the longest timeout that a request may specify.
     """
-    made: Doc = {}
-    for _ in _fill(made, routes, timeout_s_max):
+    result: Doc = {}
+    for _ in _fill(result, routes, timeout_s_max):
         pass
-    return made
+    return result
 
 
-def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[None]:
-    """Write the document into ``made``, yielding after each route or path."""
+def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[None]:
+    """Write the document into ``result``, yielding after each route or path."""
     paths: Doc = {}
     shared: Doc = {}
     sockets: list[Doc] = []
-    everywhere: Mapping[str, Field] = {}
+    common_fields: Mapping[str, Field] = {}
     for route in routes:
         yield
         if route.is_asset:
             continue
         if route.is_cluster:
-            everywhere = route.query_object(timeout_s_max).fields
+            common_fields = route.query_object(timeout_s_max).fields
         if route.upgrades:
             sockets.append({"path": route.path, "summary": route.summary, "roles": [str(role) for role in route.roles]})
         else:
             paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared)
     forms: dict[str, str] = {}
     for operations in paths.values():
-        forms = _forms(operations) | forms
+        forms = _shared_schemas(operations) | forms
         yield
     names = {text: name for name, text in forms.items()}
     for path, operations in paths.items():
-        paths[path] = _naming(operations, names)
+        paths[path] = _with_refs(operations, names)
         yield
-    made |= {
+    result |= {
         "openapi": "3.1.0",
         "info": {
             "title": "ringraft",
@@ -158,13 +158,13 @@ def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[
         "security": [{"bearer": []}],
         "paths": paths,
         "components": {
-            "schemas": COMPONENTS | {name: _inside(json.loads(text), forms) for name, text in forms.items()},
+            "schemas": COMPONENTS | {name: _with_nested_refs(json.loads(text), forms) for name, text in forms.items()},
             "headers": HEADERS,
             "responses": dict(sorted(shared.items())),
             "examples": {code: {"value": _problem_example(code)} for code in KINDS},
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer"}},
             "parameters": {
-                **{name: _parameter(name, everywhere[name], "query") for name in EVERYWHERE},
+                **{name: _parameter(name, common_fields[name], "query") for name in COMMON_PARAMETERS},
                 "Idempotency-Key": {
                     "name": "Idempotency-Key",
                     "in": "header",
@@ -190,7 +190,7 @@ def _plain(schema: Doc) -> tuple[str, bool]:
     return json.dumps(bare | {"type": "object"} if is_nullable else bare, sort_keys=True), is_nullable
 
 
-def _forms(part: Any) -> dict[str, str]:
+def _shared_schemas(part: Any) -> dict[str, str]:
     """Find the schemas of the ``SHARED_MEMBERS`` fields in ``part``. Returns their JSON text by component name."""
     found: dict[str, str] = {}
     if isinstance(part, dict):
@@ -198,27 +198,27 @@ def _forms(part: Any) -> dict[str, str]:
             if isinstance(schema := part.get(member), dict) and "properties" in schema:
                 found.setdefault(name, _plain(schema)[0])
     for each in part.values() if isinstance(part, dict) else part if isinstance(part, list) else ():
-        found = _forms(each) | found
+        found = _shared_schemas(each) | found
     return found
 
 
-def _naming(part: Any, names: dict[str, str]) -> Any:
+def _with_refs(part: Any, names: dict[str, str]) -> Any:
     """``part`` with each shared schema replaced by a reference."""
     if isinstance(part, list):
-        return [_naming(each, names) for each in part]
+        return [_with_refs(each, names) for each in part]
     if not isinstance(part, dict):
         return part
     text, is_nullable = _plain(part) if "properties" in part else ("", False)
     if text not in names:
-        return {name: _naming(each, names) for name, each in part.items()}
+        return {name: _with_refs(each, names) for name, each in part.items()}
     named = {"anyOf": [ref(names[text]), {"type": "null"}]} if is_nullable else ref(names[text])
     return named | ({"description": part["description"]} if "description" in part else {})
 
 
-def _inside(schema: Doc, forms: dict[str, str]) -> Doc:
+def _with_nested_refs(schema: Doc, forms: dict[str, str]) -> Doc:
     """A shared schema with the shared schemas inside it replaced by references."""
     names = {text: name for name, text in forms.items()}
-    return {name: _naming(each, names) for name, each in schema.items()}
+    return {name: _with_refs(each, names) for name, each in schema.items()}
 
 
 def problem_codes(route: Route) -> set[str]:
@@ -253,7 +253,7 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc) -> Doc:
     if parameters:
         operation["parameters"] = parameters
     also = [
-        {"$ref": f"#/components/parameters/{name}"} if name in EVERYWHERE else _parameter(name, known, "query")
+        {"$ref": f"#/components/parameters/{name}"} if name in COMMON_PARAMETERS else _parameter(name, known, "query")
         for name, known in query.items()
         if known.refers
     ]
@@ -298,7 +298,7 @@ def _responses(route: Route, shared: Doc) -> Doc:
         response["headers"] = _headers(answer.status)
     for status in sorted({KINDS[code].status for code in problem_codes(route)}):
         codes = sorted(code for code in problem_codes(route) if KINDS[code].status == status)
-        refusal = _refusal(status, codes)
+        refusal = _error_response(status, codes)
         if own := responses.get(str(status)):
             own["description"] = f"{own['description']} {refusal['description']}"
             own["content"] |= refusal["content"]
@@ -312,7 +312,7 @@ def _responses(route: Route, shared: Doc) -> Doc:
     return dict(sorted(responses.items()))
 
 
-def _refusal(status: int, codes: list[str]) -> Doc:
+def _error_response(status: int, codes: list[str]) -> Doc:
     examples = {code: {"$ref": f"#/components/examples/{code}"} for code in codes}
     content = {PROBLEM_TYPE: {"schema": ref("Problem"), "examples": examples}}
     return {"description": ", ".join(codes), "headers": _headers(status), "content": content}
@@ -328,7 +328,7 @@ def _content(answer: Answer) -> Doc:
 
 
 def _headers(status: int) -> Doc:
-    names = [f"X-Ringraft-{name}" for name in ON_EVERY_ANSWER]
+    names = [f"X-Ringraft-{name}" for name in COMMON_HEADERS]
     names += {429: ["Retry-After"], 503: ["Retry-After"], 405: ["Allow"], 307: ["Location"]}.get(status, [])
     return {name: {"$ref": f"#/components/headers/{name}"} for name in names}
 

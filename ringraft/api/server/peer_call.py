@@ -7,7 +7,7 @@ import json
 from typing import Any, Final
 
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.service import Service, mint_key
+from ringraft.api.server.service import Service, generate_key
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import Principal, Role
 
@@ -21,12 +21,12 @@ class PeerError(Exception):
 
 async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, Any]) -> dict[str, Any]:
     """Send ``GET path`` to a voter. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
-    url = service.leader_url(node_id)
+    url = service.node_url(node_id)
     if url is None:
         raise PeerError(f"no address of {node_id} is known")
     target = Forwarded("GET", path, query, None).target
-    asker = Principal(service.node_id, Role.PEER, service.node_id)
-    signature = service.sign(asker, node_id, mint_key()[5:21], "GET", target)
+    principal = Principal(service.node_id, Role.PEER, service.node_id)
+    signature = service.sign(principal, node_id, generate_key()[5:21], "GET", target)
     headers = {SIGNATURE_HEADER: signature}
     async with (
         asyncio.timeout(REQUEST_S),
@@ -40,9 +40,9 @@ async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, 
             if len(raw) > ANSWER_BYTES_MAX:
                 raise PeerError(f"{node_id} returned more than {ANSWER_BYTES_MAX} bytes")
     try:
-        reported = json.loads(raw)
+        body = json.loads(raw)
     except (ValueError, RecursionError):
-        reported = None
-    if answer.status != 200 or not isinstance(reported, dict):
+        body = None
+    if answer.status != 200 or not isinstance(body, dict):
         raise PeerError(f"{node_id} returned an unusable response (status {answer.status})")
-    return reported
+    return body

@@ -32,19 +32,19 @@ def shape(members: Mapping[str, Shape], *, optional: Mapping[str, Shape] | None 
     return {"type": "object", "properties": {**members, **(optional or {})}, "required": list(members)}
 
 
-def listed(of: Shape) -> Shape:
+def array(of: Shape) -> Shape:
     """The schema of an array whose elements match ``of``."""
     return {"type": "array", "items": of}
 
 
-def word(*words: str) -> Shape:
+def enum(*values: str) -> Shape:
     """The schema of a string that has one of the given values."""
-    return {"type": "string", "enum": list(words)}
+    return {"type": "string", "enum": list(values)}
 
 
 def page(of: Shape) -> Shape:
     """The schema of one page of a list."""
-    return shape({"items": listed(of), "next_cursor": TEXT_OR_NULL})
+    return shape({"items": array(of), "next_cursor": TEXT_OR_NULL})
 
 
 def ref(name: str) -> Shape:
@@ -63,7 +63,7 @@ DEMAND = shape(
         "count": COUNT,
         "requirements": MAP,
         "target_node": TEXT_OR_NULL,
-        "excluded_nodes": listed(TEXT),
+        "excluded_nodes": array(TEXT),
         "detail": TEXT,
     }
 )
@@ -73,7 +73,7 @@ HISTORY_ENTRY = shape(
         "attempt": COUNT,
         "node_id": TEXT,
         "token": COUNT,
-        "outcome": word(
+        "outcome": enum(
             "completed", "failed", "expired", "timeout", "released", "cancelled", "superseded", "preempted"
         ),
         "reason": TEXT_OR_NULL,
@@ -87,16 +87,16 @@ WORK_ITEM = shape(
         "work_type": TEXT,
         "config": MAP,
         "priority": COUNT,
-        "state": word(*WorkState),
+        "state": enum(*WorkState),
         "attempt": COUNT,
         "max_attempts": COUNT,
         "timeout_s": NUMBER_OR_NULL,
-        "depends_on": listed(TEXT),
-        "on_dependency_failure": word("cancel", "run", "wait"),
+        "depends_on": array(TEXT),
+        "on_dependency_failure": enum("cancel", "run", "wait"),
         "not_before": TIME_OR_NULL,
         "requirements": MAP_OR_NULL,
         "target_node": TEXT_OR_NULL,
-        "excluded_nodes": listed(TEXT),
+        "excluded_nodes": array(TEXT),
         "unique_key": TEXT_OR_NULL,
         "group": TEXT_OR_NULL,
         "parent": TEXT_OR_NULL,
@@ -109,7 +109,7 @@ WORK_ITEM = shape(
         "result": ANY,
         "error": TEXT_OR_NULL,
         "artifacts": ANY,
-        "history": listed(HISTORY_ENTRY),
+        "history": array(HISTORY_ENTRY),
     },
     optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT},
 )
@@ -120,26 +120,26 @@ PROBLEM = shape(
         "status": COUNT,
         "detail": TEXT,
         "instance": TEXT,
-        "code": word(*KINDS),
+        "code": enum(*KINDS),
         "retryable": FLAG,
-        "outcome": word("not_applied", "applied", "unknown"),
+        "outcome": enum("not_applied", "applied", "unknown"),
         "leader": {"anyOf": [shape({"id": TEXT, "url": TEXT}), {"type": "null"}]},
         "term": COUNT,
     },
-    optional={"errors": listed(shape({"pointer": TEXT, "message": TEXT}))},
+    optional={"errors": array(shape({"pointer": TEXT, "message": TEXT}))},
 )
 PEER = shape(
     {
         "node_id": TEXT,
-        "addresses": listed(TEXT),
-        "state": word("alive", "suspect", "dead", "left"),
+        "addresses": array(TEXT),
+        "state": enum("alive", "suspect", "dead", "left"),
         "incarnation": COUNT,
-        "roles": listed(TEXT),
+        "roles": array(TEXT),
         "last_seen_s": NUMBER_OR_NULL,
         "resources": MAP,
         "gpus": {"type": "array"},
         "version": TEXT,
-        "reachable_via": word("direct", "relay"),
+        "reachable_via": enum("direct", "relay"),
         "drained": {"type": ["boolean", "null"]},
     }
 )

@@ -25,7 +25,7 @@ Handler = Callable[["Call"], Awaitable["Reply | web.StreamResponse"]]
 JSON_TYPE = "application/json"
 
 
-BETWEEN_NODES = frozenset({Role.PEER, Role.WORKER})
+NODE_ROLES = frozenset({Role.PEER, Role.WORKER})
 """Roles that belong to nodes, not to users or their programs."""
 
 
@@ -37,7 +37,7 @@ class Consistency(StrEnum):
     STALE = "stale"
 
 
-class Bound(StrEnum):
+class BodyLimit(StrEnum):
     """Selects the size limit of a request body."""
 
     BODY = "body"
@@ -79,7 +79,7 @@ class Route:
     """JSON Schemas of which the body must match one. They are only documented; the handler enforces them."""
     body_required: bool = True
     body_example: Any = None
-    body_bound: Bound = Bound.BODY
+    body_limit: BodyLimit = BodyLimit.BODY
     consistency: Consistency | None = None
     writes: bool = False
     is_keyed: bool = False
@@ -124,7 +124,7 @@ class Route:
     @property
     def is_routine(self) -> bool:
         """Whether the route is polled periodically or opens a connection. Such a request starts no trace."""
-        return self.is_open or self.upgrades or self.tag == "health" or BETWEEN_NODES.issuperset(self.roles)
+        return self.is_open or self.upgrades or self.tag == "health" or NODE_ROLES.issuperset(self.roles)
 
     def query_object(self, timeout_s_max: float) -> Object:
         """The route's query schema, including the common parameters."""

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
 from ringraft.state.encoding.versions import RUN_SINCE
@@ -35,11 +35,13 @@ def admit(
             "an admin makes a token with: ringraft token create developer",
         )
     if not run_config.CHECKER.accepts(config):
-        raise of_faults(run_config.CHECKER.faults(config, f"{pointer}/config"))
+        raise problem_from_faults(run_config.CHECKER.faults(config, f"{pointer}/config"))
     if not config["command"][0]:
-        raise of_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
+        raise problem_from_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
     if "setup" in config and "bundle" not in config:
-        raise of_faults([Fault(f"{pointer}/config/setup", "needs a bundle to run in; the bundle may be empty")])
+        raise problem_from_faults(
+            [Fault(f"{pointer}/config/setup", "needs a bundle to run in; the bundle may be empty")]
+        )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
     if tables is not None and tables.version < RUN_SINCE:

@@ -40,7 +40,7 @@ class Service:
         others = {one: ADMIN for one in settings.auth.keys()[1:] if one is not None}
         self.credentials = credentials or Credentials(secret, others, logged=self, is_open=is_open)
         self.introspector = Introspector(node)
-        self.signer = NodeSigner.guest() if has_token_only else NodeSigner(*settings.auth.keys())
+        self.signer = NodeSigner.without_secret() if has_token_only else NodeSigner(*settings.auth.keys())
         self.replay_guard = ReplayGuard()
         self.acknowledged = AcknowledgedIndex(node)
         self.rate_limiter = RateLimiter(settings.http.requests_per_s)
@@ -85,7 +85,7 @@ class Service:
 
     def registered(self, answer: Mapping[str, Any]) -> None:
         """Handle the response to this node's registration. A node without the secret gets its signature key from it."""
-        if self.signer.is_guest and "hop_key" in answer:
+        if self.signer.lacks_secret and "hop_key" in answer:
             self.signer.learn(bytes.fromhex(answer["hop_key"]))
 
     def token(self, token_id: str) -> TokenRecord | None:
@@ -117,16 +117,16 @@ class Service:
         status: Status = self.node.replica.status()
         return status
 
-    def where(self) -> LeaderHint:
+    def leader_hint(self) -> LeaderHint:
         """The leader and term to report in problem documents."""
         leader = self.node.leader()
         if leader.node_id is None:
             return LeaderHint(None, leader.term)
         return LeaderHint({"id": leader.node_id, "url": leader.url or ""}, leader.term)
 
-    def leader_url(self, leader_id: str) -> str | None:
+    def node_url(self, node_id: str) -> str | None:
         """The URL of a node's API; None if unknown."""
-        url: str | None = self.node.peer_url(leader_id)
+        url: str | None = self.node.peer_url(node_id)
         return url
 
     def sign(self, principal: Principal, to: str, request_id: str, method: str, target: str, raw: bytes = b"") -> str:
@@ -156,6 +156,6 @@ class Service:
         return Problem("no_leader", "no leader was elected within the request's timeout")
 
 
-def mint_key() -> str:
+def generate_key() -> str:
     """Generate an idempotency key, so that a call without one can be forwarded twice with one effect."""
     return f"node-{secrets.token_hex(16)}"

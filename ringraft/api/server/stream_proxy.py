@@ -23,7 +23,7 @@ from ringraft.relay.link import Link, StreamTimeout
 from ringraft.relay.mux import Full, Reset
 from ringraft.relay.responder import ask
 from ringraft.relay.wire import CHUNK_BYTES, Head
-from ringraft.telemetry.trace import passed_on
+from ringraft.telemetry.trace import trace_headers
 
 log = logging.getLogger(__name__)
 
@@ -90,13 +90,13 @@ async def ask_node(
 async def _via_link(
     call: Call, link: Link, target: str, headers: Mapping[str, str], proxy: StreamProxy, idle_s: float
 ) -> web.StreamResponse:
-    node_id, who, body = proxy.node_id, call.principal, call.body or b""
-    signature = call.service.sign(who, node_id, call.request_id, call.request.method, target, body)
+    node_id, principal, body = proxy.node_id, call.principal, call.body or b""
+    signature = call.service.sign(principal, node_id, call.request_id, call.request.method, target, body)
     head: Head = {
         "method": call.request.method,
         "target": target,
         "headers": {**headers, SIGNATURE_HEADER: signature},
-        "principal": [who.name, str(who.role), who.node_id],
+        "principal": [principal.name, str(principal.role), principal.node_id],
     }
     try:
         stream = link.open(head)
@@ -121,11 +121,11 @@ async def _direct(
     proxy: StreamProxy,
     idle_s: float,
 ) -> web.StreamResponse:
-    asked, address, before = resolve
-    if before and call.is_forwarded:
+    next_hop, address, prefix = resolve
+    if prefix and call.is_forwarded:
         raise Problem("unreachable", f"{proxy.node_id} has no relay connection to this node")
-    target, body = before + target, call.body or b""
-    signature = call.service.sign(call.principal, asked, call.request_id, call.request.method, target, body)
+    target, body = prefix + target, call.body or b""
+    signature = call.service.sign(call.principal, next_hop, call.request_id, call.request.method, target, body)
     try:
         async with call.node.client.request(
             call.request.method,
@@ -135,17 +135,17 @@ async def _direct(
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX, sock_read=idle_s),
             allow_redirects=False,
             auto_decompress=False,
-            **call.node.channel.towards(asked),
+            **call.node.channel.towards(next_hop),
         ) as answer:
-            if answer.headers.get("X-Ringraft-Node") != asked:
-                raise Problem("unreachable", f"the server at {address} is not {asked}")
+            if answer.headers.get("X-Ringraft-Node") != next_hop:
+                raise Problem("unreachable", f"the server at {address} is not {next_hop}")
             await proxy.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
             async for data in answer.content.iter_chunked(CHUNK_BYTES):
                 await proxy.take(data)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-        raise Problem("unreachable", f"cannot connect to {asked} at {address}") from None
+        raise Problem("unreachable", f"cannot connect to {next_hop} at {address}") from None
     except (aiohttp.ClientError, OSError, TimeoutError) as fault:
-        raise proxy.broken(f"{asked} at {address}: {type(fault).__name__}") from None
+        raise proxy.broken(f"{next_hop} at {address}: {type(fault).__name__}") from None
     return await proxy.end()
 
 
@@ -154,17 +154,17 @@ async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
 
     Raises Problem if no voter responds in time.
     """
-    headers, client = only(call.request.headers, STREAM_HEADERS) | passed_on(call.request_id), call.node.client
+    headers, client = only(call.request.headers, STREAM_HEADERS) | trace_headers(call.request_id), call.node.client
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX)
     options: dict[str, Any] = {"headers": headers, "timeout": timeout, "allow_redirects": False}
     while True:
         by_address = {strip_scheme(url): url for url in call.node.cluster_addresses}
         for address in call.node.book.order(by_address):
             url = URL(by_address[address].rstrip("/") + forwarded.target, encoded=True)
-            async with AsyncExitStack() as open_ones:
+            async with AsyncExitStack() as stack:
                 try:
                     async with asyncio.timeout(call.left_s()):
-                        answer = await open_ones.enter_async_context(
+                        answer = await stack.enter_async_context(
                             client.get(url, **options, **call.node.channel.towards())
                         )
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:

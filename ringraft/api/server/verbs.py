@@ -16,7 +16,7 @@ from ringraft.api.server import game_catalog, item_warnings, run_items, strictjs
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import of_faults
+from ringraft.auth.problems import problem_from_faults
 from ringraft.base.gpu_models import with_memory
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import Checker, Fault, nearest
@@ -47,7 +47,7 @@ from ringraft.telemetry.trace import traced_request
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
 """Fields that are ignored when a retry is compared with the first request. A retry may use a shorter wait."""
 
-TYPO_LIKENESS = 0.8
+TYPO_SIMILARITY_MIN = 0.8
 """The similarity to an item field, from 0 to 1, above which an unknown key is reported as a probable typo."""
 
 _COMMON_FIELDS = frozenset({"work_type", "config", "work_id", "priority", "group"})
@@ -89,7 +89,7 @@ class Verb:
     def check(self, body: object) -> Body:
         """Return the body if it is valid. Raises Problem with all its faults."""
         if not self.checker.accepts(body):
-            raise of_faults(self.checker.faults(body))
+            raise problem_from_faults(self.checker.faults(body))
         return body  # type: ignore[return-value]
 
     def key(self, principal: Principal, key: str | None, body: Body) -> Key | None:
@@ -140,14 +140,14 @@ class Submission:
         faults: list[Fault] = []
         item = self._item(body, principal, "", faults, fold=True)
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return Add(item, principal.account, traced_request())
 
     def _add_batch(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
         items = tuple([self._item(item, principal, f"/items/{i}", faults) for i, item in enumerate(body["items"])])
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return AddBatch(items, principal.account, traced_request())
 
     def _claim(self, body: Body, principal: Principal) -> Op:
@@ -178,7 +178,7 @@ class Submission:
             for i, lease in enumerate(body["leases"])
         )
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return Renew(body["node_id"], leases)
 
     def _checkpoint(self, body: Body, principal: Principal) -> Op:
@@ -195,14 +195,14 @@ class Submission:
             holder=principal.node_id,
         )
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return op
 
     def _complete(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
         op = self._completion(body, principal, "", faults)
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return op
 
     def _complete_batch(self, body: Body, principal: Principal) -> Op:
@@ -210,7 +210,7 @@ class Submission:
         asked = enumerate(body["items"])
         items = [self._completion(item, principal, f"/items/{i}", faults) for i, item in asked]
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         return CompleteBatch(tuple(items))
 
     def _completion(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> Complete:
@@ -296,7 +296,7 @@ class Submission:
     def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
         waits = later or bool(body.get("depends_on") or body.get("not_before"))
-        return [] if tables is None else item_warnings.advise(tables, body["work_type"], config, waits=waits)
+        return [] if tables is None else item_warnings.find_warnings(tables, body["work_type"], config, waits=waits)
 
     def _with_warnings(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
         """The response for one added item, with the item's warnings."""
@@ -306,7 +306,7 @@ class Submission:
         )
         if not faults:
             return answer
-        return {**answer, "warnings": [*map(item_warnings.sentence, faults), *answer.get("warnings", ())]}
+        return {**answer, "warnings": [*map(item_warnings.as_text, faults), *answer.get("warnings", ())]}
 
     def _added(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
         if value["status"] != "added":
@@ -453,7 +453,7 @@ def _typo_warnings(body: Body) -> list[str]:
     known = _SUBMITTABLE
     if body.keys() <= known:
         return []
-    names = ((name, nearest(name, known, likeness=TYPO_LIKENESS)) for name in body if name not in known)
+    names = ((name, nearest(name, known, likeness=TYPO_SIMILARITY_MIN)) for name in body if name not in known)
     return [
         f"{name!r} is not an item field and went into config; did you mean {near!r}?"
         for name, near in names

@@ -23,10 +23,10 @@ from ringraft.api.server.responses import (
     NUMBER,
     TEXT,
     TEXT_OR_NULL,
-    listed,
+    array,
+    enum,
     page,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
@@ -34,7 +34,7 @@ from ringraft.api.training.elo_sync import ELO_SYNC, PAGE_RESULTS
 from ringraft.archive.results import Results, digest_of
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
 from ringraft.state.commands import Add, Record
 from ringraft.state.view import rfc3339
@@ -121,17 +121,17 @@ def results_of(call: Call) -> Results:
 async def leaderboard(call: Call) -> Reply:
     """Return the ratings, strongest first within each config."""
     results, config, limit = results_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
-    at, shown = _place(call.query.get("cursor"))
+    at, shown = _parse_cursor(call.query.get("cursor"))
     await call.node.replica.wait_archived()
     rows: list[dict[str, Any]] = []
-    following: str | None = None
+    next_cursor: str | None = None
     try:
         async with asyncio.timeout(COMPUTE_S_MAX):
             digest = digest_of(await results.buckets())
             configs = [each for each in ([config] if config is not None else await results.configs()) if each >= at]
             for count, each in enumerate(configs):
                 if count == CONFIGS_AT_ONCE or len(rows) == limit:
-                    following = f"{each}~0"
+                    next_cursor = f"{each}~0"
                     break
                 first = shown if each == at else 0
                 last = first + limit - len(rows)
@@ -139,16 +139,16 @@ async def leaderboard(call: Call) -> Reply:
                 seen = await results.first_seen(each)
                 rows += [_row(rank, one, seen) for rank, one in enumerate(found[first:last], first + 1)]
                 if len(found) > last:
-                    following = f"{each}~{last}"
+                    next_cursor = f"{each}~{last}"
                     break
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
         raise Problem("rate_limited", "the ratings are being computed; retry later") from None
-    return Reply({"items": rows, "next_cursor": following, "digest": digest})
+    return Reply({"items": rows, "next_cursor": next_cursor, "digest": digest})
 
 
-def _place(cursor: str | None) -> tuple[str, int]:
+def _parse_cursor(cursor: str | None) -> tuple[str, int]:
     """Parse a cursor into the config and the number of its rows already returned. Raises Problem."""
     if cursor is None:
         return "", 0
@@ -212,7 +212,7 @@ def _shown(result: GameResult) -> dict[str, Any]:
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
+    return problem_from_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
 
 
 async def record(call: Call) -> Reply:
@@ -244,7 +244,7 @@ async def record(call: Call) -> Reply:
     outcome = await submit(call, call.command(VERB, Record(op.item)), forwarded, VERB)
     if isinstance(outcome, Reply):
         return outcome
-    await _enter(call, results, work_id)
+    await _add_to_result_log(call, results, work_id)
     return Reply({"status": outcome.value["status"], "work_id": work_id})
 
 
@@ -287,7 +287,7 @@ def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
         if not sum(counts):
             faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
     if faults:
-        raise of_faults(faults)
+        raise problem_from_faults(faults)
     return dict(sorted(games.items()))
 
 
@@ -304,13 +304,13 @@ async def _known(results: Results, work_id: str) -> GameResult | None:
 
 def _repeated(known: GameResult, games: dict[str, Any], work_id: str) -> Reply:
     """The response for a result id that is already in the result log."""
-    reported = json.loads(known.body())
-    if {name: reported[name] for name in games if name in reported} != games:
+    stored = json.loads(known.body())
+    if {name: stored[name] for name in games if name in stored} != games:
         raise Problem("work_id_taken", f"other games already have this result_id ({work_id}); use a new id")
     return Reply({"status": "exists", "work_id": work_id})
 
 
-async def _enter(call: Call, results: Results, work_id: str) -> None:
+async def _add_to_result_log(call: Call, results: Results, work_id: str) -> None:
     """Add the result to this node's result log now. Archiving the item would add it later anyway."""
     item = call.node.replica.machine.tables.item(work_id)
     if item is None or item.end is None:
@@ -400,18 +400,18 @@ def routes() -> list[Route]:
     row = shape({
         "rank": COUNT, "config": TEXT, "agent": TEXT, "model": TEXT_OR_NULL, "simulations": COUNT_OR_NULL,
         "elo": NUMBER, "error": NUMBER, "games": COUNT, "wins": COUNT, "draws": COUNT, "losses": COUNT,
-        "is_pinned": FLAG, "first_at": TEXT_OR_NULL, "method": word("bradley_terry", "openskill"),
+        "is_pinned": FLAG, "first_at": TEXT_OR_NULL, "method": enum("bradley_terry", "openskill"),
     })  # fmt: skip
     board = page(row)
     board = {**board, "properties": {**board["properties"], "digest": TEXT}, "required": [*board["required"], "digest"]}
     game = shape({
-        "key": TEXT, "config": TEXT, "work_id": TEXT, "source": TEXT, "at": TEXT, "agents": listed(TEXT),
+        "key": TEXT, "config": TEXT, "work_id": TEXT, "source": TEXT, "at": TEXT, "agents": array(TEXT),
         "wins": COUNT_OR_NULL, "draws": COUNT_OR_NULL, "losses": COUNT_OR_NULL, "points": ANY, "is_rated": FLAG,
     })  # fmt: skip
-    status = shape({"node_id": TEXT, "results": COUNT, "digest": TEXT, "pulled": COUNT, "voters": listed(ANY)})
+    status = shape({"node_id": TEXT, "results": COUNT, "digest": TEXT, "pulled": COUNT, "voters": array(ANY)})
     bucket = {"bucket": 7, "count": 1, "digest": MODEL}
     stale = Consistency.STALE
-    between = (Role.PEER,)
+    peers_only = (Role.PEER,)
     return [
         Route("GET", "/elo/leaderboard", leaderboard, (Role.READER,), "Get the leaderboard", "training",
               doc="Two-player games are rated by Bradley-Terry maximum likelihood, others by openskill's "
@@ -427,7 +427,7 @@ def routes() -> list[Route]:
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
         Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Record games that were played elsewhere", "training",
               answers=[Answer(200, "The games were recorded, or already existed.",
-                              shape({"status": word("added", "exists"), "work_id": TEXT}),
+                              shape({"status": enum("added", "exists"), "work_id": TEXT}),
                               {"status": "added", "work_id": GAME_EXAMPLE["work_id"]})],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,
               body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
@@ -438,13 +438,13 @@ def routes() -> list[Route]:
               "Fetch missing results from the other voters",
               "training", answers=[Answer(200, "The comparison with each other voter.", status, STATUS_EXAMPLE)],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/buckets", sync_buckets, between, "List the buckets of the result log", "training",
+        Route("GET", "/elo/sync/buckets", sync_buckets, peers_only, "List the buckets of the result log", "training",
               answers=[Answer(200, "The count and digest of each bucket.",
-                              shape({"buckets": listed(shape({"bucket": COUNT, "count": COUNT, "digest": TEXT}))}),
+                              shape({"buckets": array(shape({"bucket": COUNT, "count": COUNT, "digest": TEXT}))}),
                               {"buckets": [bucket]})],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/results", sync_results, between, "Read one bucket of the result log", "training",
-              answers=[Answer(200, "Results, sorted by key.", shape({"items": listed(ANY)}), {"items": []})],
+        Route("GET", "/elo/sync/results", sync_results, peers_only, "Read one bucket of the result log", "training",
+              answers=[Answer(200, "Results, sorted by key.", shape({"items": array(ANY)}), {"items": []})],
               problems=("rate_limited", "starting"),
               query={"bucket": Field(Integer(0, BUCKETS - 1), "The bucket's number.", required=True),
                      "after": Field(String(KEY_CHARS_MAX, 1), "The last key already read.", refers=True),

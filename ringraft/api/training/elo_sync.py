@@ -48,13 +48,13 @@ class EloSync:
             return
         async with self._lock:
             others = sorted(voter.node_id for voter in self._service.status().voters)
-            self.last = {node_id: reported for node_id, reported in self.last.items() if node_id in others}
+            self.last = {node_id: report for node_id, report in self.last.items() if node_id in others}
             for node_id in others:
                 if node_id != self._service.node_id:
                     self.last[node_id] = await self._sync_with(results, node_id)
 
     async def _sync_with(self, results: Results, node_id: str) -> dict[str, Any]:
-        reported: dict[str, Any] = {
+        report: dict[str, Any] = {
             "node_id": node_id,
             "at": rfc3339(self._service.node.clock.wall_ms()),
             "results": None,
@@ -64,18 +64,18 @@ class EloSync:
         }
         try:
             theirs = _buckets(await ask_voter(self._service, node_id, "/elo/sync/buckets", {}))
-            reported["results"] = sum(each.count for each in theirs.values())
+            report["results"] = sum(each.count for each in theirs.values())
             ours = await results.buckets()
             for number in sorted(theirs):
                 if theirs[number] != ours.get(number):
-                    reported["pulled"] += await self._pull(results, node_id, number)
-            reported["is_same"] = digest_of(theirs) == digest_of(await results.buckets())
+                    report["pulled"] += await self._pull(results, node_id, number)
+            report["is_same"] = digest_of(theirs) == digest_of(await results.buckets())
         except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
-            reported["error"] = str(fault) or type(fault).__name__
-        self.pulled += reported["pulled"]
-        if reported["pulled"]:
-            log.info("fetched results action=elo_pulled from=%s count=%d", node_id, reported["pulled"])
-        return reported
+            report["error"] = str(fault) or type(fault).__name__
+        self.pulled += report["pulled"]
+        if report["pulled"]:
+            log.info("fetched results action=elo_pulled from=%s count=%d", node_id, report["pulled"])
+        return report
 
     async def _pull(self, results: Results, node_id: str, bucket: int) -> int:
         """Fetch one bucket and return the number of new results."""
@@ -97,8 +97,8 @@ class EloSync:
         raise PeerError(f"{node_id} returned more than {PAGES_MAX} pages of results")
 
 
-def _buckets(reported: dict[str, Any]) -> dict[int, Bucket]:
-    rows = reported.get("buckets")
+def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
+    rows = report.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
         raise PeerError("another voter sent a malformed list of result buckets")
     found = {}

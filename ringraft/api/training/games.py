@@ -16,10 +16,10 @@ from ringraft.api.server.responses import (
     TEXT,
     TEXT_OR_NULL,
     TIME_OR_NULL,
-    listed,
+    array,
+    enum,
     page,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb, requirements
@@ -168,8 +168,8 @@ async def games(call: Call) -> Reply:
         **game_catalog.built_in(),
         **{name: game_catalog.registered(record) for name, record in tables.games.items()},
     }
-    found, following = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
-    return Reply({"items": [_view(tables, each) for each in found], "next_cursor": following})
+    found, next_cursor = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [_view(tables, each) for each in found], "next_cursor": next_cursor})
 
 
 async def game(call: Call) -> Reply:
@@ -198,8 +198,8 @@ def _view(tables: Tables, known: game_catalog.GameInfo) -> Body:
 
 GAME = shape(
     {
-        "name": TEXT, "source": word(BUNDLE, game_catalog.BUILT_IN), "players": listed(COUNT), "stages": listed(TEXT),
-        "agents": listed(TEXT), "params": MAP, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
+        "name": TEXT, "source": enum(BUNDLE, game_catalog.BUILT_IN), "players": array(COUNT), "stages": array(TEXT),
+        "agents": array(TEXT), "params": MAP, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
         "added_at": TIME_OR_NULL, "added_by": TEXT_OR_NULL,
     }
 )  # fmt: skip
@@ -212,7 +212,7 @@ EXAMPLE: Body = {
 
 def routes() -> list[Route]:
     added = shape(
-        {"status": word("added", "exists"), "name": TEXT, "version": COUNT, "bundle": TEXT, "warnings": listed(TEXT)}
+        {"status": enum("added", "exists"), "name": TEXT, "version": COUNT, "bundle": TEXT, "warnings": array(TEXT)}
     )
     return [
         Route("POST", "/games", add, (Role.DEVELOPER,), "Register a game, or a new version of it", "training",
@@ -231,7 +231,7 @@ def routes() -> list[Route]:
                               EXAMPLE)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
-              answers=[Answer(200, "Existing items still run.", shape({"status": word("removed"), "name": TEXT}),
+              answers=[Answer(200, "Existing items still run.", shape({"status": enum("removed"), "name": TEXT}),
                               {"status": "removed", "name": "nim"})],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
               doc="Refused while a campaign or a schedule uses the game. Its models and ratings stay."),

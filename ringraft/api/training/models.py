@@ -6,7 +6,7 @@ from typing import Any
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -76,9 +76,9 @@ def _row(call: Call, record: ConfigRecord) -> Body:
 MODEL = shape(
     {
         "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
-        "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": listed(TEXT), "trained": listed(TEXT),
+        "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": array(TEXT), "trained": array(TEXT),
     },
-    optional={"files": listed(TEXT)},
+    optional={"files": array(TEXT)},
 )  # fmt: skip
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
@@ -90,7 +90,7 @@ def routes() -> list[Route]:
     named = {"config": Field(NAME, "A config, such as `hex8_2p`.")}
     return [
         Route("GET", "/models", models, (Role.READER,), "List the best model of each config", "training",
-              answers=[Answer(200, "Sorted by config.", shape({"items": listed(MODEL)}), {"items": [EXAMPLE]})],
+              answers=[Answer(200, "Sorted by config.", shape({"items": array(MODEL)}), {"items": [EXAMPLE]})],
               consistency=Consistency.STALE,
               doc="A model is promoted when it beats the previous one in a gauntlet with `promote`, such as those "
                   "that follow a campaign's trainings. The promotion is in the log entry that ends the gauntlet. "
@@ -101,7 +101,7 @@ def routes() -> list[Route]:
               path_fields=named, consistency=Consistency.LINEARIZABLE,
               doc="`trained` lists the newest models and `files` the newest game files, both with the newest last."),
         Route("POST", "/models", promote, (Role.ADMIN,), "Promote a model", "training",
-              answers=[Answer(200, "New items use this model.", shape({"status": word("promoted"), "config": TEXT}),
+              answers=[Answer(200, "New items use this model.", shape({"status": enum("promoted"), "config": TEXT}),
                               {"status": "promoted", "config": "hex8_2p"})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
               body_example={"config": "hex8_2p", "model": "0f" * 32},

@@ -18,13 +18,13 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
 from ringraft.api.server.query import PAGE_MAX, PAGING
-from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, TIME, listed, page, shape, word
+from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, TIME, array, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.work.routes import find_item
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.records import ItemSpec
@@ -104,7 +104,7 @@ class Plans:
         """The first step's config: the request plus the facts that the planner needs about the game. Raises Problem."""
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
-            raise of_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
+            raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
         config = {**body, "planner": self._kind.name}
         faults = game_catalog.faults_of(game, body, self._kind.work_types)
         if game.source == BUNDLE:
@@ -113,7 +113,7 @@ class Plans:
             if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
                 config.setdefault("mean", list(game.weights))
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         if game.source in (BUNDLE, EXECUTOR):
             config["source"] = game.source
         try:
@@ -156,7 +156,9 @@ class Plans:
             firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
             rows = [await self._row(call, item) for item in firsts.values()]
         except BadCursor:
-            raise of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")]) from None
+            raise problem_from_faults(
+                [Fault("?cursor", "is not valid; use next_cursor from the previous page")]
+            ) from None
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
         rows.sort(key=lambda row: (row["state"] not in ENDED, row["created_at"]), reverse=True)
@@ -283,7 +285,7 @@ EXAMPLES: Mapping[str, Any] = {
 
 def routes() -> list[Route]:
     table = []
-    started = shape({"status": word("started"), "id": TEXT, "warnings": listed(TEXT)})
+    started = shape({"status": enum("started"), "id": TEXT, "warnings": array(TEXT)})
     for kind in KINDS:
         plans, (starts, reads) = Plans(kind), SUMMARIES[kind.name]
         name = f"{kind.name}-0123456789ab"

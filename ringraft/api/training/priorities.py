@@ -6,7 +6,7 @@ from typing import Any
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import COUNT, FLAG, MAP, TEXT, listed, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, MAP, TEXT, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -31,8 +31,8 @@ CURRICULUM = Object(
 
 
 def _set(body: Body, _principal: Principal) -> Op:
-    reported = body["curriculum"].items()
-    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in reported))
+    given = body["curriculum"].items()
+    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in given))
 
 
 SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
@@ -52,12 +52,12 @@ async def priorities(call: Call) -> Reply:
     for (of, name), record in sorted(tables.factors.items()):
         if of == "config":
             points = dict(record.points)
-            reported = tables.weights.get(("config", name))
+            given = tables.weights.get(("config", name))
             rows.append(
                 {
                     "config": name,
-                    "weight": record.weight if reported is None else reported.weight,
-                    "is_overridden": reported is not None,
+                    "weight": record.weight if given is None else given.weight,
+                    "is_overridden": given is not None,
                     "points": points,
                     "total": sum(points.values()),
                 }
@@ -77,7 +77,7 @@ def routes() -> list[Route]:
         Route("GET", "/priorities", priorities, (Role.READER,), "Explain the computed weights of configs", "work",
               answers=[Answer(200, "Highest weight first. `points` are thousandths of the total, and `most` gives the "
                                    "maximum of each factor.",
-                              shape({"items": listed(shown), "types": MAP, "curriculum": MAP, "most": MAP,
+                              shape({"items": array(shown), "types": MAP, "curriculum": MAP, "most": MAP,
                                      "default": COUNT}),
                               {"items": [row], "types": {"selfplay": 60}, "curriculum": {"hex8_2p": 0.5},
                                "most": POINTS, "default": WEIGHT_DEFAULT})],
@@ -87,7 +87,7 @@ def routes() -> list[Route]:
                   "cluster's GPU memory that can run it. A weight set with `/work/weights` overrides the computed "
                   "one."),
         Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set the curriculum positions of configs", "work",
-              answers=[Answer(200, "The number of positions changed.", shape({"status": word("set"), "count": COUNT}),
+              answers=[Answer(200, "The number of positions changed.", shape({"status": enum("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
               body_example={"curriculum": {"hex8_2p": 0.9}}),

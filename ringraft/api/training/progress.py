@@ -18,7 +18,7 @@ from ringraft.api.server.responses import (
     TIME,
     TIME_OR_NULL,
     WORK_ID,
-    listed,
+    array,
     shape,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -152,12 +152,12 @@ MODEL = shape(
     }
 )  # fmt: skip
 GAMES = shape(
-    {"total": COUNT, "per_hour": COUNT, "every_s": COUNT, "series": listed(shape({"at_s": COUNT, "games": COUNT}))}
+    {"total": COUNT, "per_hour": COUNT, "every_s": COUNT, "series": array(shape({"at_s": COUNT, "games": COUNT}))}
 )
 PROGRESS = shape(
     {
         "config": TEXT, "best": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "simulations": COUNT_OR_NULL,
-        "models": listed(MODEL), "baselines": listed(shape({"agent": TEXT, "elo": NUMBER, "error": NUMBER})),
+        "models": array(MODEL), "baselines": array(shape({"agent": TEXT, "elo": NUMBER, "error": NUMBER})),
         "games": GAMES,
     }
 )  # fmt: skip
@@ -177,7 +177,7 @@ def routes() -> list[Route]:
         Route("GET", "/training/configs", configs, (Role.READER,), "List configs with games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               answers=[Answer(200, "Configs with models or ratings first, then the most recently active.",
-                              shape({"items": listed(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
+                              shape({"items": array(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
                               {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a config's models, ratings and games",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,

@@ -21,15 +21,15 @@ from ringraft.api.server.responses import (
     TEXT,
     TIME,
     TIME_OR_NULL,
-    listed,
+    array,
+    enum,
     page,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb, requirements
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
@@ -162,10 +162,10 @@ class Campaigns:
         packed = self._submission.packed(config, "/config", faults)
         unit, units_max = _unit_field(work_type, find("unit"), find("item_units"), config, faults)
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         if find("training") is not None and work_type != TRAINING:
             message = f"applies only to {TRAINING} campaigns, not to {work_type}; leave it out"
-            raise of_faults([Fault("/training", message)])
+            raise problem_from_faults([Fault("/training", message)])
         rule = (find("training") or {}) if work_type == TRAINING else None
         sprt = stop.get("sprt")
         timeout_s = find("timeout_s")
@@ -240,17 +240,17 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     """Reasons why the campaign's items would wait or fail, or why its trained models would not be evaluated."""
     config = unpacked(order.config)
     sample = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
-    faults = item_warnings.advise(tables, order.work_type, {**config, **sample}, waits=True)
+    faults = item_warnings.find_warnings(tables, order.work_type, {**config, **sample}, waits=True)
     found = [unsatisfiable_because(tables, shape_of(tables, order))]
     found += [
-        item_warnings.sentence(fault)
+        item_warnings.as_text(fault)
         + ("" if fault.code == "unsatisfiable" else f": each item would be refused by {order.work_type}")
         for fault in faults
     ]
     if order.games is not None and config.get("judge", {}) is not None and found[0] is None:
         for work_type in ("plan", "evaluation"):
-            judging = replace(order, work_type=work_type, requirements=b"")
-            why = unsatisfiable_because(tables, shape_of(tables, judging))
+            evaluation_order = replace(order, work_type=work_type, requirements=b"")
+            why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
             found.append(why and f"its models cannot be evaluated, because {work_type} items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and game.stages and "match" not in game.stages:
@@ -291,8 +291,8 @@ _NAMED_BODY = Checker(Object({"campaign_id": Field(ID, required=True), "target":
 async def campaigns(call: Call) -> Reply:
     """Return a page of campaigns, sorted by id."""
     tables = call.node.replica.machine.tables
-    found, following = page_of(tables.campaigns, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
-    return Reply({"items": [view(tables, one) for one in found], "next_cursor": following})
+    found, next_cursor = page_of(tables.campaigns, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [view(tables, one) for one in found], "next_cursor": next_cursor})
 
 
 async def campaign(call: Call) -> Reply:
@@ -370,7 +370,7 @@ def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
 CAMPAIGN = shape(
     {
         "campaign_id": TEXT, "work_type": TEXT, "config": MAP, "class": TEXT, "takes_best": FLAG,
-        "state": word("ACTIVE", "PAUSED", "DONE", "CANCELLED"), "why": TEXT, "error": TEXT,
+        "state": enum("ACTIVE", "PAUSED", "DONE", "CANCELLED"), "why": TEXT, "error": TEXT,
         "held": FLAG, "target": COUNT_OR_NULL,
         "done": COUNT, "open": COUNT, "left": COUNT_OR_NULL, "unit": TEXT, "item_units": COUNT_OR_NULL,
         "items": shape({"minted": COUNT, "live": COUNT, "completed": COUNT, "failed": COUNT}),
@@ -396,7 +396,7 @@ def routes(submission: Submission) -> list[Route]:
     body_example = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2}, "target": 100000}
 
     def control(name: str, message: str, summary: str, doc: str, **more: Any) -> Route:
-        members = {"status": word(*message.split("|")), "campaign_id": TEXT}
+        members = {"status": enum(*message.split("|")), "campaign_id": TEXT}
         example = {"status": message.split("|")[0], "campaign_id": "hex8-games"}
         return Route("POST", f"/campaigns/{{id}}/{name}", served.control, (Role.SUBMITTER,), summary, "work",
                      answers=[Answer(200, "The change was applied.", shape(members, optional={"count": COUNT}),
@@ -407,8 +407,8 @@ def routes(submission: Submission) -> list[Route]:
     return [
         Route("POST", "/campaigns", served.create, (Role.SUBMITTER,), "Create a campaign", "work",
               answers=[Answer(200, "The campaign was created, or already existed.",
-                              shape({"status": word("created", "exists"),
-                                                                      "campaign_id": TEXT, "warnings": listed(TEXT)}),
+                              shape({"status": enum("created", "exists"),
+                                                                      "campaign_id": TEXT, "warnings": array(TEXT)}),
                                       {"status": "created", "campaign_id": "hex8-games", "warnings": []})],
               problems=(*keyed, "too_large"), body=served.body, body_example=body_example, writes=True,
               doc="Items are created when workers claim. Each is sized to take about ten minutes on the claiming "

@@ -25,11 +25,11 @@ from ringraft.api.server.fair_queue import Ticket
 from ringraft.api.server.forward import CONNECT_S_MAX, LEADERLESS_CODES
 from ringraft.api.server.leader import RETRY_ERRORS, RETRY_OUTCOMES
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
-from ringraft.api.server.service import Service, mint_key
+from ringraft.api.server.service import Service, generate_key
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Principal
-from ringraft.auth.problems import Problem, document, mark_unknown, of_rejected, with_unknown_outcome
+from ringraft.auth.problems import Problem, document, mark_unknown, problem_from_rejection, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.reach.address_book import strip_scheme
 from ringraft.replica.replica import WaitersFull, may_wait
@@ -99,9 +99,9 @@ class StreamCall:
             self.ticket.answered()
         if self.wait_s > 0:
             self.connection.claims.discard(self)
-        if self.span.place:
+        if self.span.context:
             self.span.end({"http.response.status_code": status}, has_failed=status >= 500)
-            with trace.serving(self.span.place):
+            with trace.serving(self.span.context):
                 log.debug("stream call served action=stream_call_answered verb=%s status=%d by=%s",
                           self.verb.name, status, self.principal.name)  # fmt: skip
         self.connection.put(self.seq, status, body)
@@ -115,7 +115,7 @@ class StreamCall:
 
 def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, Any]]:
     """The status and body of an error response."""
-    body = document(problem, instance=mint_key()[5:21], where=service.where())
+    body = document(problem, instance=generate_key()[5:21], where=service.leader_hint())
     return problem.kind.status, body
 
 
@@ -142,8 +142,8 @@ class Dispatcher:
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
-        if call.span.place:
-            trace.tracer.follow("propose", future, within=call.span.place)
+        if call.span.context:
+            trace.tracer.follow("propose", future, within=call.span.context)
         future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
 
     def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
@@ -158,7 +158,7 @@ class Dispatcher:
                 deadline_s=max(_DEADLINE_FLOOR_S, left_s - call.wait_s),
                 wait_s=min(call.wait_s, max(0.0, left_s)),
             )
-            with trace.serving(call.span.place):
+            with trace.serving(call.span.context):
                 call.waiting = asyncio.create_task(claim, name="stream-claim")
             call.waiting.add_done_callback(lambda later: self._on_outcome(call, later))
 
@@ -175,7 +175,7 @@ class Dispatcher:
                 self._forward(call)
             else:
                 assert isinstance(outcome, Rejected)
-                problem = of_rejected(outcome)
+                problem = problem_from_rejection(outcome)
                 is_repeat = call.is_unknown and not call.verb.is_keyed
                 call.answer(*problem_answer(self._service, mark_unknown(problem) if is_repeat else problem))
             return
@@ -213,7 +213,7 @@ class Dispatcher:
             call.answer(*problem_answer(self._service, problem))
             return
         if call.key is None and call.verb.is_keyed:
-            call.key = mint_key()
+            call.key = generate_key()
             call.command = type(call.command)(call.command.op, call.verb.key(call.principal, call.key, call.body))
         number = next(self._numbers)
         self._calls[number] = call
@@ -248,7 +248,7 @@ class Dispatcher:
                 await self._wanted.wait()
             since, status = self._service.leaders.changes, self._service.status()
             leader = status.leader_id
-            url = self._service.leader_url(leader) if leader is not None else None
+            url = self._service.node_url(leader) if leader is not None else None
             if leader == self._service.node_id:
                 self._dispatch_locally()
             elif leader is not None and url is not None:
@@ -270,7 +270,7 @@ class Dispatcher:
 
     async def _serve(self, leader: str, url: str) -> None:
         """Send and receive until the connection closes or the leader changes."""
-        signature = self._service.sign(ADMIN, leader, mint_key()[5:21], "GET", PATH)
+        signature = self._service.sign(ADMIN, leader, generate_key()[5:21], "GET", PATH)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 socket = await self._service.node.client.ws_connect(
@@ -335,7 +335,7 @@ class Dispatcher:
             body = call.body if call.key is None else {**call.body, "idempotency_key": call.key}
             who = call.principal
             left_s = max(0.05, call.end_s - now_s - call.wait_s)
-            asked_by = [who.name, str(who.role), who.node_id, call.span.place]
+            asked_by = [who.name, str(who.role), who.node_id, call.span.context]
             batch.append([number, call.verb.name, body, asked_by, left_s])
         return batch
 

@@ -11,7 +11,7 @@ from ringraft.api.server.context import LeaderLease
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
-from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, page, shape, word
+from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -56,15 +56,15 @@ async def ask_leader_lease(call: Call, verb: str) -> Mapping[str, Any]:
 
 
 async def _serve_leader(call: Call, verb: str) -> Reply:
-    reported = await ask_leader_lease(call, verb)
-    if reported.get("granted") is False:
-        is_over = verb != "request" and (reported["holder"] is None or reported["epoch"] != call.body["token"])
+    response = await ask_leader_lease(call, verb)
+    if response.get("granted") is False:
+        is_over = verb != "request" and (response["holder"] is None or response["epoch"] != call.body["token"])
         message = (
-            f"this voter has granted the lease to {reported['holder'] or 'nobody'}, and its newest epoch is "
-            f"{reported['epoch']}"
+            f"this voter has granted the lease to {response['holder'] or 'nobody'}, and its newest epoch is "
+            f"{response['epoch']}"
         )
-        raise Problem("stale_token" if is_over else "lease_held", message, members={"name": LEADER, **reported})
-    return Reply({"name": LEADER, **reported})
+        raise Problem("stale_token" if is_over else "lease_held", message, members={"name": LEADER, **response})
+    return Reply({"name": LEADER, **response})
 
 
 class Locks:
@@ -166,8 +166,8 @@ def _leader_view(call: Call) -> Reply:
 async def locks(call: Call) -> Reply:
     """Return a page of the held locks, sorted by name."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
-    held, following = call.node.replica.machine.locks(cursor=cursor, limit=limit)
-    return Reply({"items": [_view(call, lock) for lock in held], "next_cursor": following})
+    held, next_cursor = call.node.replica.machine.locks(cursor=cursor, limit=limit)
+    return Reply({"items": [_view(call, lock) for lock in held], "next_cursor": next_cursor})
 
 
 def routes(limits: Limits) -> list[Route]:
@@ -175,7 +175,7 @@ def routes(limits: Limits) -> list[Route]:
     grant = shape({"granted": FLAG, "name": TEXT, "holder": TEXT, "expires_in_s": NUMBER},
                   optional={"token": COUNT, "epoch": COUNT, "voter_id": TEXT})  # fmt: skip
     granted = {"granted": True, "name": "train-hex8", "holder": "w1", "token": 184320, "expires_in_s": 30.0}
-    released = shape({"status": word("released"), "name": TEXT, "token": COUNT, "expires_in_s": NUMBER},
+    released = shape({"status": enum("released"), "name": TEXT, "token": COUNT, "expires_in_s": NUMBER},
                      optional={"holder": responses.TEXT_OR_NULL})  # fmt: skip
     held = shape({"name": TEXT, "holder": responses.TEXT_OR_NULL, "expires_in_s": NUMBER},
                  optional={"token": responses.COUNT_OR_NULL, "epoch": COUNT})  # fmt: skip

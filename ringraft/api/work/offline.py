@@ -17,7 +17,7 @@ from ringraft.api.server import responses, strictjson
 from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
-from ringraft.api.server.responses import AT, TEXT, TEXT_OR_NULL, WORK_ID, listed, page, shape, word
+from ringraft.api.server.responses import AT, TEXT, TEXT_OR_NULL, WORK_ID, array, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Verb
@@ -39,7 +39,7 @@ LOCAL = {
         refers=True,
     )
 }
-STORE_ON = frozenset({"no_leader", "no_quorum", "commit_unknown"})
+STORE_AFTER_ERRORS = frozenset({"no_leader", "no_quorum", "commit_unknown"})
 """Error codes after which an add is stored on this node: it was not applied, or its key makes a retry safe."""
 SUBMIT_S = 5.0
 """The timeout of one attempt to submit a stored add."""
@@ -72,16 +72,18 @@ class OfflineAdds:
             try:
                 return await submit_verb(call, verb, call.command(verb, op))
             except Problem as problem:
-                if problem.code not in STORE_ON:
+                if problem.code not in STORE_AFTER_ERRORS:
                     raise
-        return await self._take(call, verb)
+        return await self._store(call, verb)
 
-    async def _take(self, call: Call, verb: Verb) -> Reply:
+    async def _store(self, call: Call, verb: Verb) -> Reply:
         assert call.key is not None
-        who = call.principal
+        caller = call.principal
         size_bytes = len(strictjson.canonical(call.body))
         now_ms = self._service.node.clock.wall_ms()
-        add = LocalAdd(0, verb.name, call.body, call.key, who.name, str(who.role), who.node_id, now_ms, size_bytes)
+        add = LocalAdd(
+            0, verb.name, call.body, call.key, caller.name, str(caller.role), caller.node_id, now_ms, size_bytes
+        )
         try:
             taken = await self._adds.take(add)
         except LocalFull as error:
@@ -118,8 +120,8 @@ class OfflineAdds:
     def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], str | None]:
         """The stored adds after number ``after``, oldest first, and the cursor of the next page."""
         found = [add for add in self._adds.listed() if add.number > after]
-        following = str(found[limit - 1].number) if len(found) > limit else None
-        return [self._view(add) for add in found[:limit]], following
+        next_cursor = str(found[limit - 1].number) if len(found) > limit else None
+        return [self._view(add) for add in found[:limit]], next_cursor
 
     async def run(self) -> None:
         """Submit the stored adds in order, until cancelled."""
@@ -226,8 +228,8 @@ async def local(call: Call) -> Reply:
     adds, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
     if adds is None:
         return Reply({"items": [], "next_cursor": None})
-    found, following = adds.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
-    return Reply({"items": found, "next_cursor": following})
+    found, next_cursor = adds.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": found, "next_cursor": next_cursor})
 
 
 EXAMPLE = {
@@ -236,15 +238,15 @@ EXAMPLE = {
 }  # fmt: skip
 STORED = shape(
     {
-        "key": TEXT, "node_id": TEXT, "verb": word("add", "add_batch"), "state": word(*LocalState),
-        "count": responses.COUNT, "work_ids": listed(TEXT), "taken_at": responses.TIME, "hand_in_by": responses.TIME,
+        "key": TEXT, "node_id": TEXT, "verb": enum("add", "add_batch"), "state": enum(*LocalState),
+        "count": responses.COUNT, "work_ids": array(TEXT), "taken_at": responses.TIME, "hand_in_by": responses.TIME,
         "code": TEXT_OR_NULL, "detail": TEXT_OR_NULL, "ended_at": responses.TIME_OR_NULL,
     }
 )  # fmt: skip
 QUEUED = Answer(
     202,
     "With `local=1` and no quorum: the add is stored durably on this node only. It is not acknowledged yet.",
-    shape({"status": word("queued_locally"), "outcome": word("unknown"), "key": TEXT}),
+    shape({"status": enum("queued_locally"), "outcome": enum("unknown"), "key": TEXT}),
     {"status": "queued_locally", "outcome": "unknown", **EXAMPLE},
 )
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.responses import ANY, COUNT, FLAG, MAP, TEXT, listed, shape
+from ringraft.api.server.responses import ANY, COUNT, FLAG, MAP, TEXT, array, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.stream_proxy import from_cluster
 from ringraft.api.work.output_sync import OUTPUT_SYNC
@@ -226,7 +226,7 @@ def routes() -> list[Route]:
     return [
         route("GET", "/work/item/{id}/attempts", attempts, summary="List an item's attempts", problems=problems,
               answers=[Answer(200, "All attempts, oldest first. A running attempt has no `outcome`.",
-                              shape({"items": listed(MAP)}), {"items": [row]})]),
+                              shape({"items": array(MAP)}), {"items": [row]})]),
         route("GET", "/work/item/{id}/log", log, summary="Get the output of an attempt as text", is_local=True,
               answers=[Answer(200, "The beginning and the end of the output.", TEXT, "game 1 of 1000\n", "text/plain")],
               problems=(*problems, "unreachable"),
@@ -246,6 +246,6 @@ def routes() -> list[Route]:
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
               query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank},
               answers=[Answer(200, "The points, their step field `x`, and their number before downsampling.",
-                              shape({"items": listed(MAP), "x": ANY, "total": COUNT}),
+                              shape({"items": array(MAP), "x": ANY, "total": COUNT}),
                               {"items": [{"step": 10, "loss": 0.4}], "x": "step", "total": 1})]),
     ]  # fmt: skip

@@ -21,8 +21,8 @@ from aiohttp import web
 
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.peer_call import PeerError, ask_voter
-from ringraft.api.server.responses import ANY, COUNT, MAP_OR_NULL, TEXT, listed, shape
-from ringraft.api.server.route import Answer, Bound, Call, Reply, Route
+from ringraft.api.server.responses import ANY, COUNT, MAP_OR_NULL, TEXT, array, shape
+from ringraft.api.server.route import Answer, BodyLimit, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.work.routes import archived
 from ringraft.auth.principals import Role
@@ -144,7 +144,7 @@ OUTPUT_SYNC: web.AppKey[OutputSync] = web.AppKey("output_sync", OutputSync)
 
 
 async def _forward(call: Call, node_id: str, upload: Forwarded) -> bool:
-    url = call.service.leader_url(node_id)
+    url = call.service.node_url(node_id)
     with contextlib.suppress(NotSent, NoAnswer):
         if url is not None:
             reply = await forward_to_node(call, node_id, url, upload)
@@ -249,15 +249,15 @@ def routes() -> list[Route]:
         Route("POST", UPLOAD_PATH, upload, (Role.WORKER,), "Upload the output and metrics of attempts", "work",
               body=Object({"updates": Field(Array(update, BATCH_UPDATES_MAX, 1), required=True)}),
               body_example={"updates": [example | {"data": "b2sK", "points": "", "strides": []}]},
-              body_bound=Bound.BATCH, problems=("disk_full", "starting", "rate_limited"),
+              body_limit=BodyLimit.BATCH, problems=("disk_full", "starting", "rate_limited"),
               answers=[Answer(200, "The stored position of each attempt; null for an unknown attempt.",
-                              shape({"items": listed(MAP_OR_NULL)}), {"items": [end]})]),
+                              shape({"items": array(MAP_OR_NULL)}), {"items": [end]})]),
         Route("GET", "/work/output/changes", changes, (Role.PEER,), "List the output that changed on this voter",
               "work", problems=("disk_full",),
               query={"after": Field(Integer(0), "`last` of the previous page."),
                      "store_id": Field(ID, "`store_id` of the previous page.")},
               answers=[Answer(200, "Rows of work id, token, size, points and is_closed.",
-                              shape({"store_id": TEXT, "items": listed(ANY), "last": COUNT}),
+                              shape({"store_id": TEXT, "items": array(ANY), "last": COUNT}),
                               {"store_id": "5f0c", "items": [["train-1", 8192, 3, 0, True]], "last": 7})]),
         Route("GET", "/work/output/stream", stream, (Role.PEER,), "Read this voter's copy of one attempt's output",
               "work", problems=("disk_full",),

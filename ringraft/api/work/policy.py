@@ -7,7 +7,7 @@ from typing import Any
 from ringraft.api.server.bodies import WORK_TYPE_ALIASES
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit, submit_verb
-from ringraft.api.server.responses import AT, COUNT, COUNTS, FLAG, TEXT, TIME_OR_NULL, listed, shape, word
+from ringraft.api.server.responses import AT, COUNT, COUNTS, FLAG, TEXT, TIME_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -87,7 +87,7 @@ def _type_routes() -> list[Route]:
 
     def one(name: str, status: str, summary: str, doc: str) -> Route:
         return Route("POST", f"/work/types/{{type}}/{name}", pause_or_resume, (Role.SUBMITTER,), summary, "work",
-                     answers=[Answer(200, "The change was applied.", shape({"status": word(status), "work_type": TEXT}),
+                     answers=[Answer(200, "The change was applied.", shape({"status": enum(status), "work_type": TEXT}),
                                      {"status": status, "work_type": "selfplay"})],
                      problems=("idempotency_mismatch", "conflict", "queue_full"), path_fields=TYPE, writes=True,
                      doc=doc)  # fmt: skip
@@ -98,7 +98,7 @@ def _type_routes() -> list[Route]:
             "`QueuePaused`, and `/work/status` lists the type in `paused_types`. Pausing twice has no further effect."),
         one("resume", "resumed", "Resume a work type", "Has no effect if the type is not paused."),
         Route("POST", "/work/weights", set_weights, (Role.ADMIN,), "Set scheduling weights", "work",
-              answers=[Answer(200, "The number of weights changed.", shape({"status": word("set"), "count": COUNT}),
+              answers=[Answer(200, "The number of weights changed.", shape({"status": enum("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
@@ -218,7 +218,7 @@ LIMIT_EXAMPLE = {"node_id": None, "work_type": "selfplay", "limit": 4, "held": {
 FAULT_SHAPE = shape(
     {
         **{"work_type": TEXT, "config": TEXT, "is_held": FLAG, "since": TIME_OR_NULL, "failures": COUNT},
-        **{"nodes": listed(TEXT), "error": TEXT},
+        **{"nodes": array(TEXT), "error": TEXT},
     }
 )
 FAULT_EXAMPLE = {
@@ -232,25 +232,25 @@ def _limit_routes() -> list[Route]:
     return [
         Route("POST", "/work/limits", set_limits, (Role.ADMIN,), "Limit the concurrent leases per node and work type",
               "work",
-              answers=[Answer(200, "The number of limits changed.", shape({"status": word("set"), "count": COUNT}),
+              answers=[Answer(200, "The number of limits changed.", shape({"status": enum("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=WRITTEN, writes=True, body=LIMITS,
               body_example={"limits": [{"work_type": "selfplay", "limit": 4}]},
               doc="Leases are counted in the log, not from what a node reports. A node's own limit overrides the "
                   "limit for all nodes, and 0 keeps the type off the node. Existing leases continue."),
         Route("GET", "/work/limits", limits, (Role.READER,), "List the limits on concurrent leases", "work",
-              answers=[Answer(200, "All limits.", shape({"items": listed(LIMIT_SHAPE)}), {"items": [LIMIT_EXAMPLE]})],
+              answers=[Answer(200, "All limits.", shape({"items": array(LIMIT_SHAPE)}), {"items": [LIMIT_EXAMPLE]})],
               consistency=Consistency.STALE),
         Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected configs", "work",
               answers=[Answer(200, "Quarantined configs (`is_held`) and suspected ones.",
-                              shape({"items": listed(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
+                              shape({"items": array(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
               consistency=Consistency.STALE,
               doc="A (type, config) class is quarantined after `quarantine_failures` consecutive failures on "
                   "`quarantine_nodes` nodes, each within `quarantine_fast_s` of its start. Its items are not leased "
                   "until the quarantine is lifted. A completion clears a suspicion, but not a quarantine."),
         Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Release a config from quarantine", "work",
               answers=[Answer(200, "The config's items can be leased again.",
-                              shape({"status": word("lifted"), "work_type": TEXT, "config": TEXT}),
+                              shape({"status": enum("lifted"), "work_type": TEXT, "config": TEXT}),
                               {"status": "lifted", "work_type": "selfplay", "config": "hex8_2p"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True, body=LIFT,
               body_example={"work_type": "selfplay", "config": "hex8_2p"}),
@@ -289,8 +289,8 @@ SHARES = Object(
 
 
 def _shares(body: Body, _principal: Principal) -> Op:
-    reported = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
-    return SetShares(tuple(reported))
+    changes = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
+    return SetShares(tuple(changes))
 
 
 SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)
@@ -317,14 +317,21 @@ async def shares(call: Call) -> Reply:
         for name in sorted((live.keys() | tables.shares.keys()) - {EVERYBODY})
     ]
     every = tables.shares.get(EVERYBODY) or ShareRecord(EVERYBODY)
-    usual = {"weight": every.weight or WEIGHT_DEFAULT, "items_max": every.items, "leases_max": every.leases}
-    return Reply({"items": items, "default": usual})
+    default = {"weight": every.weight or WEIGHT_DEFAULT, "items_max": every.items, "leases_max": every.leases}
+    return Reply({"items": items, "default": default})
 
 
-MOST = {"type": ["integer", "null"]}
-USUAL_SHAPE = shape({"weight": COUNT, "items_max": MOST, "leases_max": MOST})
+LIMIT_OR_NULL = {"type": ["integer", "null"]}
+DEFAULT_SHAPE = shape({"weight": COUNT, "items_max": LIMIT_OR_NULL, "leases_max": LIMIT_OR_NULL})
 SHARE_SHAPE = shape(
-    {"submitter": TEXT, "weight": COUNT, "items_max": MOST, "leases_max": MOST, "items": COUNT, "leases": COUNT}
+    {
+        "submitter": TEXT,
+        "weight": COUNT,
+        "items_max": LIMIT_OR_NULL,
+        "leases_max": LIMIT_OR_NULL,
+        "items": COUNT,
+        "leases": COUNT,
+    }
 )
 EXAMPLE = {
     "items": [
@@ -339,7 +346,7 @@ def _share_routes() -> list[Route]:
     return [
         Route("POST", "/work/shares", set_shares, (Role.ADMIN,), "Set submitters' weights and quotas", "work",
               answers=[Answer(200, "The number of submitters changed.",
-                              shape({"status": word("set"), "count": COUNT}), {"status": "set", "count": 1})],
+                              shape({"status": enum("set"), "count": COUNT}), {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=SHARES,
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
               doc="Leases are shared between submitters first, then between each submitter's classes. While a "
@@ -349,7 +356,7 @@ def _share_routes() -> list[Route]:
                   "beyond `leases` wait (`QuotaExceeded`). Values that are not given stay unchanged."),
         Route("GET", "/work/shares", shares, (Role.READER,), "List submitters' usage and quotas", "work",
               answers=[Answer(200, "The submitters that have live items or their own share.",
-                              shape({"items": listed(SHARE_SHAPE), "default": USUAL_SHAPE}), EXAMPLE)],
+                              shape({"items": array(SHARE_SHAPE), "default": DEFAULT_SHAPE}), EXAMPLE)],
               consistency=Consistency.STALE),
     ]  # fmt: skip
 

@@ -13,14 +13,14 @@ from ringraft.api.server.bodies import WAIT_S_MAX, WORK_TYPE_ALIASES, WORK_TYPES
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
-from ringraft.api.server.responses import AT, COUNT, ITEM_EXAMPLE, TEXT, TOKEN, WORK_ID, listed, page, ref, shape, word
-from ringraft.api.server.route import Answer, Bound, Call, Consistency, Handler, Reply, Route
+from ringraft.api.server.responses import AT, COUNT, ITEM_EXAMPLE, TEXT, TOKEN, WORK_ID, array, enum, page, ref, shape
+from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Handler, Reply, Route
 from ringraft.api.server.verbs import Submission
 from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
 from ringraft.api.work.websocket import work_stream
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
 from ringraft.membership.base import health_faults
 from ringraft.replica.replica import WaitersFull
@@ -117,7 +117,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
     forwarded = Forwarded("GET", f"/work/item/{work_id}", {"consistency": str(Consistency.STALE)}, None)
 
     async def one(node_id: str) -> Reply | None:
-        url = service.leader_url(node_id)
+        url = service.node_url(node_id)
         if url is None:
             return None
         try:
@@ -181,7 +181,7 @@ def _work_type(query: Mapping[str, Any]) -> str | None:
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
+    return problem_from_faults([Fault("?cursor", "is not valid; use next_cursor from the previous page")])
 
 
 async def work_status(call: Call) -> Reply:
@@ -199,8 +199,8 @@ async def for_node(call: Call) -> Reply:
 async def why(call: Call) -> Reply:
     """Explain why an item is not running."""
     work_id = call.params["id"]
-    per_s, sick = call.node.rates().get("claimed_per_minute", 0) / 60, health_faults(call.node.membership.members())
-    found = call.node.replica.machine.why(work_id, per_s, sick)
+    per_s, unhealthy = call.node.rates().get("claimed_per_minute", 0) / 60, health_faults(call.node.membership.members())
+    found = call.node.replica.machine.why(work_id, per_s, unhealthy)
     if found is None:
         raise Problem("not_found", f"there is no live item {work_id}")
     return Reply(found)
@@ -223,13 +223,13 @@ WAIT = {
 
 ADD_EXAMPLE = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "num_games": 1000}
 ADDED = shape(
-    {"status": word("added", "exists"), "work_id": TEXT},
-    optional={"state": TEXT, "index": COUNT, "warnings": listed(TEXT)},
+    {"status": enum("added", "exists"), "work_id": TEXT},
+    optional={"state": TEXT, "index": COUNT, "warnings": array(TEXT)},
 )
 ADDED_EXAMPLE = {"status": "added", "work_id": WORK_ID, "state": "PENDING", "index": 45, "warnings": []}
 CLAIMED = shape(
     {
-        "items": listed(ref("WorkItem")),
+        "items": array(ref("WorkItem")),
         "work": {"anyOf": [ref("WorkItem"), {"type": "null"}]},
         "reasons": responses.COUNTS,
     }
@@ -237,7 +237,7 @@ CLAIMED = shape(
 CLAIMED_EXAMPLE = {"items": [ITEM_EXAMPLE], "work": ITEM_EXAMPLE, "reasons": {}}
 RENEWED = shape(
     {
-        "leases": listed(
+        "leases": array(
             shape(
                 {"work_id": TEXT, "ok": responses.FLAG},
                 optional={"expires_at": responses.TIME_OR_NULL, "cancel": responses.FLAG, "code": TEXT},
@@ -252,23 +252,23 @@ DECIDED = ("stale_token", "already_final", "wrong_state")
 ADDING = ("unknown_dependency", "dependency_cycle", "unsatisfiable", "queue_full", "conflict")
 
 
-COMPLETED = shape({"status": word("completed"), "spawned": listed(TEXT), "then": responses.TEXT_OR_NULL})
-COMPLETED_BATCH = shape({"items": listed(shape({"status": word("completed", "refused")}, optional={"code": TEXT}))})
-FAILED = shape({"status": word("retry", "failed"), "state": TEXT, "not_before": responses.TIME_OR_NULL})
+COMPLETED = shape({"status": enum("completed"), "spawned": array(TEXT), "then": responses.TEXT_OR_NULL})
+COMPLETED_BATCH = shape({"items": array(shape({"status": enum("completed", "refused")}, optional={"code": TEXT}))})
+FAILED = shape({"status": enum("retry", "failed"), "state": TEXT, "not_before": responses.TIME_OR_NULL})
 STATUS = shape(
     {
         "total_items": COUNT,
         "by_status": responses.COUNTS,
         "by_type": responses.MAP,
         "queues": {"type": "object", "additionalProperties": responses.QUEUE},
-        "demands": listed(responses.DEMAND),
+        "demands": array(responses.DEMAND),
         "pending": responses.ANY,
         "running": responses.ANY,
         "oldest_pending_age_s": responses.NUMBER_OR_NULL,
         "rates": responses.MAP,
         "backpressure": responses.ANY,
         "leases_by_node": responses.COUNTS,
-        "paused_types": listed(TEXT),
+        "paused_types": array(TEXT),
     }
 )
 STATUS_EXAMPLE = {
@@ -288,8 +288,8 @@ STATUS_EXAMPLE = {
 WHY = shape(
     {
         "work_id": TEXT,
-        "state": word(*WorkState),
-        "reasons": listed(shape({"code": TEXT, "detail": TEXT})),
+        "state": enum(*WorkState),
+        "reasons": array(shape({"code": TEXT, "detail": TEXT})),
         "rejections": {"type": "object", "additionalProperties": TEXT},
         "position": responses.COUNT_OR_NULL,
         "estimate_s": responses.NUMBER_OR_NULL,
@@ -325,7 +325,7 @@ def _verb_route(
                  answers=[answer, *more.pop("others", ())],
                  problems=("idempotency_mismatch", *problems) if verb.is_keyed else problems,
                  body=submission.schemas[name], body_example=example,
-                 body_bound=Bound.BATCH if verb.is_batch else Bound.BODY, writes=True, **more)  # fmt: skip
+                 body_limit=BodyLimit.BATCH if verb.is_batch else BodyLimit.BODY, writes=True, **more)  # fmt: skip
 
 
 def _read_route(path: str, handler: Handler, summary: str, answer: Answer, *problems: str, **more: Any) -> Route:
@@ -341,7 +341,7 @@ def _submitter_routes(submission: Submission) -> list[Route]:
              "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
         verb("add_batch", "Add several items atomically",
              {"items": [{"work_type": "selfplay", "config": {"board_type": "hex8"}}]},
-             Answer(200, "One result per item, in order.", shape({"items": listed(ADDED)}), {"items": [ADDED_EXAMPLE]}),
+             Answer(200, "One result per item, in order.", shape({"items": array(ADDED)}), {"items": [ADDED_EXAMPLE]}),
              "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
         verb("cancel", "Cancel an item or a group", {"work_id": WORK_ID},
              Answer(200, "The number of items cancelled.", COUNTED, {"status": "cancelled", "count": 1}), *of_item),
@@ -378,7 +378,7 @@ def _lease_routes(submission: Submission) -> list[Route]:
     verb, of_lease = partial(_verb_route, submission), ("not_found", *DECIDED)
     return [
         verb("start", "Mark an ASSIGNED item as RUNNING", BY_TOKEN,
-             Answer(200, "The item is RUNNING.", shape({"status": word("running")}), {"status": "running"}), *of_lease),
+             Answer(200, "The item is RUNNING.", shape({"status": enum("running")}), {"status": "running"}), *of_lease),
         verb("renew", "Extend leases, report progress and receive cancellations",
              {"node_id": "w1", "leases": [BY_TOKEN]}, Answer(200, "One result per lease.", RENEWED, RENEWED_EXAMPLE)),
         verb("complete", "Complete an item and add its follow-up items", {**BY_TOKEN, "result": {"games": 1000}},
@@ -391,17 +391,17 @@ def _lease_routes(submission: Submission) -> list[Route]:
              Answer(200, "The item will be retried, or has failed permanently.", FAILED,
                     {"status": "retry", "state": "PENDING", "not_before": AT}), *of_lease),
         verb("checkpoint", "Record an item's checkpoint or last progress", BY_TOKEN | {"progress": {"step": 10}},
-             Answer(200, "It is recorded.", shape({"status": word("saved")}), {"status": "saved"}),
+             Answer(200, "It is recorded.", shape({"status": enum("saved")}), {"status": "saved"}),
              "not_found", "stale_token", "already_final",
              doc="The item's newest token is accepted even after its lease has ended, until the next grant."),
         verb("release", "Return an item to the queue without spending an attempt", BY_TOKEN,
-             Answer(200, "The item is PENDING.", shape({"status": word("released")}), {"status": "released"}),
+             Answer(200, "The item is PENDING.", shape({"status": enum("released")}), {"status": "released"}),
              *of_lease),
     ]  # fmt: skip
 
 
 def _item_routes() -> list[Route]:
-    workers = shape({"items": listed(shape({"node_id": TEXT, "leases": COUNT}))})
+    workers = shape({"items": array(shape({"node_id": TEXT, "leases": COUNT}))})
     return [
         _read_route("/work/item/{id}", item, "Get an item", Answer(200, "The item.", ref("WorkItem"), ITEM_EXAMPLE),
                     "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID, query=WAIT),
@@ -420,7 +420,7 @@ def _queue_routes() -> list[Route]:
     leased = Answer(
         200,
         "The leased items.",
-        shape({"node_id": TEXT, "work_items": listed(ref("WorkItem")), "count": COUNT}),
+        shape({"node_id": TEXT, "work_items": array(ref("WorkItem")), "count": COUNT}),
         {"node_id": "w1", "work_items": [ITEM_EXAMPLE], "count": 1},
     )
     return [

@@ -9,11 +9,11 @@ from ringraft.api.server.bodies import item_object
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
-from ringraft.api.server.responses import ANY, AT, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
+from ringraft.api.server.responses import ANY, AT, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.cron import InvalidSchedule, check, next_after
 from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
 from ringraft.state.commands import (
@@ -88,7 +88,7 @@ class Schedules:
         body, faults = call.body, list[Fault]()
         item = self._submission.new_item(body["item"], call.principal, "/item", faults)
         if faults:
-            raise of_faults(faults)
+            raise problem_from_faults(faults)
         every_s = body.get("every_s")
         order = ScheduleOrder(
             item,
@@ -128,7 +128,7 @@ def _next(call: Call, order: ScheduleOrder) -> int | None:
         check(order)
         return next_after(order, call.node.clock.wall_ms())
     except InvalidSchedule as fault:
-        raise of_faults([Fault(fault.pointer, str(fault))]) from None
+        raise problem_from_faults([Fault(fault.pointer, str(fault))]) from None
 
 
 def _find(call: Call, schedule_id: str) -> ScheduleRecord | None:
@@ -139,8 +139,8 @@ def _find(call: Call, schedule_id: str) -> ScheduleRecord | None:
 async def schedules(call: Call) -> Reply:
     """Return a page of schedules, sorted by id."""
     tables = call.node.replica.machine.tables
-    found, following = page_of(tables.schedules, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
-    return Reply({"items": [view(one) for one in found], "next_cursor": following})
+    found, next_cursor = page_of(tables.schedules, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [view(one) for one in found], "next_cursor": next_cursor})
 
 
 async def schedule(call: Call) -> Reply:
@@ -174,7 +174,7 @@ def view(record: ScheduleRecord) -> Body:
 
 SCHEDULE = shape(
     {
-        "schedule_id": TEXT, "cron": TEXT_OR_NULL, "every_s": ANY, "time_zone": TEXT, "overlap": word(*OVERLAPS),
+        "schedule_id": TEXT, "cron": TEXT_OR_NULL, "every_s": ANY, "time_zone": TEXT, "overlap": enum(*OVERLAPS),
         "catch_up_s": ANY, "is_paused": FLAG, "next_at": TIME_OR_NULL, "last_at": TIME_OR_NULL,
         "last_work_id": TEXT_OR_NULL, "counts": MAP, "why": TEXT, "item": MAP, "created_at": TIME,
     }
@@ -196,14 +196,14 @@ def routes(submission: Submission) -> list[Route]:
         words = message.split("|")
         example = {"status": words[0], "schedule_id": "nightly"} | ({"work_id": "w2d-0"} if "fired" in words else {})
         return Route(method, path, served.control, (Role.SUBMITTER,), summary, "work",
-                     answers=[Answer(200, "The change was applied.", shape({"status": word(*words), **named},
+                     answers=[Answer(200, "The change was applied.", shape({"status": enum(*words), **named},
                                                             optional={"work_id": TEXT_OR_NULL}), example)],
                      problems=("not_found", *keyed), path_fields=NAMED, writes=True, doc=doc, **more)  # fmt: skip
 
     return [
         Route("POST", "/schedules", served.create, (Role.SUBMITTER,), "Create a schedule", "work",
               answers=[Answer(200, "The schedule was created, or already existed.",
-                              shape({"status": word("created", "exists"), **named}),
+                              shape({"status": enum("created", "exists"), **named}),
                               {"status": "created", "schedule_id": "nightly"})],
               problems=(*keyed, "unknown_dependency", "unsatisfiable", "too_large", "work_id_taken"),
               body=served.body, body_example={"schedule_id": "nightly", "every_s": 86400,

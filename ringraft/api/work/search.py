@@ -19,9 +19,9 @@ from ringraft.api.server.responses import (
     TIME,
     TIME_OR_NULL,
     WORK_ID,
-    listed,
+    array,
+    enum,
     shape,
-    word,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.work.routes import FILTERS
@@ -184,7 +184,7 @@ SEARCH_QUERY = {
 }
 ITEM_ROW = shape(
     {
-        "kind": word("item"), "work_id": TEXT, "work_type": TEXT, "state": word(*WorkState), "group": TEXT_OR_NULL,
+        "kind": enum("item"), "work_id": TEXT, "work_type": TEXT, "state": enum(*WorkState), "group": TEXT_OR_NULL,
         "priority": COUNT, "attempt": COUNT, "max_attempts": COUNT, "created_at": TIME, "started_at": TIME_OR_NULL,
         "finished_at": TIME_OR_NULL, "progress": ANY, "error": TEXT_OR_NULL, "node_id": TEXT_OR_NULL,
         "summary": TEXT,
@@ -192,9 +192,9 @@ ITEM_ROW = shape(
 )  # fmt: skip
 GROUP_ROW = shape(
     {
-        "kind": word("group"),
+        "kind": enum("group"),
         "group": TEXT,
-        "work_types": listed(TEXT),
+        "work_types": array(TEXT),
         "by_state": COUNTS,
         "updated_at": TIME,
         "summary": TEXT,
@@ -202,7 +202,7 @@ GROUP_ROW = shape(
 )
 FOUND = shape(
     {
-        "items": listed({"anyOf": [ITEM_ROW, GROUP_ROW]}), "next_cursor": TEXT_OR_NULL, "total": COUNT,
+        "items": array({"anyOf": [ITEM_ROW, GROUP_ROW]}), "next_cursor": TEXT_OR_NULL, "total": COUNT,
         "by_state": COUNTS, "searched_since": TIME_OR_NULL,
     }
 )  # fmt: skip
@@ -212,7 +212,7 @@ FAILURE = shape(
         "nodes": COUNTS, "groups": COUNTS,
     }
 )  # fmt: skip
-FAILURES = shape({"items": listed(FAILURE), "errors": COUNT, "failed": COUNT})
+FAILURES = shape({"items": array(FAILURE), "errors": COUNT, "failed": COUNT})
 
 
 def routes() -> list[Route]:

@@ -275,9 +275,9 @@ class Connection:
                 raise Problem("bad_json", str(error)) from None
         span = trace.NO_SPAN
         if within:
-            span = trace.tracer.begin(f"stream {name}", "SERVER", {}, within=within, place=within)
-        if span.place:
-            with trace.serving(span.place):
+            span = trace.tracer.begin(f"stream {name}", "SERVER", {}, within=within, context=within)
+        if span.context:
+            with trace.serving(span.context):
                 op = verb.build(body, principal)
         else:
             op = verb.build(body, principal)

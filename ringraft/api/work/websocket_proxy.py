@@ -12,7 +12,7 @@ from ringraft.api.server.forward import CONNECT_S_MAX
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER, AcknowledgedIndex
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
-from ringraft.telemetry.trace import passed_on
+from ringraft.telemetry.trace import trace_headers
 
 PATH = "/work/stream"
 PING_S = 20.0
@@ -22,13 +22,15 @@ CLOSE_RESTART = 1012
 
 async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
     """Copy frames in both directions until one side closes."""
-    far = await _connect(call, protocol, frame_bytes_max)
-    near = web.WebSocketResponse(protocols=(protocol,), heartbeat=PING_S, max_msg_size=frame_bytes_max, compress=False)
+    upstream = await _connect(call, protocol, frame_bytes_max)
+    downstream = web.WebSocketResponse(
+        protocols=(protocol,), heartbeat=PING_S, max_msg_size=frame_bytes_max, compress=False
+    )
     try:
-        await near.prepare(call.request)
+        await downstream.prepare(call.request)
         ends = [
-            asyncio.create_task(_carry(near, far), name="pipe-to-cluster"),
-            asyncio.create_task(_carry(far, near, call.service.acknowledged), name="pipe-to-client"),
+            asyncio.create_task(_copy_frames(downstream, upstream), name="pipe-to-cluster"),
+            asyncio.create_task(_copy_frames(upstream, downstream, call.service.acknowledged), name="pipe-to-client"),
             asyncio.create_task(call.service.stopping.wait(), name="pipe-stopping"),
         ]
         try:
@@ -37,20 +39,20 @@ async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> w
             for task in ends:
                 task.cancel()
             await asyncio.gather(*ends, return_exceptions=True)
-        await near.close(code=CLOSE_RESTART, message=b"the connection to the voter was lost")
+        await downstream.close(code=CLOSE_RESTART, message=b"the connection to the voter was lost")
     finally:
-        await far.close()
-    return near
+        await upstream.close()
+    return downstream
 
 
 async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.ClientWebSocketResponse:
     authorization = call.request.headers.get("Authorization")
     headers = {"Authorization": authorization} if authorization is not None else {}
-    headers |= passed_on(call.request_id) | {STREAM_INDEX_HEADER: "1"}
+    headers |= trace_headers(call.request_id) | {STREAM_INDEX_HEADER: "1"}
     for url in call.node.cluster_addresses:
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                far: aiohttp.ClientWebSocketResponse = await call.node.client.ws_connect(
+                upstream: aiohttp.ClientWebSocketResponse = await call.node.client.ws_connect(
                     url.rstrip("/") + PATH,
                     protocols=(protocol,),
                     headers=headers,
@@ -59,7 +61,7 @@ async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.C
                     compress=0,
                     **call.node.channel.towards(),
                 )
-                return far
+                return upstream
         except aiohttp.WSServerHandshakeError as error:
             if error.status in (401, 403):
                 raise Problem("forbidden", "the cluster rejected this credential") from None
@@ -68,7 +70,7 @@ async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.C
     raise Problem("no_leader", "no voter accepted a stream connection")
 
 
-async def _carry(source: Any, sink: Any, acknowledged: AcknowledgedIndex | None = None) -> None:
+async def _copy_frames(source: Any, sink: Any, acknowledged: AcknowledgedIndex | None = None) -> None:
     try:
         async for message in source:
             if message.type is WSMsgType.BINARY:

@@ -277,8 +277,8 @@ async def test_a_token_is_good_for_nothing_while_the_clock_fails(monkeypatch: py
 
 async def test_a_node_that_was_told_no_key_believes_no_other_node() -> None:
     said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
-    guest = NodeSigner.guest()
+    token_only = NodeSigner.without_secret()
     for signer in (NodeSigner(SECRET), NodeSigner(None), NodeSigner("")):
         with pytest.raises(Problem, match="has not registered yet") as refusal:
-            guest.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
+            token_only.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
         assert refusal.value.kind.retryable, "nothing is wrong with who asks"

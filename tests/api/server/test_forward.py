@@ -231,10 +231,10 @@ async def test_a_hop_holds_while_the_secret_is_changed_also_for_a_node_that_was_
     for before, after in pairwise([("old",), ("old", "new"), ("new", "old"), ("new",)]):
         for signs, takes in ((before, after), (after, before)):
             assert NodeSigner(*takes).check(NodeSigner(*signs).sign(ADMIN, **said), **checked).principal == ADMIN
-        guest = NodeSigner.guest()
-        guest.learn(NodeSigner(*before).guest_key("w1"))
+        token_only = NodeSigner.without_secret()
+        token_only.learn(NodeSigner(*before).node_key("w1"))
         if before[0] in after:
-            assert guest.check(NodeSigner(*after).sign(ADMIN, **said), **checked).principal == ADMIN
+            assert token_only.check(NodeSigner(*after).sign(ADMIN, **said), **checked).principal == ADMIN
     with pytest.raises(Problem):
         NodeSigner("new").check(NodeSigner("old").sign(ADMIN, **said), **checked)
 

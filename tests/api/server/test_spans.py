@@ -30,9 +30,9 @@ async def test_a_write_is_one_trace_from_its_caller_over_both_nodes_to_its_item(
         _, item, _ = await asker.get(f"/work/item/{added['work_id']}")
     at_follower, at_leader, proposed = recorder.chain(CALLER)
     assert [at_follower.name, at_leader.name, proposed.name] == ["POST /work/add", "POST /work/add", "propose"]
-    assert at_follower.place == headers["X-Ringraft-Request-Id"]
-    assert at_leader.place == item[TRACE_HEADER].removeprefix("00-")
-    assert at_leader.facts == {
+    assert at_follower.context == headers["X-Ringraft-Request-Id"]
+    assert at_leader.context == item[TRACE_HEADER].removeprefix("00-")
+    assert at_leader.attributes == {
         "http.request.method": "POST", "http.route": "/work/add", "http.response.status_code": 200,
         "ringraft.wait_s": 0.0,
     }  # fmt: skip
@@ -50,7 +50,7 @@ async def test_what_strangers_and_machines_ask_begins_no_trace(cluster: FakeClus
         await asker.post("/work/claim", {"node_id": "w1"}, headers=TRACED)
         assert [one.name for one in recorder.chain(CALLER)] == ["POST /work/claim", "propose"]
         assert (await asker.post("/work/add", {"wrok_type": "x"}))[0] == 422
-    assert [one.facts["http.response.status_code"] for one in recorder.chain("")] == [422]
+    assert [one.attributes["http.response.status_code"] for one in recorder.chain("")] == [422]
 
 
 async def test_a_stream_took_as_long_as_its_answer_took_to_begin(cluster: FakeCluster, recorder: Recorder) -> None:
