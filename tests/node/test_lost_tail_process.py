@@ -88,7 +88,7 @@ async def test_one_damaged_journal_loses_no_acknowledged_item(tmp_path: Path, ho
         for name in cluster.voters:
             assert ITEM_ID in await held(cluster, name)
         assert not was_written
-        assert "[-]voter its log was truncated" in readiness
+        assert "[-]voter the Raft log was truncated" in readiness
 
 
 @pytest.mark.parametrize("voters", [long(1), 3])

@@ -86,7 +86,7 @@ def _voter_check(status: Status) -> Check:
     if status.standing == "fresh":
         return ("voter", False, "new: waiting for the other voters to start, or to be added to the cluster")
     if status.has_vote_floor:
-        return ("voter", False, "this voter's log was truncated: waiting for a leader, or for all other voters")
+        return ("voter", False, "the Raft log was truncated: waiting for a leader, or for all other voters")
     return ("voter", status.standing == "member", status.standing)
 
 

@@ -199,7 +199,8 @@ async def for_node(call: Call) -> Reply:
 async def why(call: Call) -> Reply:
     """Explain why an item is not running."""
     work_id = call.params["id"]
-    per_s, unhealthy = call.node.rates().get("claimed_per_minute", 0) / 60, health_faults(call.node.membership.members())
+    per_s = call.node.rates().get("claimed_per_minute", 0) / 60
+    unhealthy = health_faults(call.node.membership.members())
     found = call.node.replica.machine.why(work_id, per_s, unhealthy)
     if found is None:
         raise Problem("not_found", f"there is no live item {work_id}")
