@@ -15,7 +15,7 @@ from types import FrameType
 
 from chaos.machine import commit
 from chaos.mutants.catalogue import MUTANTS
-from chaos.sim.batch import Asked, play
+from chaos.sim.batch import SeedSpec, simulate
 
 SEEDS_APART = 100_000
 """The distance between the first seeds of two searches, so that they never overlap."""
@@ -64,7 +64,7 @@ def run_search(search: Search) -> SearchResult:
 
 def _violation(seed: int, search: Search) -> tuple[str, str] | None:
     with contextlib.suppress(_Stuck), _time_limit():
-        found = play(Asked(seed, search.seconds, search.nodes, mode=search.mode)).violation
+        found = simulate(SeedSpec(seed, search.seconds, search.nodes, mode=search.mode)).violation
         return None if found is None else (found.rule, found.message)
     return None
 

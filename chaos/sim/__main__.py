@@ -18,10 +18,10 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
-from chaos.sim.batch import Asked, Outcome, Total, play, quiet, run_many
+from chaos.sim.batch import SeedSpec, SeedSummary, Totals, quiet, run_many, simulate
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
-from chaos.sim.shrink import Shrunk
+from chaos.sim.shrink import ShrunkPlan
 from chaos.sim.shrink import shrink as find_shortest
 from chaos.sim.svg import html
 from chaos.sim.table import render, render_kinds
@@ -36,7 +36,7 @@ PART_SEEDS = 100
 """``more`` appends to the results file after this many seeds, which bounds the loss if the command is killed."""
 
 
-def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> frozenset[str]:
+def _parse_kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> frozenset[str]:
     kinds = frozenset(kind for kind in value.split(",") if kind)
     unknown = kinds - KINDS.keys()
     if unknown:
@@ -50,7 +50,7 @@ OPTIONS = (
     click.option("--ops", type=click.FloatRange(0, min_open=True), default=OPS_PER_S, show_default=True,
                  help="Target client operations per second, not counting the polls of idle workers."),
     click.option("--mode", type=click.Choice(MODES), help="Consensus mode; by default the seed chooses."),
-    click.option("--without", default="", callback=_kinds, help="Comma-separated fault kinds to leave out."),
+    click.option("--without", default="", callback=_parse_kinds, help="Comma-separated fault kinds to leave out."),
     click.option("--dense", is_flag=True, help="Inject short faults, one to three per second."),
 )  # fmt: skip
 JOBS = click.option(
@@ -63,11 +63,11 @@ JOBS = click.option(
 JSON = click.option("--json", "as_json", is_flag=True, help="Print the totals as JSON.")
 
 
-def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the simulation options to a command, and pass their values as one ``Asked`` named ``like``."""
+def simulation_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the simulation options to a command, and pass their values as one ``SeedSpec`` named ``template``."""
 
     @wraps(command)
-    def called(
+    def wrapper(
         *,
         nodes: str | None,
         seconds: float,
@@ -77,11 +77,11 @@ def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
         dense: bool,
         **rest: object,
     ) -> None:
-        command(like=Asked(0, seconds, int(nodes) if nodes else None, without, mode, ops, dense), **rest)
+        command(template=SeedSpec(0, seconds, int(nodes) if nodes else None, without, mode, ops, dense), **rest)
 
     for option in reversed(OPTIONS):
-        called = option(called)
-    return called
+        wrapper = option(wrapper)
+    return wrapper
 
 
 @click.group()
@@ -93,27 +93,29 @@ def main() -> None:
 @click.option("--seeds", type=int, default=300, show_default=True, help="Number of seeds to run.")
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
 @JOBS
-@of_a_run
+@simulation_options
 @click.option("--record", "path", type=click.Path(path_type=Path), help="Append the totals as a line of JSON.")
 @JSON
 @click.option(
     "--shrink", "shrink_runs", type=int, default=60, show_default=True,
     help=f"Maximum runs to shrink each of the first {EXPLAINED_MAX} failing seeds; 0 disables shrinking.",
 )  # fmt: skip
-def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_json: bool, shrink_runs: int) -> None:
+def run(
+    template: SeedSpec, seeds: int, first: int, jobs: int, path: Path | None, as_json: bool, shrink_runs: int
+) -> None:
     """Run a range of seeds; exit with 1 on a violation.
 
     For a failing seed, print the shortest fault schedule that still fails, and its timeline.
     """
-    recorder, total = None if path is None else _recorder(path, like.seconds), Total()
-    for outcome in _outcomes(like, range(first, first + seeds), jobs):
+    recorder, total = None if path is None else _recorder(path, template.seconds), Totals()
+    for outcome in _outcomes(template, range(first, first + seeds), jobs):
         total.add(outcome)
-    _tell_total(total, as_json)
+    _print_totals(total, as_json)
     if recorder is not None:
         recorder.record(first, total)
     for seed, _ in total.violations[: EXPLAINED_MAX if shrink_runs > 0 else 0]:
         with quiet():
-            _explain(replace(like, seed=seed).plan(), shrink_runs)
+            _explain(replace(template, seed=seed).plan(), shrink_runs)
     sys.exit(1 if total.violations else 0)
 
 
@@ -130,35 +132,35 @@ def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_js
     "--record", "path", type=click.Path(path_type=Path), default=RESULTS, help="The results file to continue."
 )
 @JOBS
-@of_a_run
+@simulation_options
 @JSON
-def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
+def more(template: SeedSpec, minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
     """Run the next seeds that the results file lacks, and record them; exit with 1 on a violation.
 
     Progress is recorded periodically and on Ctrl-C.
     """
-    if like.seconds < FULL_S:
+    if template.seconds < FULL_S:
         raise click.UsageError(
-            f"--seconds is {like.seconds:g}, but only seeds of at least {FULL_S:g} s count towards the goal; "
+            f"--seconds is {template.seconds:g}, but only seeds of at least {FULL_S:g} s count towards the goal; "
             "use `run --record` for shorter seeds"
         )
-    seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, like.seconds)
+    seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, template.seconds)
     until_s = time.monotonic() + minutes * 60
-    total, part, first = Total(), Total(), seeds.start
-    with closing(_outcomes(like, seeds, jobs)) as outcomes:
+    total, part, first = Totals(), Totals(), seeds.start
+    with closing(_outcomes(template, seeds, jobs)) as outcomes:
         try:
             for outcome in outcomes:
                 total.add(outcome)
                 part.add(outcome)
                 if part.seeds == PART_SEEDS:
                     recorder.record(first, part)
-                    part, first = Total(), outcome.seed + 1
+                    part, first = Totals(), outcome.seed + 1
                 if time.monotonic() >= until_s:
                     break
         finally:
             if part.seeds:
                 recorder.record(first, part)
-    _tell_total(total, as_json)
+    _print_totals(total, as_json)
     console.print(f"{len(clean_seeds(recorded(path))):,} of {goal:,} seeds are recorded as passing", highlight=False)
     sys.exit(1 if total.violations else 0)
 
@@ -169,59 +171,59 @@ def _recorder(path: Path, seconds: float) -> Recorder:
     return Recorder(path, shlex.join(["python", "-m", "chaos.sim", *words]), seconds)
 
 
-def _outcomes(like: Asked, seeds: range, jobs: int) -> Generator[Outcome, None, None]:
+def _outcomes(template: SeedSpec, seeds: range, jobs: int) -> Generator[SeedSummary, None, None]:
     """Run the seeds with a progress bar. Print each violation with the command that reproduces it."""
-    asked = [replace(like, seed=seed) for seed in seeds]
-    with Progress(console=console, transient=True) as progress, closing(run_many(asked, jobs=jobs)) as outcomes:
+    spec = [replace(template, seed=seed) for seed in seeds]
+    with Progress(console=console, transient=True) as progress, closing(run_many(spec, jobs=jobs)) as outcomes:
         bar = progress.add_task("seeds", total=len(seeds))
         for outcome in outcomes:
             progress.advance(bar)
             if outcome.violation is not None:
-                again = _again(replace(like, seed=outcome.seed))
-                console.out(f"seed {outcome.seed}: {outcome.violation}\n  {again} --timeline", highlight=False)
+                command = _replay_command(replace(template, seed=outcome.seed))
+                console.out(f"seed {outcome.seed}: {outcome.violation}\n  {command} --timeline", highlight=False)
             yield outcome
 
 
-def _tell_total(total: Total, as_json: bool) -> None:
+def _print_totals(total: Totals, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(total.as_dict(), indent=1))
     else:
-        Console().print(_sums(total))
+        Console().print(_totals_table(total))
 
 
 def _explain(plan: Plan, runs_max: int) -> None:
     """Print the shortest fault schedule with which ``plan`` still fails, and its timeline."""
-    shortest = find_shortest(plan, runs_max=runs_max, told=lambda line: console.print(line, highlight=False))
+    shortest = find_shortest(plan, runs_max=runs_max, on_progress=lambda line: console.print(line, highlight=False))
     if shortest is None:
         console.print(f"seed {plan.seed} passed when run again; the simulator is not deterministic, which is a bug")
         return
-    _tell_shortest(shortest)
+    _print_shortest(shortest)
     for line in lines(World(shortest.plan, keep_notes=True).run()):
         click.echo(line)
 
 
-def _tell_shortest(shortest: Shrunk) -> None:
-    click.echo(f"seed {shortest.plan.seed} after {shortest.runs} runs: {shortest.rule}: {shortest.told}")
+def _print_shortest(shortest: ShrunkPlan) -> None:
+    click.echo(f"seed {shortest.plan.seed} after {shortest.runs} runs: {shortest.rule}: {shortest.message}")
     for fault in shortest.plan.faults:
-        click.echo(f"{fault.at_s:10.4f}  {fault.told()}")
+        click.echo(f"{fault.at_s:10.4f}  {fault.describe()}")
 
 
-def _again(asked: Asked) -> str:
-    parts = ["python -m chaos.sim replay", str(asked.seed), f"--seconds {asked.seconds:g}"]
-    if asked.nodes:
-        parts.append(f"--nodes {asked.nodes}")
-    if asked.ops_per_s != OPS_PER_S:
-        parts.append(f"--ops {asked.ops_per_s:g}")
-    if asked.mode:
-        parts.append(f"--mode {asked.mode}")
-    if asked.is_dense:
+def _replay_command(spec: SeedSpec) -> str:
+    parts = ["python -m chaos.sim replay", str(spec.seed), f"--seconds {spec.seconds:g}"]
+    if spec.nodes:
+        parts.append(f"--nodes {spec.nodes}")
+    if spec.ops_per_s != OPS_PER_S:
+        parts.append(f"--ops {spec.ops_per_s:g}")
+    if spec.mode:
+        parts.append(f"--mode {spec.mode}")
+    if spec.is_dense:
         parts.append("--dense")
-    if asked.without:
-        parts.append(f"--without {','.join(sorted(asked.without))}")
+    if spec.without:
+        parts.append(f"--without {','.join(sorted(spec.without))}")
     return " ".join(parts)
 
 
-def _sums(total: Total) -> Table:
+def _totals_table(total: Totals) -> Table:
     table = Table(title=f"{total.seeds} seeds", show_header=False)
     table.add_row("simulated hours", f"{total.simulated_s / 3600:.2f}")
     table.add_row("cluster-hours per CPU minute", f"{total.hours_per_cpu_minute:.2f}")
@@ -230,7 +232,7 @@ def _sums(total: Total) -> Table:
     table.add_row("terms with a leader", str(total.elections))
     table.add_row("messages", str(total.messages))
     table.add_row(
-        "violations", str(len(total.violations)) + "".join(f"\n{seed}: {told}" for seed, told in total.violations)
+        "violations", str(len(total.violations)) + "".join(f"\n{seed}: {message}" for seed, message in total.violations)
     )
     return table
 
@@ -242,12 +244,12 @@ def _sums(total: Total) -> Table:
     type=click.Path(exists=True, path_type=Path),
     help="Replay this plan, saved with --save, instead of a SEED.",
 )
-@of_a_run
+@simulation_options
 @click.option("--timeline", is_flag=True, help="Print a timeline of the run.")
 @click.option("--html", "page", type=click.Path(path_type=Path), help="Write a chart of the run to this HTML file.")
 @click.option("--save", type=click.Path(path_type=Path), help="Save the plan as JSON.")
 def replay(
-    like: Asked, seed: int | None, schedule: Path | None, timeline: bool, page: Path | None, save: Path | None
+    template: SeedSpec, seed: int | None, schedule: Path | None, timeline: bool, page: Path | None, save: Path | None
 ) -> None:
     """Replay one SEED or a saved plan; exit with 1 on a violation."""
     if (seed is None) == (schedule is None):
@@ -261,7 +263,7 @@ def replay(
             result = World(plan, keep_notes=True).run()
         else:
             assert seed is not None
-            result = play(replace(like, seed=seed), keep_notes=True)
+            result = simulate(replace(template, seed=seed), keep_notes=True)
     if save is not None:
         save.write_text(result.plan.as_json() + "\n", "utf-8")
     if timeline:
@@ -276,19 +278,21 @@ def replay(
 
 @main.command()
 @click.argument("seed", type=int)
-@of_a_run
+@simulation_options
 @click.option("--runs", type=int, default=200, show_default=True, help="Maximum number of runs.")
 @click.option("--save", type=click.Path(path_type=Path), help="Save the shortest plan as JSON.")
-def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
+def shrink(template: SeedSpec, seed: int, runs: int, save: Path | None) -> None:
     """Find the shortest fault schedule with which SEED still violates the same rule."""
     with quiet():
         shortest = find_shortest(
-            replace(like, seed=seed).plan(), runs_max=runs, told=lambda line: console.print(line, highlight=False)
+            replace(template, seed=seed).plan(),
+            runs_max=runs,
+            on_progress=lambda line: console.print(line, highlight=False),
         )
     if shortest is None:
         click.echo(f"seed {seed} has no violation, so there is nothing to shrink")
         return
-    _tell_shortest(shortest)
+    _print_shortest(shortest)
     if save is not None:
         save.write_text(shortest.plan.as_json() + "\n", "utf-8")
         click.echo(f"python -m chaos.sim replay --schedule {save} --timeline")

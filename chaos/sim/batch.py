@@ -15,13 +15,13 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
-from chaos.sim.dense import densely
+from chaos.sim.dense import make_dense
 from chaos.sim.plan import OPS_PER_S, Plan, draw
 from chaos.sim.world import Result, World
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class SeedSpec:
     """A seed and the options to run it with."""
 
     seed: int
@@ -42,11 +42,11 @@ class Asked:
             mode=self.mode,
             ops_per_s=self.ops_per_s,
         )
-        return densely(plan, self.without) if self.is_dense else plan
+        return make_dense(plan, self.without) if self.is_dense else plan
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class SeedSummary:
     """A summary of one seed's result, small enough to send between processes."""
 
     seed: int
@@ -62,7 +62,7 @@ class Outcome:
 
 
 @dataclass(slots=True)
-class Total:
+class Totals:
     """The totals over many seeds."""
 
     seeds: int = 0
@@ -74,7 +74,7 @@ class Total:
     messages: int = 0
     violations: list[tuple[int, str]] = field(default_factory=list)
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: SeedSummary) -> None:
         self.seeds += 1
         self.simulated_s += outcome.simulated_s
         self.cpu_s += outcome.cpu_s
@@ -100,16 +100,16 @@ class Total:
             "ops": dict(sorted(self.endings.items())),
             "elections": self.elections,
             "messages": self.messages,
-            "violations": [{"seed": seed, "told": told} for seed, told in self.violations],
+            "violations": [{"seed": seed, "told": message} for seed, message in self.violations],
         }
 
 
-def run_one(asked: Asked) -> Outcome:
+def run_one(spec: SeedSpec) -> SeedSummary:
     """Run a seed in this process."""
     began_s = time.process_time()
-    result = play(asked)
-    return Outcome(
-        seed=asked.seed,
+    result = simulate(spec)
+    return SeedSummary(
+        seed=spec.seed,
         voters=result.plan.voters,
         simulated_s=result.simulated_s,
         cpu_s=time.process_time() - began_s,
@@ -122,32 +122,32 @@ def run_one(asked: Asked) -> Outcome:
     )
 
 
-def play(asked: Asked, *, keep_notes: bool = False) -> Result:
+def simulate(spec: SeedSpec, *, keep_notes: bool = False) -> Result:
     """Run a seed and return its full result."""
     # No object outlives a run, so one garbage collection at its end is enough.
     gc.disable()
     try:
-        return _play(asked, keep_notes=keep_notes)
+        return _simulate(spec, keep_notes=keep_notes)
     finally:
         gc.enable()
         gc.collect()
 
 
-def _play(asked: Asked, *, keep_notes: bool) -> Result:
-    return World(asked.plan(), keep_notes=keep_notes).run()
+def _simulate(spec: SeedSpec, *, keep_notes: bool) -> Result:
+    return World(spec.plan(), keep_notes=keep_notes).run()
 
 
-def run_many(asked: Iterable[Asked], *, jobs: int) -> Generator[Outcome, None, None]:
+def run_many(spec: Iterable[SeedSpec], *, jobs: int) -> Generator[SeedSummary, None, None]:
     """Run seeds, ``jobs`` at a time, and yield their outcomes in order.
 
     Closing the generator waits for the running seeds. Raises BrokenProcessPool if a pool process is killed.
     """
     if jobs == 1:
         with quiet():
-            yield from map(run_one, asked)
+            yield from map(run_one, spec)
         return
-    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), _settle) as pool:
-        yield from pool.map(run_one, asked)
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), _init_pool_process) as pool:
+        yield from pool.map(run_one, spec)
 
 
 class quiet:
@@ -161,15 +161,15 @@ class quiet:
         logging.disable(self._before)
 
 
-def _settle() -> None:
+def _init_pool_process() -> None:
     """Initialize a pool process. The parent handles Ctrl-C and stops the pool."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.disable(logging.CRITICAL)
     gc.freeze()
-    threading.Thread(target=_end_with_parent, daemon=True).start()
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     """Exit when the parent does. A pool process would otherwise wait forever for a killed parent."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "this process must be started by a process pool"

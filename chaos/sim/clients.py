@@ -40,7 +40,7 @@ class Client(ABC):
         self.loop = NodeLoop(world.queue, NodeClock(world.queue, began_s=0.0), name)
         self._name = name
         self._running: asyncio.Task[None] | None = None
-        self._lives = 0
+        self._generation = 0
         self._number = 0
         self._keys = 0
 
@@ -65,7 +65,7 @@ class Client(ABC):
             key = f"{self._name}-k{self._keys}"
             body = {**body, "idempotency_key": key}
         answer = NOT_APPLIED
-        await self._beat()
+        await self._wait_for_burst()
         for _ in range(rng.randint(1, TRIES_MAX)):
             answer = await self._once(verb, body, key, wait_s)
             if answer.ending in (Ending.DONE, Ending.REFUSED):
@@ -75,7 +75,7 @@ class Client(ABC):
             await asyncio.sleep(rng.uniform(0.01, 0.5))
         return answer
 
-    async def _beat(self) -> None:
+    async def _wait_for_burst(self) -> None:
         """Wait for the next multiple of the plan's ``beat_s``, so that many clients send their requests in a burst."""
         beat_s = self.world.plan.beat_s
         if beat_s and self.world.is_submitting:
@@ -94,15 +94,15 @@ class Client(ABC):
 
         invoked_s = world.queue.now_s
         world.calls.begin(self._name, loop, node, request, end)
-        patience_s = deadline_s + wait_s + rng.uniform(0.0, 1.0) - (0.4 if rng.random() < 0.1 else 0.0)
-        timer = loop.call_later(max(0.05, patience_s), end, "no_answer", None)
+        timeout_s = deadline_s + wait_s + rng.uniform(0.0, 1.0) - (0.4 if rng.random() < 0.1 else 0.0)
+        timer = loop.call_later(max(0.05, timeout_s), end, "no_answer", None)
         answer = await future
         timer.cancel()
-        client = f"{self._name}.{self._lives}" if self._lives else self._name
+        client = f"{self._name}.{self._generation}" if self._generation else self._name
         op = Op(client, self._number, verb, body, node, invoked_s, world.queue.now_s, answer.ending, answer.body)
         self._number += 1
         if answer.ending is Ending.UNKNOWN:
-            self._lives, self._number = self._lives + 1, 0
+            self._generation, self._number = self._generation + 1, 0
         world.record(op)
         return answer
 
@@ -117,7 +117,7 @@ class Submitter(Client):
         self._verbs: list[tuple[Callable[[], Awaitable[None]], float]] = [
             (self._add, 10.0),
             (self._add_batch, 1.0),
-            (self._look, 8.0),
+            (self._read, 8.0),
             (self._cancel, 0.7),
             (self._cancel_group, 0.1),
             (self._retry, 0.6),
@@ -152,7 +152,7 @@ class Submitter(Client):
         item["max_attempts"] = rng.choice((1, 3, 3, 5))
         return item
 
-    def _learn(self, work_id: str) -> None:
+    def _remember(self, work_id: str) -> None:
         known = self.world.known
         known.append(work_id)
         if len(known) > KNOWN_MAX:
@@ -162,16 +162,16 @@ class Submitter(Client):
         item = self._item()
         answer = await self.call("add", item, keyed=True)
         if answer.ending is Ending.DONE and answer.body is not None:
-            self._learn(answer.body["work_id"])
+            self._remember(answer.body["work_id"])
 
     async def _add_batch(self) -> None:
         body = {"items": [self._item() for _ in range(self.rng.randint(2, 6))]}
         answer = await self.call("add_batch", body, keyed=True)
         if answer.ending is Ending.DONE and answer.body is not None:
             for item in answer.body["items"]:
-                self._learn(item["work_id"])
+                self._remember(item["work_id"])
 
-    async def _look(self) -> None:
+    async def _read(self) -> None:
         if self.world.known:
             consistency = "stale" if self.rng.random() < 0.4 else "linearizable"
             await self.call("get", {"work_id": self.rng.choice(self.world.known), "consistency": consistency})
@@ -232,32 +232,32 @@ class Worker(Client):
 
     async def _report(self, lease: dict[str, Any], is_draining: bool) -> None:
         rng = self.rng
-        chance = 1.0 if is_draining else rng.random()
-        if chance < 0.06:
+        roll = 1.0 if is_draining else rng.random()
+        if roll < 0.06:
             await self.call("fail", {**lease, "error": "it broke", "retryable": rng.random() < 0.8})
-            await self._change_its_mind(lease)
-        elif chance < 0.09:
+            await self._maybe_complete_anyway(lease)
+        elif roll < 0.09:
             await self.call("release", lease)
-            await self._change_its_mind(lease)
-        elif chance < 0.12:
+            await self._maybe_complete_anyway(lease)
+        elif roll < 0.12:
             return  # Abandon the item; its lease will expire.
-        elif chance < 0.17:
+        elif roll < 0.17:
             body = {**lease, "spawn": [{"work_type": "evaluation"} for _ in range(rng.randint(1, 2))]}
             if rng.random() < 0.5:
                 body["then"] = {"work_type": "training"}
             await self.call("complete", body)
-        elif chance < 0.22:
+        elif roll < 0.22:
             await self.call("complete_batch", {"items": [{**lease, "result": {"n": rng.randrange(1000)}}]})
         else:
             await self.call("complete", {**lease, "result": {"n": rng.randrange(1000)}})
 
-    async def _change_its_mind(self, lease: dict[str, Any]) -> None:
+    async def _maybe_complete_anyway(self, lease: dict[str, Any]) -> None:
         """Sometimes submit a result after giving the item up."""
         if self.rng.random() < 0.3:
             await self.call("complete", {**lease, "result": {"n": self.rng.randrange(1000)}})
 
 
-class Holder(Client):
+class LockHolder(Client):
     """Acquires a named lock, renews it (sometimes too late), and releases it or lets it expire."""
 
     async def run(self) -> None:

@@ -18,21 +18,21 @@ def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | No
     ``how`` is ``flip`` (flip one bit) or ``cut`` (truncate the file).
     """
     sizes = {
-        path: len(inode.data) if how == "flip" else _known_bytes(disk, path)
+        path: len(inode.data) if how == "flip" else _detectable_length(disk, path)
         for path, inode in sorted(disk.names.items())
         if path.name.startswith(prefix) and not inode.unsynced and not inode.is_damaged
     }
     if not any(sizes.values()):
         return None
     path = rng.choice([path for path, size in sizes.items() if size])
-    inode, place = disk.names[path], rng.randrange(sizes[path])
-    told = f"{path.name} {how} at {place} of {len(inode.data)}"
+    inode, position = disk.names[path], rng.randrange(sizes[path])
+    description = f"{path.name} {how} at {position} of {len(inode.data)}"
     if how == "flip":
-        inode.data[place] ^= 1 << rng.randrange(8)
+        inode.data[position] ^= 1 << rng.randrange(8)
     else:
-        del inode.data[place:]
+        del inode.data[position:]
     inode.is_damaged = True
-    return told
+    return description
 
 
 def damage_last_batch(disk: SimDisk, how: str, rng: random.Random) -> tuple[Inode, str] | None:
@@ -51,30 +51,30 @@ def damage_last_batch(disk: SimDisk, how: str, rng: random.Random) -> tuple[Inod
     starts = [offset for *_, offset in scanned.records if offset >= scanned.synced]
     if not starts:
         return None
-    place = rng.randrange(starts[0], scanned.end)
+    position = rng.randrange(starts[0], scanned.end)
     if how == "bytes":
-        end = min(size, place + 16)
-        data[place:end] = bytes(byte ^ rng.randrange(1, 256) for byte in data[place:end])
+        end = min(size, position + 16)
+        data[position:end] = bytes(byte ^ rng.randrange(1, 256) for byte in data[position:end])
     elif how == "sector":
-        place -= place % SECTOR
-        data[place : place + SECTOR] = bytes(min(SECTOR, size - place))
+        position -= position % SECTOR
+        data[position : position + SECTOR] = bytes(min(SECTOR, size - position))
     else:
-        place = rng.choice(starts) if how == "cut_record" else place
-        if place in starts and not _is_below_high_water(disk, path, place):
-            place += rng.randrange(1, RECORD_BYTES)
-        del data[place:]
+        position = rng.choice(starts) if how == "cut_record" else position
+        if position in starts and not _is_below_high_water(disk, path, position):
+            position += rng.randrange(1, RECORD_BYTES)
+        del data[position:]
     inode.is_damaged = True
-    return inode, f"{path.name} {how} at {place} of {size}, last batch from {starts[0]}"
+    return inode, f"{path.name} {how} at {position} of {size}, last batch from {starts[0]}"
 
 
-def _is_below_high_water(disk: SimDisk, path: Path, place: int) -> bool:
+def _is_below_high_water(disk: SimDisk, path: Path, position: int) -> bool:
     inode = disk.names.get(path.with_name(HIGH_WATER_NAME))
     if inode is None or not inode.write_back() or (mark := decode_high_water(bytes(inode.data))) is None:
         return False
-    return mark.sequence == segment_sequence(path.name) and place < mark.offset
+    return mark.sequence == segment_sequence(path.name) and position < mark.offset
 
 
-def _known_bytes(disk: SimDisk, path: Path) -> int:
+def _detectable_length(disk: SimDisk, path: Path) -> int:
     """Return the length up to which a truncation of the file is detectable.
 
     For a WAL segment this is the length that the WAL's mark file records. A truncation beyond it looks like a crash.

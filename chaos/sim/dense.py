@@ -13,30 +13,30 @@ from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, RESIZE, WARM_UP_S,
 
 EVERY_S = (0.3, 0.7)
 """The choices for the mean time between faults."""
-SHORTENED = (0.1, 0.3)
+DURATION_FACTORS = (0.1, 0.3)
 """The choices for the factor by which a fault's normal duration is multiplied."""
-LOSSES = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
-DEATHS = ("die_in_disk", "power_cut", "restart", "fail_sync")
-OTHERS = tuple(kind for kind in KINDS if kind not in ("clock_rate", RESIZE))
+DATA_LOSS_KINDS = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
+CRASH_KINDS = ("die_in_disk", "power_cut", "restart", "fail_sync")
+GENERAL_KINDS = tuple(kind for kind in KINDS if kind not in ("clock_rate", RESIZE))
 """All fault kinds except two.
 
 Overlapping clock rates would multiply to unrealistic values, and resizes are copied from the normal plan.
 """
 
 
-def densely(plan: Plan, without: frozenset[str]) -> Plan:
+def make_dense(plan: Plan, without: frozenset[str]) -> Plan:
     """Return the plan with more frequent snapshots and a dense fault schedule.
 
     The schedule mixes two kinds of data loss, one kind of crash, and four fault kinds of any type.
     """
     rng = random.Random(f"dense {plan.seed}")
-    drawn = [*rng.sample(LOSSES, 2), rng.choice(DEATHS), *rng.sample(OTHERS, 4)]
+    drawn = [*rng.sample(DATA_LOSS_KINDS, 2), rng.choice(CRASH_KINDS), *rng.sample(GENERAL_KINDS, 4)]
     kinds = [kind for kind in drawn if kind not in without and (plan.voters > 1 or kind not in NEEDS_PEERS)]
     plan = replace(plan, snapshot_entries=rng.choice((5, 20, 200)))
     faults, at_s, every_s = [], rng.choice((0.0, WARM_UP_S)), rng.choice(EVERY_S)
     while kinds and (at_s := at_s + rng.expovariate(1 / every_s)) < plan.fault_s:
         kind = rng.choice(kinds)
         fault = Fault(kind, round(at_s, 4), **KINDS[kind](rng, plan.voters))
-        faults.append(replace(fault, for_s=round(fault.for_s * rng.choice(SHORTENED), 4)))
+        faults.append(replace(fault, for_s=round(fault.for_s * rng.choice(DURATION_FACTORS), 4)))
     faults += [fault for fault in plan.faults if fault.kind == RESIZE]
     return plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))

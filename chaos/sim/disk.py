@@ -16,14 +16,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from chaos.sim.died import Died
+from chaos.sim.killed import ProcessKilled
 from chaos.sim.loop import NodeLoop
 from ringraft.consensus.storage.failpoints import step_of
 
 SECTOR = 512
-TORN = 0.15
+TORN_SHARE = 0.15
 """The probability that a power cut tears an unsynced write."""
-KEPT_MS = (0.05, 0.4)
+HEALTHY_SYNC_MS = (0.05, 0.4)
 """The range of fsync latency on a healthy disk."""
 
 
@@ -42,7 +42,7 @@ class Write:
 class Inode:
     """A file's content in the page cache, and the writes that are not durable yet."""
 
-    __slots__ = ("_medium", "data", "is_damaged", "synced_s", "unsynced")
+    __slots__ = ("_device", "data", "is_damaged", "synced_s", "unsynced")
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -50,7 +50,7 @@ class Inode:
         self.synced_s = 0.0
         self.is_damaged = False
         """True if durable bytes were corrupted."""
-        self._medium: bytearray | None = None
+        self._device: bytearray | None = None
         """The content on the storage device after a failed fsync, when clean pages in the cache may differ from it."""
 
     def write(self, data: bytes, offset: int) -> None:
@@ -65,36 +65,36 @@ class Inode:
     def sync(self, count: int | None = None) -> None:
         """Make the first ``count`` unsynced writes durable, or all of them if ``count`` is None."""
         done = self.unsynced[:count]
-        if self._medium is not None:
+        if self._device is not None:
             for write in done:
-                _apply(write, self._medium)
+                _apply(write, self._device)
         del self.unsynced[: len(done)]
 
     def write_back(self) -> bool:
         """Flush the page cache to the storage device. Returns False if a failed fsync has left the two different."""
         self.sync()
-        return self._medium is None
+        return self._device is None
 
     def fail_sync(self) -> None:
         """Simulate a failed fsync: the unsynced writes never reach the device, but their pages are marked as clean."""
-        if self._medium is None:
-            self._medium = self._synced()
+        if self._device is None:
+            self._device = self._synced()
         self.unsynced.clear()
 
     def cut_power(self, rng: random.Random, kept: float) -> None:
         """Keep each unsynced write with probability ``kept``; otherwise lose it or tear it at a sector."""
-        content = self._medium if self._medium is not None else self._synced()
+        content = self._device if self._device is not None else self._synced()
         for write in self.unsynced:
-            chance = rng.random()
-            if chance < kept:
+            roll = rng.random()
+            if roll < kept:
                 _apply(write, content)
-            elif chance < kept + TORN and write.data is not None:
+            elif roll < kept + TORN_SHARE and write.data is not None:
                 # A write is torn at a sector boundary.
-                border = rng.randrange(len(write.data) + 1)
-                border -= (write.offset + border) % SECTOR
-                if border > 0:
-                    _put(content, write.data[:border], write.offset)
-        self.data, self.unsynced, self._medium = content, [], None
+                boundary = rng.randrange(len(write.data) + 1)
+                boundary -= (write.offset + boundary) % SECTOR
+                if boundary > 0:
+                    _put(content, write.data[:boundary], write.offset)
+        self.data, self.unsynced, self._device = content, [], None
 
     def _synced(self) -> bytearray:
         """Return the content without the unsynced writes."""
@@ -121,14 +121,14 @@ def _apply(write: Write, content: bytearray) -> None:
         _put(content, write.data, write.offset)
 
 
-Renaming = tuple[Path, Inode | None, Path | None]
+DirectoryChange = tuple[Path, Inode | None, Path | None]
 """A directory change: (name, its inode or None if removed, the previous name if renamed)."""
 
 
-class Watch(Protocol):
+class DiskObserver(Protocol):
     """An observer of disk operations."""
 
-    def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
+    def on_operation(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
         """Called after ``operation`` has completed. After a sync, the data is already durable."""
         ...
 
@@ -136,14 +136,14 @@ class Watch(Protocol):
 class SimDisk:
     """One machine's disk."""
 
-    def __init__(self, node_id: str, rng: random.Random, watch: Watch) -> None:
+    def __init__(self, node_id: str, rng: random.Random, watch: DiskObserver) -> None:
         self.node_id = node_id
         self.rng = rng
         self.watch = watch
         self.names: dict[Path, Inode] = {}
         self._durable: dict[Path, Inode] = {}
-        self._renamings: list[Renaming] = []
-        self.sync_ms = KEPT_MS
+        self._unsynced_changes: list[DirectoryChange] = []
+        self.sync_ms = HEALTHY_SYNC_MS
         self.is_full = False
         self.syncs_to_fail = 0
         self.kept = 0.5
@@ -167,19 +167,19 @@ class SimDisk:
             del self.names[name]
         else:
             self.names[name] = inode
-        self._renamings.append((name, inode, before))
+        self._unsynced_changes.append((name, inode, before))
 
     def sync_names(self, directory: Path) -> None:
         left = []
-        for renaming in self._renamings:
-            if renaming[0].parent == directory:
-                self._keep(renaming)
+        for change in self._unsynced_changes:
+            if change[0].parent == directory:
+                self._persist(change)
             else:
-                left.append(renaming)
-        self._renamings = left
+                left.append(change)
+        self._unsynced_changes = left
 
-    def _keep(self, renaming: Renaming) -> None:
-        name, inode, before = renaming
+    def _persist(self, change: DirectoryChange) -> None:
+        name, inode, before = change
         if before is not None:
             self._durable.pop(before, None)
         if inode is None:
@@ -189,17 +189,17 @@ class SimDisk:
 
     def cut_power(self) -> None:
         """Reduce the disk to the data that survives a power cut."""
-        for renaming in self._renamings:
+        for change in self._unsynced_changes:
             if self.rng.random() < self.kept:
-                self._keep(renaming)
-        self._renamings = []
+                self._persist(change)
+        self._unsynced_changes = []
         self.names = dict(self._durable)
         for inode in {id(inode): inode for inode in self.names.values()}.values():
             inode.cut_power(self.rng, self.kept)
 
     def wipe(self) -> None:
         """Erase the disk."""
-        self.names, self._durable, self._renamings = {}, {}, []
+        self.names, self._durable, self._unsynced_changes = {}, {}, []
 
 
 class DiskHandle:
@@ -209,11 +209,11 @@ class DiskHandle:
         self._disk = disk
         self._loop = loop
         self._die = die
-        self.deadly: tuple[str, int, str] | None = None
+        self.planned_crash: tuple[str, int, str] | None = None
         """The planned crash: (failpoint step or "" for any, matching operations left, ``before``, ``torn`` or
         ``after``).
         """
-        self.has_refused = False
+        self.has_failed = False
         """True if this process has seen a full disk or a failed fsync."""
         self._renamed: dict[Path, Path] = {}
 
@@ -221,52 +221,52 @@ class DiskHandle:
 
     def step(self, operation: str, path: Path, act: Callable[[], None], torn: Callable[[], None] | None = None) -> None:
         disk = self._disk
-        if self._loop.is_gone:
-            raise Died
+        if self._loop.is_killed:
+            raise ProcessKilled
         disk.operations += 1
-        if self.deadly is not None:
-            self._maybe_die(step_of(operation, self.present(path)), act, torn)
+        if self.planned_crash is not None:
+            self._maybe_crash(step_of(operation, self.current_path(path)), act, torn)
         act()
 
-    def present(self, path: Path) -> Path:
+    def current_path(self, path: Path) -> Path:
         """Return the current name of the file that was opened as ``path``."""
         return self._renamed.get(path, path)
 
-    def _maybe_die(self, step: str | None, act: Callable[[], None], torn: Callable[[], None] | None) -> None:
-        assert self.deadly is not None
-        name, left, moment = self.deadly
+    def _maybe_crash(self, step: str | None, act: Callable[[], None], torn: Callable[[], None] | None) -> None:
+        assert self.planned_crash is not None
+        name, left, moment = self.planned_crash
         if name and name != step:
             return
         if left > 1:
-            self.deadly = (name, left - 1, moment)
+            self.planned_crash = (name, left - 1, moment)
             return
         if moment == "after":
             act()
         elif moment == "torn" and torn is not None:
             torn()
         self._die()
-        raise Died
+        raise ProcessKilled
 
     def block(self) -> None:
         """Block the event loop for an fsync that runs on it."""
-        if not self._loop.in_thread and self._disk.sync_ms is not KEPT_MS:
+        if not self._loop.in_thread and self._disk.sync_ms is not HEALTHY_SYNC_MS:
             self._loop.ahead_s += self._disk.delay_s()
 
-    def stand_still(self) -> None:
+    def yield_to_loop(self) -> None:
         """Let the event loop run during an fsync in a helper thread."""
         loop = self._loop
-        if loop.helper is not None and loop.helper.is_current():
-            loop.helper.wait()
+        if loop.paused_job is not None and loop.paused_job.is_current():
+            loop.paused_job.wait()
 
     def refuse_if_full(self, path: Path) -> None:
         if self._disk.is_full:
-            self.has_refused = True
+            self.has_failed = True
             raise OSError(errno.ENOSPC, "No space left on device", str(path))
 
     def fail_if_due(self, path: Path) -> None:
         if self._disk.syncs_to_fail > 0:
             self._disk.syncs_to_fail -= 1
-            self.has_refused = True
+            self.has_failed = True
             raise OSError(errno.EIO, "Input/output error", str(path))
 
     # The ``Disk`` interface
@@ -277,8 +277,8 @@ class DiskHandle:
             self.refuse_if_full(path)
             self._renamed.pop(path, None)
             self.step("create", path, lambda: disk.move(path, Inode()))
-        elif self._loop.is_gone:
-            raise Died
+        elif self._loop.is_killed:
+            raise ProcessKilled
         elif path not in disk.names:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", str(path))
         return SimFile(self, disk, path, disk.names[path])
@@ -295,7 +295,7 @@ class DiskHandle:
 
         def move() -> None:
             disk.move(target, inode, source)
-            disk.watch.wrote(disk.node_id, "rename", target, inode)
+            disk.watch.on_operation(disk.node_id, "rename", target, inode)
 
         self.step("rename", target, move)
         self._renamed[source] = target
@@ -309,14 +309,14 @@ class DiskHandle:
     def sync_directory(self, directory: Path) -> None:
         disk = self._disk
         self.block()
-        self.stand_still()
+        self.yield_to_loop()
         self.fail_if_due(directory)
 
-        def keep() -> None:
+        def persist() -> None:
             disk.sync_names(directory)
-            disk.watch.wrote(disk.node_id, "sync_directory", directory, Inode())
+            disk.watch.on_operation(disk.node_id, "sync_directory", directory, Inode())
 
-        self.step("sync_directory", directory, keep)
+        self.step("sync_directory", directory, persist)
 
     def salt(self) -> int:
         return self._disk.rng.getrandbits(32)
@@ -365,7 +365,7 @@ class SimFile:
         inode, handle = self._inode, self._handle
         handle.block()
         count = len(inode.unsynced)
-        handle.stand_still()
+        handle.yield_to_loop()
         if self._disk.syncs_to_fail > 0:
             inode.fail_sync()
             handle.fail_if_due(self._path)

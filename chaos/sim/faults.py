@@ -11,20 +11,20 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
+from chaos.sim.admin_commands import DEADLINE_S, send_admin_command
 from chaos.sim.context import WorldContext
 from chaos.sim.damage import damage, damage_last_batch
-from chaos.sim.disk import KEPT_MS
+from chaos.sim.disk import HEALTHY_SYNC_MS
 from chaos.sim.net import LinkConditions
 from chaos.sim.node import Machine, Process
-from chaos.sim.orders import DEADLINE_S, give_order
 from chaos.sim.plan import LEADER, Fault
-from chaos.sim.stale_leaders import refuse, speak
+from chaos.sim.stale_leaders import inject_stale_messages, refuse
 from ringraft.state.commands import SetMode
 from ringraft.state.model import Command
 
 Undo = Callable[[], None]
 Direction = tuple[str, str]
-STRIKES = ("kill", "power_cut", "pause", "isolate")
+HUNT_KINDS = ("kill", "power_cut", "pause", "isolate")
 """The fault kinds that the ``hunt`` fault repeatedly injects into the current leader."""
 
 
@@ -36,13 +36,13 @@ class Faults:
         self.rng = random.Random(f"{world.plan.seed} faults")
         self._undo: dict[int, tuple[Fault, Undo]] = {}
         self._numbers = itertools.count()
-        self._calm = world.network.weather
+        self._normal_conditions = world.network.conditions
         self._healed = False
 
     @property
-    def is_stormy(self) -> bool:
+    def is_network_degraded(self) -> bool:
         """True while message delay or loss is above normal."""
-        return not self._healed and self._world.network.weather is not self._calm
+        return not self._healed and self._world.network.conditions is not self._normal_conditions
 
     def arm(self) -> None:
         for fault in self._world.plan.faults:
@@ -56,14 +56,14 @@ class Faults:
         self._healed = True
         for number in list(self._undo):
             self._end(number)
-        self._world.network.weather = LinkConditions()
+        self._world.network.conditions = LinkConditions()
         self._world.calls.answers_lost = 0.0
         for machine in self._world.machines.values():
-            machine.deadly = None
-            machine.disk.sync_ms = KEPT_MS
+            machine.planned_crash = None
+            machine.disk.sync_ms = HEALTHY_SYNC_MS
             self._set_rate(machine, 1.0)
             if machine.process is not None:
-                machine.process.disk.deadly = None
+                machine.process.disk.planned_crash = None
             machine.start()
 
     def begin(self, fault: Fault) -> None:
@@ -71,7 +71,7 @@ class Faults:
         if self._healed:
             return
         act: Callable[[Fault], Undo | None] = getattr(self, f"_{fault.kind}")
-        self._world.tell("*", "fault", fault.told())
+        self._world.add_note("*", "fault", fault.describe())
         self._world.count(fault.kind)
         undo = act(fault)
         if undo is not None:
@@ -82,7 +82,7 @@ class Faults:
     def _end(self, number: int) -> None:
         if number in self._undo:
             fault, undo = self._undo.pop(number)
-            self._world.tell("*", "fault over", fault.told())
+            self._world.add_note("*", "fault over", fault.describe())
             undo()
 
     # Targets
@@ -95,7 +95,7 @@ class Faults:
         return [machines[number] for number in fault.nodes if number < len(machines)]
 
     def _old_words(self, fault: Fault) -> None:
-        speak(self._machines(fault)[0])
+        inject_stale_messages(self._machines(fault)[0])
 
     # Processes and power
 
@@ -110,7 +110,7 @@ class Faults:
 
         def undo() -> None:
             for machine in held:
-                machine.let_go()
+                machine.release_hold()
 
         return undo
 
@@ -125,15 +125,15 @@ class Faults:
     def _pause(self, fault: Fault) -> Undo:
         processes = [machine.process for machine in self._machines(fault) if machine.process is not None]
         for process in processes:
-            self._world.tell(process.node_id, "pause", "stands still")
-            process.loop.hold()
-            self._world.network.await_pongs_of(process.node_id)
+            self._world.add_note(process.node_id, "pause", "stands still")
+            process.loop.pause()
+            self._world.network.start_ping_timeouts_to(process.node_id)
 
         def undo() -> None:
             for process in processes:
-                if not process.loop.is_gone:
-                    self._world.tell(process.node_id, "resume", "goes on")
-                process.loop.release()
+                if not process.loop.is_killed:
+                    self._world.add_note(process.node_id, "resume", "goes on")
+                process.loop.resume()
 
         return undo
 
@@ -160,7 +160,7 @@ class Faults:
         def start() -> None:
             if machine.process is process:
                 machine.kill()
-            machine.let_go()
+            machine.release_hold()
 
         world.after(for_s, start)
 
@@ -173,24 +173,24 @@ class Faults:
 
     def _hunt(self, fault: Fault) -> Undo:
         """Repeatedly inject a fault into the current leader, while messages are delayed and duplicated."""
-        args, calm = fault.args, self._storm(replace(fault, args={**fault.args, "loss": 0.0}))
+        args, end_storm = fault.args, self._storm(replace(fault, args={**fault.args, "loss": 0.0}))
         hits: list[Undo] = []
         is_over = False
 
-        def strike() -> None:
+        def inject() -> None:
             if is_over:
                 return
             leader = self._world.leader()
             if leader is not None:
-                how = args["how"] if args["how"] != "mixed" else self.rng.choice(STRIKES)
+                how = args["how"] if args["how"] != "mixed" else self.rng.choice(HUNT_KINDS)
                 hit = replace(fault, kind=how, nodes=(leader.number,), for_s=args["hit_s"], args={"way": "both"})
-                self._world.tell(leader.node_id, "fault", hit.told())
+                self._world.add_note(leader.node_id, "fault", hit.describe())
                 undo = getattr(self, f"_{how}")(hit)
                 hits.append(undo)
-                self._world.after(args["hit_s"], let_go, undo)
-            self._world.after(args["every_s"] * self.rng.uniform(0.5, 1.5), strike)
+                self._world.after(args["hit_s"], release_hold, undo)
+            self._world.after(args["every_s"] * self.rng.uniform(0.5, 1.5), inject)
 
-        def let_go(undo: Undo) -> None:
+        def release_hold(undo: Undo) -> None:
             if undo in hits:
                 hits.remove(undo)
                 undo()
@@ -198,11 +198,11 @@ class Faults:
         def undo_all() -> None:
             nonlocal is_over
             is_over = True
-            calm()
+            end_storm()
             while hits:
                 hits.pop()()
 
-        strike()
+        inject()
         return undo_all
 
     def _unsynced_power_cut(self, fault: Fault) -> Undo:
@@ -212,7 +212,7 @@ class Faults:
             machine.disk.sync_ms = (args["sync_ms"][0], args["sync_ms"][1])
             machine.splits = 1.0
             if args["snapshot"]:
-                give_order(machine, lambda process: process.consensus.snapshot())
+                send_admin_command(machine, lambda process: process.consensus.snapshot())
 
         def cut() -> None:
             leader = self._world.leader()
@@ -220,9 +220,9 @@ class Faults:
                 machine.disk.sync_ms, machine.splits = self._world.plan.sync_ms, self._world.plan.splits
                 if self._healed:
                     continue
-                let_go = self._hold_down([machine], power=True)
+                release_hold = self._hold_down([machine], power=True)
                 is_late = args["first"] != "together" and (machine is leader) == (args["first"] == "others")
-                self._world.after(args["off_s"] * (3.0 if is_late else 1.0), let_go)
+                self._world.after(args["off_s"] * (3.0 if is_late else 1.0), release_hold)
 
         return cut
 
@@ -231,38 +231,40 @@ class Faults:
         machine, period_s, share = self._machines(fault)[0], fault.args["period_s"], fault.args["share"]
         is_over = False
 
-        def stop_it() -> None:
+        def throttle() -> None:
             process = machine.process
             if is_over:
                 return
             if process is not None:
-                process.loop.hold()
-                self._world.after(period_s * (1 - share), process.loop.release)
-            self._world.after(period_s, stop_it)
+                process.loop.pause()
+                self._world.after(period_s * (1 - share), process.loop.resume)
+            self._world.after(period_s, throttle)
 
         def undo() -> None:
             nonlocal is_over
             is_over = True
 
-        stop_it()
+        throttle()
         return undo
 
     def _transfer(self, fault: Fault) -> None:
-        give_order(self._world.leader(), lambda process: process.consensus.transfer(None, deadline_s=DEADLINE_S))
+        send_admin_command(
+            self._world.leader(), lambda process: process.consensus.transfer(None, deadline_s=DEADLINE_S)
+        )
 
     def _switch_mode(self, fault: Fault) -> None:
         def switch(process: Process) -> Awaitable[object]:
             command = Command(SetMode(fault.args["mode"], process.consensus.mode))
             return process.consensus.propose(command, deadline_s=DEADLINE_S)
 
-        give_order(self._world.leader(), switch)
+        send_admin_command(self._world.leader(), switch)
 
     # The network
 
     def _cut(self, directions: Iterable[Direction]) -> Undo:
         network, cut = self._world.network, list(directions)
         network.cut(cut)
-        return lambda: network.mend(cut)
+        return lambda: network.heal(cut)
 
     def _isolate(self, fault: Fault) -> Undo:
         node = self._machines(fault)[0].node_id
@@ -319,14 +321,14 @@ class Faults:
             if is_over:
                 return
             is_cut = not is_cut
-            (network.cut if is_cut else network.mend)(both)
+            (network.cut if is_cut else network.heal)(both)
             self._world.after(period_s, turn)
 
         def undo() -> None:
             nonlocal is_over
             is_over = True
             if is_cut:
-                network.mend(both)
+                network.heal(both)
 
         turn()
         return undo
@@ -348,9 +350,9 @@ class Faults:
         return undo
 
     def _storm(self, fault: Fault) -> Undo:
-        network, before = self._world.network, self._world.network.weather
+        network, before = self._world.network, self._world.network.conditions
         delay_s = fault.args["delay_ms"] / 1000
-        network.weather = replace(
+        network.conditions = replace(
             before,
             delay_s=(before.delay_s[0], before.delay_s[1] + delay_s),
             loss=min(0.5, before.loss + fault.args["loss"]),
@@ -358,7 +360,7 @@ class Faults:
         )
 
         def undo() -> None:
-            network.weather = self._calm
+            network.conditions = self._normal_conditions
 
         return undo
 
@@ -396,25 +398,25 @@ class Faults:
 
     def _die_in_disk(self, fault: Fault) -> None:
         machine = self._machines(fault)[0]
-        machine.dead_for_s = fault.for_s
-        machine.deadly = (fault.args["step"], fault.args["count"], fault.args["moment"])
+        machine.downtime_s = fault.for_s
+        machine.planned_crash = (fault.args["step"], fault.args["count"], fault.args["moment"])
         if machine.process is not None:
-            machine.process.disk.deadly, machine.deadly = machine.deadly, None
+            machine.process.disk.planned_crash, machine.planned_crash = machine.planned_crash, None
 
     def _bit_flip(self, fault: Fault) -> Undo | None:
         """Corrupt durable bytes while the machine is down. Skipped unless a majority of the disks stays intact."""
         machine = self._machines(fault)[0]
-        if not self._world.may_harm(machine):
+        if not self._world.may_lose_data(machine):
             return None
         undo = self._hold_down([machine], power=False)
-        if told := damage(machine.disk, fault.args["file"], fault.args["how"], self.rng):
-            self._world.tell(machine.node_id, "damage", told)
+        if description := damage(machine.disk, fault.args["file"], fault.args["how"], self.rng):
+            self._world.add_note(machine.node_id, "damage", description)
         return undo
 
     def _wipe(self, fault: Fault) -> Undo | None:
         """Erase a machine's disk. Skipped unless a majority of the disks stays intact."""
         machine = self._machines(fault)[0]
-        if not self._world.may_harm(machine):
+        if not self._world.may_lose_data(machine):
             return None
         undo = self._hold_down([machine], power=False)
         machine.wipe()
@@ -435,18 +437,18 @@ class Faults:
         others = [machine for machine in self._world.machines.values() if machine is not leader]
         count = (self._world.plan.voters - 1) // 2
         self.rng.shuffle(others)
-        behind, wiped, keepers = others[:count], others[count], others[count + 1 :]
-        if leader is None or not self._world.may_harm(wiped):
+        behind, wiped, up_to_date = others[:count], others[count], others[count + 1 :]
+        if leader is None or not self._world.may_lose_data(wiped):
             return None
-        mend = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in (leader, wiped, *keepers)]))
+        heal = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in (leader, wiped, *up_to_date)]))
 
         def turn() -> None:
-            let_go = self._hold_down([leader, *keepers], power=False)
-            revive = self._wipe(replace(fault, nodes=(wiped.number,)))
-            if revive is not None:
-                revive()
-            mend()
-            self._world.after(fault.args["away_s"], let_go)
+            release_hold = self._hold_down([leader, *up_to_date], power=False)
+            restart_victim = self._wipe(replace(fault, nodes=(wiped.number,)))
+            if restart_victim is not None:
+                restart_victim()
+            heal()
+            self._world.after(fault.args["away_s"], release_hold)
 
         return turn
 
@@ -465,22 +467,22 @@ class Faults:
         count = (world.plan.voters - 1) // 2
         behind, holders = others[:count], [leader, *others[count:]]
         victim = self.rng.choice(holders)
-        mend = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in holders]))
+        heal = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in holders]))
 
         def turn() -> None:
-            if not self._healed and world.may_harm(victim):
-                let_go = self._hold_down([m for m in holders if m is not victim], power=args["power"])
-                revive = self._hold_down([victim], power=args["power"])
+            if not self._healed and world.may_lose_data(victim):
+                release_hold = self._hold_down([m for m in holders if m is not victim], power=args["power"])
+                restart_victim = self._hold_down([victim], power=args["power"])
                 if done := damage_last_batch(victim.disk, args["how"], self.rng):
                     victim.damaged_tail = done[0]
-                    world.tell(victim.node_id, "damage", done[1])
+                    world.add_note(victim.node_id, "damage", done[1])
                     world.count("tail_damaged")
-                revive()
+                restart_victim()
                 if args["again"]:
                     again = Fault(args["again"], 0.0, 0.05, (victim.number,))
                     world.after(args["away_s"] * self.rng.random() / 2, self.begin, again)
-                world.after(args["away_s"], let_go)
-            mend()
+                world.after(args["away_s"], release_hold)
+            heal()
 
         return turn
 

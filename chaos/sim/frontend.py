@@ -44,7 +44,7 @@ class Request:
     key: str | None = None
     deadline_s: float = 5.0
     wait_s: float = 0.0
-    is_hop: bool = False
+    is_forwarded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,22 +108,22 @@ class Frontend:
                 assert isinstance(outcome, Rejected)
                 if outcome.code != "stale_epoch":
                     refused = Answer(Ending.REFUSED, {"code": outcome.code, **outcome.members})
-                    return _of_repeat(refused, verb) if is_unknown else refused
-            if request.is_hop:
+                    return _after_unknown_try(refused, verb) if is_unknown else refused
+            if request.is_forwarded:
                 return NOT_APPLIED
             if leader is not None and leader != self.node_id:
                 if request.key is None:
                     # Like the API service, add a key so that forwarding twice has one effect.
                     request = replace(request, key=f"{self.node_id}-{self._rng.getrandbits(64):016x}")
-                how, answer = await self._ask(leader, request, until_s)
+                how, answer = await self._forward(leader, request, until_s)
                 if how == "answer" and answer.ending is not Ending.NOT_APPLIED:
-                    return _of_repeat(answer, verb) if is_unknown else answer
+                    return _after_unknown_try(answer, verb) if is_unknown else answer
                 if how == "no_answer":
                     is_unknown = True
                     command = Command(command.op, verb.key(ANYBODY, request.key, request.body))
             if self._loop.time() >= until_s:
                 return UNKNOWN if is_unknown else NOT_APPLIED
-            await self._chance(until_s)
+            await self._wait_for_leader_change(until_s)
 
     async def _get(self, request: Request) -> Answer:
         until_s = self._loop.time() + request.deadline_s
@@ -135,29 +135,29 @@ class Frontend:
                 pass
             if self._loop.time() >= until_s:
                 return NOT_APPLIED
-            await self._chance(until_s)
+            await self._wait_for_leader_change(until_s)
         item = self._replica.machine.item(request.body["work_id"])
         if item is None:
             return Answer(Ending.REFUSED, {"code": "not_found"})
         return Answer(Ending.DONE, item)
 
-    async def _ask(self, leader: str, request: Request, until_s: float) -> tuple[str, Answer]:
+    async def _forward(self, leader: str, request: Request, until_s: float) -> tuple[str, Answer]:
         left_s = until_s - self._loop.time()
         wait_s = min(request.wait_s, left_s)
-        passed = replace(request, is_hop=True, wait_s=wait_s, deadline_s=max(0.05, left_s - wait_s))
+        forwarded = replace(request, is_forwarded=True, wait_s=wait_s, deadline_s=max(0.05, left_s - wait_s))
         future: asyncio.Future[tuple[str, Answer]] = self._loop.create_future()
 
         def end(how: str, answer: Answer | None) -> None:
             if not future.done():
                 future.set_result((how, answer or UNKNOWN))
 
-        self._calls.begin(self.node_id, self._loop, leader, passed, end)
+        self._calls.begin(self.node_id, self._loop, leader, forwarded, end)
         timer = self._loop.call_later(left_s + ANSWER_MARGIN_S, end, "no_answer", None)
         answered = await future
         timer.cancel()
         return answered
 
-    async def _chance(self, until_s: float) -> None:
+    async def _wait_for_leader_change(self, until_s: float) -> None:
         """Wait briefly for a leadership change."""
         try:
             async with asyncio.timeout(min(0.25, max(0.01, until_s - self._loop.time()))):
@@ -166,7 +166,7 @@ class Frontend:
             return
 
 
-def _of_repeat(answer: Answer, verb: Verb) -> Answer:
+def _after_unknown_try(answer: Answer, verb: Verb) -> Answer:
     """Turn the rejection of a retry without an idempotency key into an unknown outcome.
 
     The API does the same, because the first try may have succeeded.

@@ -10,7 +10,7 @@ from ringraft.state.model import Command, Done, Event
 
 
 @dataclass(slots=True)
-class Held:
+class LockGrant:
     """An active grant of a lock."""
 
     holder: str
@@ -22,9 +22,9 @@ class Held:
 class LockMonitor:
     """Checks in log time that each lock has one holder, that tokens increase, and that only the newest token renews."""
 
-    def __init__(self, break_promise: Callable[[str, str], None]) -> None:
-        self._break = break_promise
-        self._held: dict[str, Held] = {}
+    def __init__(self, violate: Callable[[str, str], None]) -> None:
+        self._violate = violate
+        self._held: dict[str, LockGrant] = {}
         self._newest: dict[str, int] = {}
 
     def answered(self, command: Command, outcome: Done, log_ms: int) -> None:
@@ -42,32 +42,32 @@ class LockMonitor:
         name = event.data["name"]
         held = self._held.pop(name, None)
         if held is not None and log_ms < held.until_ms:
-            self._break(
+            self._violate(
                 "lock_expired_early", f"lock {name} expired at log time {log_ms} but was valid until {held.until_ms}"
             )
 
     def _granted(self, op: LockRequest | LockRenew, outcome: Done, log_ms: int) -> None:
-        name, told = op.name, outcome.value
-        holder, token = told["holder"], told["token"]
+        name, grant = op.name, outcome.value
+        holder, token = grant["holder"], grant["token"]
         held = self._held.get(name)
         if isinstance(op, LockRenew) and token != op.token:
-            self._break(
+            self._violate(
                 "lock_renewed_stale",
                 f"lock {name} was renewed with stale token {op.token}; the current token is {token}",
             )
         if held is None or held.token != token:
             if held is not None and log_ms < held.until_ms:
-                self._break(
+                self._violate(
                     "lock_overlap",
                     f"lock {name} was granted to {holder} with token {token} at log time {log_ms}, but {held.holder} "
                     f"held it with token {held.token} until {held.until_ms}",
                 )
             if token <= self._newest.get(name, 0):
-                self._break(
+                self._violate(
                     "lock_token_fell",
                     f"the token of lock {name} did not increase: {token} was granted after {self._newest[name]}",
                 )
         elif held.holder != holder:
-            self._break("lock_shared", f"token {token} of lock {name} was granted to both {held.holder} and {holder}")
+            self._violate("lock_shared", f"token {token} of lock {name} was granted to both {held.holder} and {holder}")
         self._newest[name] = max(token, self._newest.get(name, 0))
-        self._held[name] = Held(holder, token, log_ms + told["expires_in_ms"])
+        self._held[name] = LockGrant(holder, token, log_ms + grant["expires_in_ms"])

@@ -16,8 +16,8 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from chaos.sim.clock import NodeClock
-from chaos.sim.died import Died
-from chaos.sim.helper import RUNNING, Helper
+from chaos.sim.killed import ProcessKilled
+from chaos.sim.threads import RUNNING_LOOP, PausableJob
 
 CALLBACK_S = 2e-7
 """The minimum duration of a callback, so that code which polls the clock terminates."""
@@ -92,9 +92,9 @@ class EventQueue:
                 if event.is_cancelled:
                     continue
                 owner = event.owner
-                if owner.held is not None:
-                    if not owner.is_gone:
-                        owner.held.append(event)
+                if owner.deferred is not None:
+                    if not owner.is_killed:
+                        owner.deferred.append(event)
                     continue
                 if owner is not running:
                     asyncio._set_running_loop(owner)
@@ -106,8 +106,8 @@ class EventQueue:
                         event._callback(*event._args)
                     else:
                         event._context.run(event._callback, *event._args)
-                except Died:
-                    assert owner.is_gone, "a process was aborted, but its loop is not marked as killed"
+                except ProcessKilled:
+                    assert owner.is_killed, "a process was aborted, but its loop is not marked as killed"
                 except Exception as error:  # noqa: BLE001 - reported to the monitors as an uncaught exception
                     owner.call_exception_handler({"message": "in a callback", "exception": error})
                 if owner.ahead_s:
@@ -150,7 +150,7 @@ else:
     Loop = asyncio.AbstractEventLoop
 
 
-class Piece(NamedTuple):
+class ExecutorJob(NamedTuple):
     """An executor job."""
 
     func: Callable[..., Any]
@@ -168,8 +168,8 @@ class NodeLoop(Loop):
         self.queue = queue
         self.clock = clock
         self.name = name
-        self.is_gone = False
-        self.held: deque[Event] | None = None
+        self.is_killed = False
+        self.deferred: deque[Event] | None = None
         """While the process is paused, the events that have become due, in order."""
         self.ahead_s = 0.0
         """The time for which the current callback has blocked. The process's clock includes it."""
@@ -179,63 +179,63 @@ class NodeLoop(Loop):
         self.in_thread = False
         self.splits: Callable[[], bool] = lambda: False
         """Decides at random whether the next executor job pauses at its fsyncs while the loop continues."""
-        self.helper: Helper | None = None
+        self.paused_job: PausableJob | None = None
         """The executor job that is paused at an fsync, if any."""
-        self._helper_future: asyncio.Future[Any] = asyncio.Future(loop=self)
-        self._held_executor = 0
-        """The id of the executor that runs ``helper``."""
-        self._behind: list[Piece] = []
-        """The jobs queued behind ``helper`` in that executor."""
-        self._holds = 0
+        self._paused_job_future: asyncio.Future[Any] = asyncio.Future(loop=self)
+        self._paused_executor = 0
+        """The id of the executor that runs ``paused_job``."""
+        self._queued: list[ExecutorJob] = []
+        """The jobs queued behind ``paused_job`` in that executor."""
+        self._pauses = 0
         self._busy_until: dict[int, float] = {}
         self._tasks: list[SimTask] = []
 
     # Pausing and killing
 
-    def hold(self) -> None:
-        """Pause the process until ``release`` is called. Pauses nest."""
-        self._holds += 1
-        if self.held is None:
-            self.held = deque()
+    def pause(self) -> None:
+        """Pause the process until ``resume`` is called. Pauses nest."""
+        self._pauses += 1
+        if self.deferred is None:
+            self.deferred = deque()
 
-    def release(self) -> None:
-        self._holds -= 1
-        if self._holds == 0 and self.held is not None and not self.is_gone:
-            held, self.held = self.held, None
-            self.queue.ready.extend(held)
+    def resume(self) -> None:
+        self._pauses -= 1
+        if self._pauses == 0 and self.deferred is not None and not self.is_killed:
+            deferred, self.deferred = self.deferred, None
+            self.queue.ready.extend(deferred)
 
     def stall(self) -> None:
         """Pause the process for as long as the last callback blocked."""
         blocked_s, self.ahead_s = self.ahead_s, 0.0
-        if self.is_gone:
+        if self.is_killed:
             return
-        self.hold()
-        free = Event(WAKER, self.release, (), None, 0.0)
-        self.queue.at(self.queue.now_s + blocked_s, free)
+        self.pause()
+        wake_up = Event(SIMULATOR_LOOP, self.resume, (), None, 0.0)
+        self.queue.at(self.queue.now_s + blocked_s, wake_up)
 
     def sweep(self) -> None:
         """Drop finished tasks, and report their unretrieved exceptions.
 
         asyncio would report them only at garbage collection, after the run has been checked.
         """
-        if self.held is not None or self.queue.ready:
+        if self.deferred is not None or self.queue.ready:
             return  # A task's waiter may not have run yet.
         tasks, self._tasks = self._tasks, [task for task in self._tasks if not task.done()]
         for task in tasks:
             if task._log_traceback:
                 self.call_exception_handler({"message": "in a task", "exception": task.exception()})
 
-    def vanish(self) -> None:
+    def kill_process(self) -> None:
         """Kill the process: none of its callbacks run again."""
         self.sweep()
-        self.is_gone = True
-        self.held = deque()
+        self.is_killed = True
+        self.deferred = deque()
 
-    def bury(self) -> None:
+    def close_killed(self) -> None:
         """Close the coroutines and the executor job of a killed process. Must be called from outside that process."""
-        if self.helper is not None:
-            self.helper.abandon()
-            self.helper = None
+        if self.paused_job is not None:
+            self.paused_job.abandon()
+            self.paused_job = None
         while self._tasks:
             tasks, self._tasks = self._tasks, []
             for task in tasks:
@@ -290,78 +290,78 @@ class NodeLoop(Loop):
 
         A job either pauses at its fsyncs, or runs atomically at the start or the end of its duration.
         """
-        piece = Piece(func, args, self.create_future(), *self.thread_delay())
-        if self.helper is not None and id(executor) == self._held_executor:
-            self._behind.append(piece)
-            return piece.future
+        job = ExecutorJob(func, args, self.create_future(), *self.thread_delay())
+        if self.paused_job is not None and id(executor) == self._paused_executor:
+            self._queued.append(job)
+            return job.future
         now_s = self.queue.now_s + self.ahead_s
-        if self.helper is None and self._busy_until.get(id(executor), 0.0) <= now_s and self.splits():
-            self._held_executor = id(executor)
-            self._split(func, args, piece.future)
+        if self.paused_job is None and self._busy_until.get(id(executor), 0.0) <= now_s and self.splits():
+            self._paused_executor = id(executor)
+            self._split(func, args, job.future)
         else:
-            self._begin(id(executor), piece, now_s)
-        return piece.future
+            self._begin(id(executor), job, now_s)
+        return job.future
 
-    def _begin(self, executor: int, piece: Piece, now_s: float) -> None:
+    def _begin(self, executor: int, job: ExecutorJob, now_s: float) -> None:
         """Schedule a job after the executor's earlier jobs."""
         begin_s = max(now_s, self._busy_until.get(executor, 0.0))
-        end_s = self._busy_until[executor] = begin_s + piece.takes_s
-        self.deliver(begin_s if piece.is_early else end_s, self._work, piece, end_s)
+        end_s = self._busy_until[executor] = begin_s + job.takes_s
+        self.deliver(begin_s if job.is_early else end_s, self._work, job, end_s)
 
     def _split(self, func: Callable[..., Any], args: tuple[Any, ...], future: asyncio.Future[Any]) -> None:
         """Run a job up to its first fsync now, and resume it later."""
-        self.helper = Helper(func, args)
-        self._helper_future = future
-        self.deliver(self.queue.now_s, self._go_on)
+        self.paused_job = PausableJob(func, args)
+        self._paused_job_future = future
+        self.deliver(self.queue.now_s, self._resume_job)
 
-    def _go_on(self) -> None:
+    def _resume_job(self) -> None:
         """Run the paused executor job to its next fsync or to its end."""
-        helper = self.helper
-        if helper is None:
+        paused_job = self.paused_job
+        if paused_job is None:
             return
-        self._run_helper(helper)
-        if not helper.is_done:
-            self.deliver(self.queue.now_s + self.thread_delay()[0], self._go_on)
+        self._run_paused_job(paused_job)
+        if not paused_job.is_done:
+            self.deliver(self.queue.now_s + self.thread_delay()[0], self._resume_job)
 
-    def finish_helper(self) -> None:
+    def finish_paused_job(self) -> None:
         """Block the loop until the paused executor job finishes, because the loop needs a lock that the job holds."""
-        helper = self.helper
-        assert helper is not None, "the lock is held, but no executor job is running"
-        while not helper.is_done:
+        paused_job = self.paused_job
+        assert paused_job is not None, "the lock is held, but no executor job is running"
+        while not paused_job.is_done:
             self.ahead_s += self.thread_delay()[0]
-            self._run_helper(helper)
+            self._run_paused_job(paused_job)
 
-    def _run_helper(self, helper: Helper) -> None:
-        before, RUNNING[0] = RUNNING[0], self
+    def _run_paused_job(self, paused_job: PausableJob) -> None:
+        before, RUNNING_LOOP[0] = RUNNING_LOOP[0], self
         self.in_thread = True
         try:
-            helper.go_on()
+            paused_job.run_step()
         finally:
             self.in_thread = False
-            RUNNING[0] = before
-        if not helper.is_done:
+            RUNNING_LOOP[0] = before
+        if not paused_job.is_done:
             return
-        self.helper = None
-        error = helper.error
-        if isinstance(error, Died):
+        self.paused_job = None
+        error = paused_job.error
+        if isinstance(error, ProcessKilled):
             raise error
         assert error is None or isinstance(error, Exception), error
-        self.deliver(self.queue.now_s, self._answer, self._helper_future, helper.result, error)
-        behind, self._behind = self._behind, []
-        for piece in behind:
-            self._begin(self._held_executor, piece, self.queue.now_s)
+        self.deliver(self.queue.now_s, self._resolve, self._paused_job_future, paused_job.result, error)
+        queued, self._queued = self._queued, []
+        for job in queued:
+            self._begin(self._paused_executor, job, self.queue.now_s)
 
-    def _work(self, piece: Piece, end_s: float) -> None:
+    def _work(self, job: ExecutorJob, end_s: float) -> None:
         self.in_thread = True
         try:
-            result, error = piece.func(*piece.args), None
+            result, error = job.func(*job.args), None
         except Exception as fault:  # noqa: BLE001 - set on the job's future
             result, error = None, fault
         finally:
             self.in_thread = False
-        self.deliver(end_s, self._answer, piece.future, result, error)
+        self.deliver(end_s, self._resolve, job.future, result, error)
 
-    def _answer(self, future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
+    def _resolve(self, future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
         if future.done():
             return
         if error is None:
@@ -371,10 +371,10 @@ class NodeLoop(Loop):
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         error = context.get("exception")
-        if self.is_gone or isinstance(error, Died) or self.queue.on_fault is None:
+        if self.is_killed or isinstance(error, ProcessKilled) or self.queue.on_fault is None:
             return
-        told = error if error is not None else RuntimeError(str(context.get("message")))
-        self.queue.on_fault(self, told, str(context.get("message")))
+        reported = error if error is not None else RuntimeError(str(context.get("message")))
+        self.queue.on_fault(self, reported, str(context.get("message")))
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         self.call_exception_handler(context)
@@ -402,7 +402,7 @@ def _close(coro: Any) -> None:
                 raise
 
 
-class _Waker(NodeLoop):
+class _SimulatorLoop(NodeLoop):
     """The loop that owns the simulator's own events, such as faults and wake-ups. It is never paused."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -410,8 +410,8 @@ class _Waker(NodeLoop):
         raise context["exception"]
 
 
-WAKER: NodeLoop = _Waker.__new__(_Waker)
-WAKER.held = None
-WAKER.ahead_s = 0.0
-WAKER.is_gone = False
-WAKER.name = "world"
+SIMULATOR_LOOP: NodeLoop = _SimulatorLoop.__new__(_SimulatorLoop)
+SIMULATOR_LOOP.deferred = None
+SIMULATOR_LOOP.ahead_s = 0.0
+SIMULATOR_LOOP.is_killed = False
+SIMULATOR_LOOP.name = "world"

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from chaos.checkers.history import Violation
 from chaos.sim.disk import Inode, SimDisk
-from chaos.sim.ledger import Ledger
+from chaos.sim.queue_monitor import QueueMonitor
 from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.core.messages import Message, RequestVote, Vote
 from ringraft.consensus.modes.lease_voter import GrantReason
@@ -29,7 +29,7 @@ DIGEST_EVERY = 16
 """State digests are compared at each log index that is a multiple of this value."""
 CHECK_STATE_EVERY = 400
 """The state machine's own invariants are checked after one in this many entries, on average."""
-BY_TIME = frozenset({GrantReason.NONE, GrantReason.EXPIRED})
+TIME_BASED_REASONS = frozenset({GrantReason.NONE, GrantReason.EXPIRED})
 """The grant reasons that depend on time. A voter may use them only if no holder still relies on its previous grant."""
 
 
@@ -41,7 +41,7 @@ class Lease(NamedTuple):
     """The voters whose grants the holder considers valid."""
 
 
-class Broken(Exception):
+class InvariantViolated(Exception):
     """Stops the simulation at a violation."""
 
     def __init__(self, violation: Violation) -> None:
@@ -52,14 +52,14 @@ class Broken(Exception):
 class Monitors:
     """The invariant monitors of one simulation."""
 
-    def __init__(self, rng: random.Random, told: Callable[[str, str], None]) -> None:
-        self._told = told
+    def __init__(self, rng: random.Random, add_note: Callable[[str, str], None]) -> None:
+        self._add_note = add_note
         self._rng = rng
         self.violation: Violation | None = None
-        self.ledger = Ledger(self.broken)
-        self.frontier = 1
+        self.queue_monitor = QueueMonitor(self.violate)
+        self.highest_applied = 1
         """The highest index applied on any node. PySyncObj's log starts with one entry."""
-        self.accounted = 0
+        self.checked_index = 0
         """The index of the newest entry that the queue monitor has checked."""
         self.terms = 0
         """The number of terms that had a leader."""
@@ -67,7 +67,7 @@ class Monitors:
         self._digests: dict[int, str] = {}
         self._leaders: dict[Epoch, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
-        self._kept_votes: dict[str, tuple[int, str | None]] = {}
+        self._durable_votes: dict[str, tuple[int, str | None]] = {}
         self._lost_terms: dict[str, int] = {}
         """The highest term on any disk that each node has lost."""
         self._committing_term = 0
@@ -77,7 +77,7 @@ class Monitors:
         """Called when a membership change is first applied, before other nodes know that it is committed."""
         self._applied: dict[str, int] = {}
         """Each node's applied index."""
-        self._stood: dict[tuple[str, int], int] = {}
+        self._candidate_at: dict[tuple[str, int], int] = {}
         """Each node's applied index when it became a candidate in a term."""
         self._held_since: dict[tuple[str, Epoch], int] = {}
         """Each node's applied index when it was first seen with the leader lease of an epoch."""
@@ -97,29 +97,29 @@ class Monitors:
         """Called when an entry of a newer term is first applied, which means that earlier leaders are deposed."""
         self._newest_term = 0
         self._holders: dict[Epoch, str] = {}
-        self._kept_grants: dict[str, tuple[int, str]] = {}
+        self._durable_grants: dict[str, tuple[int, str]] = {}
         """(epoch, holder) on each voter's disk."""
         self._granted_to: dict[str, str] = {}
         """The candidate to which each voter last granted the leader lease."""
 
-    def broken(self, rule: str, told: str) -> None:
+    def violate(self, rule: str, message: str) -> None:
         """Record the first violation and stop the simulation."""
-        violation = Violation(rule, told)
+        violation = Violation(rule, message)
         if self.violation is None:
             self.violation = violation
-            self._told("violation", f"{rule}: {told}")
-        raise Broken(violation)
+            self._add_note("violation", f"{rule}: {message}")
+        raise InvariantViolated(violation)
 
-    def found(self, violation: Violation) -> None:
+    def report(self, violation: Violation) -> None:
         """Record a violation from the history checkers and stop the simulation."""
         if self.violation is None:
             self.violation = violation
-            self._told("violation", str(violation))
-        raise Broken(violation)
+            self._add_note("violation", str(violation))
+        raise InvariantViolated(violation)
 
     # The Raft log
 
-    def leads(self, node_id: str, leader_id: str | None, epoch: Epoch) -> None:
+    def on_leader_reported(self, node_id: str, leader_id: str | None, epoch: Epoch) -> None:
         """Check a node's report of the leader of ``epoch``."""
         if leader_id is None:
             return
@@ -127,34 +127,37 @@ class Monitors:
         if known is None:
             self._leaders[epoch] = leader_id
             if self.modes[epoch.generation] != "bully":
-                self._elected(leader_id, term)
+                self._check_majority(leader_id, term)
             self.terms += 1
-            self._told("leader", f"{leader_id} leads term {term}")
+            self._add_note("leader", f"{leader_id} leads term {term}")
         elif known != leader_id:
-            self.broken(
+            self.violate(
                 "two_leaders", f"{node_id} reports {leader_id} as the leader of term {term}, but {known} already is"
             )
 
-    def _elected(self, leader_id: str, term: int) -> None:
+    def _check_majority(self, leader_id: str, term: int) -> None:
         """Check that the leader received the votes of a majority."""
         voted = {voter for (voter, of), candidate in self._votes.items() if of == term and candidate == leader_id}
-        index = self._stood.get((leader_id, term), self._applied.get(leader_id, 0))
+        index = self._candidate_at.get((leader_id, term), self._applied.get(leader_id, 0))
         if not self.voters.is_majority(voted | {leader_id}, index):
-            self.broken("no_majority", f"{leader_id} became leader of term {term} with votes from only {sorted(voted)}")
+            self.violate(
+                "no_majority",
+                f"{leader_id} became leader of term {term} with votes from only {sorted(voted)}",
+            )
 
-    def said(self, source: str, target: str, message: Message) -> None:
+    def on_delivered(self, source: str, target: str, message: Message) -> None:
         """Check that a delivered vote or vote request does not contradict an earlier vote in the same term."""
         if type(message) is Vote:
-            self._vote(source, message.term, target)
+            self._record_vote(source, message.term, target)
         elif type(message) is RequestVote:
-            self._vote(source, message.term, source)
+            self._record_vote(source, message.term, source)
 
-    def promised(self, source: str, target: str, message: RequestVote | Vote) -> None:
+    def on_vote_sent(self, source: str, target: str, message: RequestVote | Vote) -> None:
         """Check that the vote is durable when ``source`` sends a vote or a vote request."""
         candidate = target if type(message) is Vote else source
-        term, voted_for = self._kept_votes.get(source, (0, None))
+        term, voted_for = self._durable_votes.get(source, (0, None))
         if message.term > term or (message.term == term and voted_for != candidate):
-            self.broken(
+            self.violate(
                 "vote_not_kept",
                 f"{source} sent a vote for {candidate} in term {message.term} before it was durable; its disk has a "
                 f"vote for {voted_for} in term {term}",
@@ -162,38 +165,38 @@ class Monitors:
 
     # The leader lease
 
-    def elects(self, source: str, target: str, body: bytes) -> None:
+    def on_lease_message(self, source: str, target: str, body: bytes) -> None:
         """Check a leader lease message when ``source`` sends it."""
         message = decode_election(body)
         if isinstance(message, Granted):
-            epoch, holder = self._kept_grants.get(source, (0, ""))
+            epoch, holder = self._durable_grants.get(source, (0, ""))
             if message.epoch > epoch or (message.epoch == epoch and holder != target):
-                self.broken(
+                self.violate(
                     "grant_not_kept",
                     f"{source} granted the leader lease of epoch {message.epoch} to {target} before the grant was "
                     f"durable; its disk has a grant of epoch {epoch} to {holder!r}",
                 )
         elif isinstance(message, Victory):
-            self._holds(source, message.epoch)
+            self._check_lease_holder(source, message.epoch)
 
-    def grants(self, voter: str, candidate: str, ground: GrantReason) -> None:
+    def on_lease_granted(self, voter: str, candidate: str, reason: GrantReason) -> None:
         """Check a voter's decision to grant the leader lease, possibly to itself, before any message is sent."""
         before = self._granted_to.get(voter)
         self._granted_to[voter] = candidate
-        if not self.clocks_agree or ground not in BY_TIME or before in (None, candidate):
+        if not self.clocks_agree or reason not in TIME_BASED_REASONS or before in (None, candidate):
             return
         held = self.leases().get(before)
         if held is not None and voter in held.voters:
-            self.broken(
+            self.violate(
                 "grant_cut_short",
-                f"{voter} granted the leader lease to {candidate} (reason: {ground}), but {before} holds the lease of "
+                f"{voter} granted the leader lease to {candidate} (reason: {reason}), but {before} holds the lease of "
                 f"epoch {held.epoch} and by its own clock can still rely on this voter's grant",
             )
 
-    def _holds(self, holder: str, epoch: int) -> None:
+    def _check_lease_holder(self, holder: str, epoch: int) -> None:
         known = self._holders.setdefault(Epoch(self._generations.get(holder, 0), epoch), holder)
         if known != holder:
-            self.broken(
+            self.violate(
                 "two_holders", f"{holder} claims the leader lease of epoch {epoch}, but {known} already holds it"
             )
         for name, held in self.leases().items():
@@ -201,54 +204,54 @@ class Monitors:
             index = self._applied.get(name, 0)
             since = self._held_since.setdefault((name, Epoch(self._generations.get(name, 0), held.epoch)), index)
             if not self.voters.is_majority(held.voters, index, since=since):
-                self.broken(
+                self.violate(
                     "lease_outlived",
                     f"{name} holds the leader lease of epoch {held.epoch} without a majority: by its own clock, only "
                     f"the grants of {sorted(held.voters)} are still valid",
                 )
 
-    def _vote(self, voter: str, term: int, candidate: str) -> None:
+    def _record_vote(self, voter: str, term: int, candidate: str) -> None:
         known = self._votes.setdefault((voter, term), candidate)
         if known != candidate:
-            self.broken("voted_twice", f"{voter} voted in term {term} for both {known} and {candidate}")
+            self.violate("voted_twice", f"{voter} voted in term {term} for both {known} and {candidate}")
 
-    def kept(self, node_id: str, disk: SimDisk, directory: Path) -> None:
+    def on_durable(self, node_id: str, disk: SimDisk, directory: Path) -> None:
         """Record and check a node's durable vote and lease grant."""
         grant = disk.names.get(directory / GRANT_NAME)
         if grant is not None:
             parts = GRANT.unpack_from(grant.data)
-            self._kept_grants[node_id] = parts[3], bytes(grant.data[GRANT.size :][: parts[2]]).decode()
+            self._durable_grants[node_id] = parts[3], bytes(grant.data[GRANT.size :][: parts[2]]).decode()
         inode = disk.names.get(directory / VOTE_NAME)
         if inode is None:
             return
         vote = decode_vote(bytes(inode.data))
-        term, candidate = self._kept_votes.get(node_id, (0, None))
+        term, candidate = self._durable_votes.get(node_id, (0, None))
         if vote.term < term:
-            self.broken("term_fell", f"the durable term of {node_id} decreased from {term} to {vote.term}")
+            self.violate("term_fell", f"the durable term of {node_id} decreased from {term} to {vote.term}")
         if vote.term == term and candidate is not None and vote.voted_for != candidate:
-            self.broken(
+            self.violate(
                 "vote_changed",
                 f"the durable vote of {node_id} in term {term} changed from {candidate} to {vote.voted_for}",
             )
-        self._kept_votes[node_id] = (vote.term, vote.voted_for)
+        self._durable_votes[node_id] = (vote.term, vote.voted_for)
         if vote.voted_for == node_id:
-            self._stood.setdefault((node_id, vote.term), self._applied.get(node_id, 0))
+            self._candidate_at.setdefault((node_id, vote.term), self._applied.get(node_id, 0))
 
-    def imaged(self, node_id: str, index: int) -> None:
+    def on_snapshot_stored(self, node_id: str, index: int) -> None:
         """Check, when a snapshot is renamed into place, that the entries it covers in the local log are durable."""
         last_index, durable_index = self.log_of(node_id)
         if durable_index < index <= last_index:
-            self.broken(
+            self.violate(
                 "snapshot_ahead",
                 f"{node_id} stored a snapshot at index {index}, but its log, which ends at {last_index}, is durable "
                 f"only up to {durable_index}",
             )
 
-    def forget(self, node_id: str) -> None:
+    def on_wipe(self, node_id: str) -> None:
         """Record that a node's disk was wiped. The node must not vote under its old identity."""
-        term, _ = self._kept_votes.pop(node_id, (0, None))
+        term, _ = self._durable_votes.pop(node_id, (0, None))
         self._lost_terms[node_id] = max(term, self._lost_terms.get(node_id, 0))
-        self._kept_grants.pop(node_id, None)
+        self._durable_grants.pop(node_id, None)
         self._generations.pop(node_id, None)
 
     def admitted(self, node_id: str) -> None:
@@ -259,63 +262,64 @@ class Monitors:
         """
         for term in range(self._committing_term + 1, self._lost_terms.get(node_id, 0) + 1):
             self._votes.pop((node_id, term), None)
-            self._stood.pop((node_id, term), None)
+            self._candidate_at.pop((node_id, term), None)
 
     def committed(self, node_id: str, index: int, term: int, command: bytes, *, own_term: int) -> None:
         """Check an entry of ``term`` before a node in ``own_term`` applies it."""
         known = self._entries.get(index)
         if known is None:
-            if index > self.frontier + 1:
-                self.broken(
-                    "gap", f"{node_id} applied entry {index}, but no node has applied entries after {self.frontier}"
+            if index > self.highest_applied + 1:
+                self.violate(
+                    "gap",
+                    f"{node_id} applied entry {index}, but no node has applied entries after {self.highest_applied}",
                 )
             self._entries[index] = (term, command)
         elif known != (term, command):
-            self.broken(
+            self.violate(
                 "other_entry",
                 f"{node_id} applied an entry of term {term} ({len(command)} bytes) at index {index}, but a different "
                 f"entry of term {known[0]} ({len(known[1])} bytes) was already applied at that index",
             )
-        if index > self.frontier:
-            self.frontier, self._committing_term = index, own_term
+        if index > self.highest_applied:
+            self.highest_applied, self._committing_term = index, own_term
             if term > self._newest_term:
                 self._newest_term = term
                 self.replaced(node_id)
             holders = self.holders(index, term)
             if not self.voters.is_majority(holders, index):
-                self.broken(
+                self.violate(
                     "not_held", f"{node_id} applied entry {index} of term {term}, which is durable only on {holders}"
                 )
 
-    def counted(self, leader_id: str, index: int, term: int, led_term: int) -> None:
+    def on_leader_commit(self, leader_id: str, index: int, term: int, leader_term: int) -> None:
         """Check that a leader advances its commit index only to an entry of its own term.
 
         An entry of an older term is not safe just because a majority stores it (section 5.4.2 of the Raft paper).
         """
-        if term != led_term:
-            self.broken(
+        if term != leader_term:
+            self.violate(
                 "older_term",
-                f"{leader_id}, leader of term {led_term}, directly committed entry {index} of older term {term}",
+                f"{leader_id}, leader of term {leader_term}, directly committed entry {index} of older term {term}",
             )
 
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
         """Check a node's state after it has applied an entry."""
         self._generations[node_id] = machine.epoch.generation
         self._applied[node_id] = index
-        if index > self.accounted:
+        if index > self.checked_index:
             self.modes.setdefault(machine.epoch.generation, machine.tables.mode)
-            self.accounted = index
-            self.ledger.account(entry, applied, machine.log_ms)
+            self.checked_index = index
+            self.queue_monitor.check_entry(entry, applied, machine.log_ms)
             for event in applied.events:
                 if event.type == "VOTER_ADMITTED":
                     self.admitted(event.data["node_id"])
-                if self.voters.happened(event):
+                if self.voters.on_event(event):
                     self.voters_changed(node_id)
         # Diverged states stay diverged, so periodic digests are enough.
         if index % DIGEST_EVERY == 0:
             digest = machine.digest()
             if self._digests.setdefault(index, digest) != digest:
-                self.broken("other_state", f"the state of {node_id} differs from other nodes' after entry {index}")
+                self.violate("other_state", f"the state of {node_id} differs from other nodes' after entry {index}")
         if self._rng.random() * CHECK_STATE_EVERY < 1:
             self.check_state(node_id, machine)
 
@@ -324,7 +328,7 @@ class Monitors:
         requested.
         """
         if index < applied:
-            self.broken(
+            self.violate(
                 "stale_read",
                 f"{node_id} served a read at index {index}, but entry {applied} was applied before the request",
             )
@@ -335,7 +339,7 @@ class Monitors:
         self._generations[node_id] = machine.epoch.generation
         digest = machine.digest()
         if self._digests.setdefault(machine.index, digest) != digest:
-            self.broken(
+            self.violate(
                 "other_state",
                 f"{node_id} restored a snapshot that differs from other nodes' state at index {machine.index}",
             )
@@ -344,36 +348,36 @@ class Monitors:
         try:
             invariants.check(machine)
         except AssertionError as fault:
-            self.broken("invariant", f"{node_id} after entry {machine.index}: {fault}")
+            self.violate("invariant", f"{node_id} after entry {machine.index}: {fault}")
 
     # Processes
 
     def failed(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
         """Check that a fault explains a node's fatal error."""
         if not is_explained:
-            self.broken("unexplained_failure", f"{node_id} stopped with an error that no fault explains: {error!r}")
+            self.violate("unexplained_failure", f"{node_id} stopped with an error that no fault explains: {error!r}")
 
     def refused(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
         """Check that a fault explains a node's refusal to start."""
         if not is_explained:
-            self.broken("unexplained_refusal", f"{node_id} refused to start, although its disk is intact: {error!r}")
+            self.violate("unexplained_refusal", f"{node_id} refused to start, although its disk is intact: {error!r}")
 
 
-class VoteWatch:
+class DurabilityObserver:
     """Notifies the monitors when a vote or a lease grant has become durable, or a snapshot has been stored."""
 
     def __init__(self, monitors: Monitors, disks: dict[str, SimDisk]) -> None:
         self._monitors = monitors
         self._disks = disks
-        self._is_new: set[tuple[str, Path]] = set()
+        self._unsynced_renames: set[tuple[str, Path]] = set()
         """(node, directory) pairs with an unsynced rename. The node may sync another directory first."""
 
-    def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
+    def on_operation(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
         if operation == "rename":
             if path.name in (VOTE_NAME, GRANT_NAME):
-                self._is_new.add((node_id, path.parent))
+                self._unsynced_renames.add((node_id, path.parent))
             elif path.name.startswith("snapshot-"):
-                self._monitors.imaged(node_id, int(path.stem.removeprefix("snapshot-")))
-        elif operation == "sync_directory" and (node_id, path) in self._is_new:
-            self._is_new.discard((node_id, path))
-            self._monitors.kept(node_id, self._disks[node_id], path)
+                self._monitors.on_snapshot_stored(node_id, int(path.stem.removeprefix("snapshot-")))
+        elif operation == "sync_directory" and (node_id, path) in self._unsynced_renames:
+            self._unsynced_renames.discard((node_id, path))
+            self._monitors.on_durable(node_id, self._disks[node_id], path)

@@ -24,9 +24,9 @@ from ringraft.consensus.transport.peers import LinkListener
 
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
-PING_OUT_S = (1.0, 3.0)
+PING_TIMEOUT_S = (1.0, 3.0)
 """The range of the ping time-out, after which a silent connection breaks."""
-SYN_AGAIN_S = (0.2, 1.0)
+SYN_RETRY_S = (0.2, 1.0)
 """The range of time after which an unanswered connection attempt is retried."""
 RESEND_S = (0.02, 0.4)
 """The range of delay that a retransmission adds."""
@@ -34,9 +34,9 @@ DUPLICATE_LATE = 0.5
 """The probability that the duplicate of an Append arrives much later."""
 APPEND = encode(Append(0, 0, 0, 0, ()))[1]
 """The message type of Append, which is the second byte of its frame."""
-SHOWN = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(PolicyMessage(b""))[1])
+MONITORED_TYPES = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(PolicyMessage(b""))[1])
 """The message types that the monitors inspect when they are sent."""
-READ_MAX = 512
+DECODE_CACHE_SIZE = 512
 """The size of the cache of decoded frames. Messages to and from different followers are often identical."""
 
 
@@ -72,9 +72,9 @@ class Connection:
 class Network:
     """The network of one simulation: its connections, and the directions in which traffic is blocked."""
 
-    def __init__(self, queue: EventQueue, rng: random.Random, weather: LinkConditions) -> None:
+    def __init__(self, queue: EventQueue, rng: random.Random, conditions: LinkConditions) -> None:
         self.queue = queue
-        self.weather = weather
+        self.conditions = conditions
         self.links: dict[str, SimLinks] = {}
         """The processes that are listening."""
         self.powered: dict[str, bool] = {}
@@ -95,7 +95,7 @@ class Network:
         self._uniform = rng.uniform
         self._changes: Counter[tuple[str, str]] = Counter()
         self._generation = 0
-        self._read = lru_cache(READ_MAX)(decode_all)
+        self._decode = lru_cache(DECODE_CACHE_SIZE)(decode_all)
 
     # Faults
 
@@ -104,7 +104,7 @@ class Network:
             self.cuts[direction] += 1
             self._changed(direction)
 
-    def mend(self, directions: Iterable[tuple[str, str]]) -> None:
+    def heal(self, directions: Iterable[tuple[str, str]]) -> None:
         for direction in directions:
             self.cuts[direction] -= 1
             if self.cuts[direction] <= 0:
@@ -117,7 +117,7 @@ class Network:
             links = self.links.get(source)
             connection = links.connections.get(target) if links is not None else None
             if connection is not None:
-                self.break_off(connection, self.queue.now_s)
+                self.disconnect(connection, self.queue.now_s)
 
     def is_open(self, source: str, target: str) -> bool:
         return (source, target) not in self.cuts
@@ -130,44 +130,44 @@ class Network:
             if connection is None:
                 continue
             if not self.is_open(*direction):
-                self.await_pong(connection)
+                self.start_ping_timeout(connection)
             elif (source, target) == direction and connection.held_back:
                 self._send_held(connection)
 
-    def await_pong(self, connection: Connection) -> None:
+    def start_ping_timeout(self, connection: Connection) -> None:
         """Break the connection unless the fault ends before the ping times out."""
         source, target = connection.source.node_id, connection.target.node_id
         changes = self._changes[source, target], self._changes[target, source]
-        at_s = self.queue.now_s + self._uniform(*PING_OUT_S)
+        at_s = self.queue.now_s + self._uniform(*PING_TIMEOUT_S)
 
-        def look() -> None:
+        def check_timeout() -> None:
             if connection.broken_s is not None:
                 return
             is_same = changes == (self._changes[source, target], self._changes[target, source])
             is_cut = not self.is_open(source, target) or not self.is_open(target, source)
-            stands = connection.target.loop.held is not None or connection.target.is_closed
-            if stands or (is_same and is_cut):
-                self.break_off(connection, self.queue.now_s)
+            is_unresponsive = connection.target.loop.deferred is not None or connection.target.is_closed
+            if is_unresponsive or (is_same and is_cut):
+                self.disconnect(connection, self.queue.now_s)
 
-        connection.source.loop.deliver(at_s, look)
+        connection.source.loop.deliver(at_s, check_timeout)
 
-    def await_pongs_of(self, node: str) -> None:
+    def start_ping_timeouts_to(self, node: str) -> None:
         """Start the ping time-out on every connection to a process that has stopped responding."""
         for links in self.links.values():
             connection = links.connections.get(node)
             if connection is not None:
-                self.await_pong(connection)
+                self.start_ping_timeout(connection)
 
     # Connections
 
     def delay_s(self, source: str, target: str) -> float:
-        weather = self.weather
-        delay_s = self._uniform(*weather.delay_s)
+        conditions = self.conditions
+        delay_s = self._uniform(*conditions.delay_s)
         if self.slow:
             delay_s *= max(self.slow.get(source, 1.0), self.slow.get(target, 1.0))
-        if weather.late and self._random() < weather.late:
+        if conditions.late and self._random() < conditions.late:
             delay_s *= 10
-        if weather.loss and self._random() < weather.loss:
+        if conditions.loss and self._random() < conditions.loss:
             delay_s += self._uniform(*RESEND_S)
         return delay_s
 
@@ -181,14 +181,14 @@ class Network:
         target = self.links.get(peer)
         is_open = self.is_open(source.node_id, peer) and self.is_open(peer, source.node_id)
         if not is_open or not self.powered.get(peer, False):
-            source.loop.deliver(now_s + self._uniform(*SYN_AGAIN_S), self.dial, source, peer, REDIAL_FIRST_S, attempt)
+            source.loop.deliver(now_s + self._uniform(*SYN_RETRY_S), self.dial, source, peer, REDIAL_FIRST_S, attempt)
         elif target is None:
             rtt_s = 2 * self.delay_s(source.node_id, peer)
             source.loop.deliver(now_s + rtt_s, source.refused, peer)
             again_s = min(2 * pause_s, REDIAL_MAX_S)
             source.loop.deliver(now_s + rtt_s + pause_s, self.dial, source, peer, again_s, attempt)
-        elif target.loop.held is not None:
-            source.loop.deliver(now_s + self._uniform(*SYN_AGAIN_S), self.dial, source, peer, REDIAL_FIRST_S, attempt)
+        elif target.loop.deferred is not None:
+            source.loop.deliver(now_s + self._uniform(*SYN_RETRY_S), self.dial, source, peer, REDIAL_FIRST_S, attempt)
         else:
             source.attempts[peer] = 0
             self._generation += 1
@@ -206,27 +206,27 @@ class Network:
                 return
             frame = changed
         self.trace = crc32(frame, self.trace)
-        if frame[1] in SHOWN:
-            self._show(source.node_id, target.node_id, frame)
+        if frame[1] in MONITORED_TYPES:
+            self._notify_monitors(source.node_id, target.node_id, frame)
         if self.cuts and (source.node_id, target.node_id) in self.cuts:
             connection.held_back.append(frame)
             return
         at_s = self.queue.now_s + source.loop.ahead_s + self.delay_s(source.node_id, target.node_id)
-        grain_s = self.weather.grain_s
+        grain_s = self.conditions.grain_s
         if grain_s:
             at_s = math.ceil(at_s / grain_s) * grain_s
         if at_s < connection.arrived_s:
             at_s = connection.arrived_s
         connection.arrived_s = at_s
         target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
-        if self.weather.duplicate and self._random() < self.weather.duplicate:
+        if self.conditions.duplicate and self._random() < self.conditions.duplicate:
             if frame[1] == APPEND and self._random() < DUPLICATE_LATE:
                 # Retransmitted entries may arrive after any number of newer ones.
                 at_s += self._uniform(*RESEND_S)
             target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
 
-    def _show(self, source: str, target: str, frame: bytes) -> None:
-        for message in self._read(frame):
+    def _notify_monitors(self, source: str, target: str, frame: bytes) -> None:
+        for message in self._decode(frame):
             if isinstance(message, RequestVote | Vote) and self.on_vote is not None:
                 self.on_vote(source, target, message)
             elif isinstance(message, PolicyMessage) and self.on_election is not None:
@@ -251,7 +251,7 @@ class Network:
                 connection.held_back.append(frame)
             return
         self.messages += 1
-        messages = self._read(frame)
+        messages = self._decode(frame)
         if self.on_message is not None:
             for message in messages:
                 self.on_message(source.node_id, target.node_id, message)
@@ -259,7 +259,7 @@ class Network:
         if listener is not None:
             listener.on_messages(source.node_id, messages)
 
-    def break_off(self, connection: Connection, at_s: float) -> None:
+    def disconnect(self, connection: Connection, at_s: float) -> None:
         """Break a connection. The dialling process is notified and reconnects."""
         if connection.broken_s is not None:
             return
@@ -268,7 +268,7 @@ class Network:
         source = connection.source
         source.loop.deliver(at_s, source.broken, connection)
 
-    def vanish(self, node: str, *, refuses: bool) -> None:
+    def kill_process(self, node: str, *, refuses: bool) -> None:
         """Remove a dead process. If ``refuses``, its machine resets the connections to it."""
         links = self.links.pop(node, None)
         if links is None:
@@ -281,9 +281,9 @@ class Network:
                 continue
             if refuses and self.is_open(node, other.node_id):
                 at_s = self.queue.now_s + self.delay_s(node, other.node_id)
-                other.loop.deliver(at_s, self.break_off, connection, at_s)
+                other.loop.deliver(at_s, self.disconnect, connection, at_s)
             else:
-                self.await_pong(connection)
+                self.start_ping_timeout(connection)
 
 
 class SimLinks:
@@ -324,8 +324,10 @@ class SimLinks:
 
     def wants(self, peer: str) -> bool:
         """Return whether ``peer`` is a known replica or has a live incoming connection."""
-        guest = self.incoming.get(peer)
-        return peer in self.peers or (guest is not None and guest.broken_s is None and not guest.source.is_closed)
+        incoming = self.incoming.get(peer)
+        return peer in self.peers or (
+            incoming is not None and incoming.broken_s is None and not incoming.source.is_closed
+        )
 
     def dial(self, peer: str) -> None:
         """Start to connect, unless a handshake is in progress."""
@@ -336,7 +338,7 @@ class SimLinks:
 
     async def stop(self) -> None:
         if not self.is_closed:
-            self.network.vanish(self.node_id, refuses=True)
+            self.network.kill_process(self.node_id, refuses=True)
             self.connections.clear()
 
     def send(self, peer_id: str, frame: bytes) -> None:
@@ -357,7 +359,7 @@ class SimLinks:
         older = self.incoming.get(peer)
         self.incoming[peer] = connection
         if older is not None:
-            self.network.break_off(older, self.network.queue.now_s)
+            self.network.disconnect(older, self.network.queue.now_s)
         if peer not in self.connections:
             self.dial(peer)
 
@@ -373,7 +375,7 @@ class SimLinks:
         if self.listener is not None:
             self.listener.on_link(peer, True)
         if not self.network.is_open(self.node_id, peer) or not self.network.is_open(peer, self.node_id):
-            self.network.await_pong(connection)
+            self.network.start_ping_timeout(connection)
 
     def broken(self, connection: Connection) -> None:
         peer = connection.target.node_id
@@ -395,42 +397,42 @@ class Calls:
     def __init__(self, network: Network, rng: random.Random) -> None:
         self._network = network
         self._rng = rng
-        self.doors: dict[str, tuple[NodeLoop, Callable[[Any], Any]]] = {}
+        self.handlers: dict[str, tuple[NodeLoop, Callable[[Any], Any]]] = {}
         """Each node's event loop and request handler."""
         self.answers_lost = 0.0
         self._open: dict[str, dict[int, Callable[[str, Any], None]]] = {}
         self._number = 0
 
-    def begin(self, source: str, loop: NodeLoop, target: str, request: Any, then: Callable[[str, Any], None]) -> None:
-        """Send a request. ``then`` is called on ``loop`` with "answer", "not_sent" or "no_answer", or never."""
+    def begin(self, source: str, loop: NodeLoop, target: str, request: Any, on_end: Callable[[str, Any], None]) -> None:
+        """Send a request. ``on_end`` is called on ``loop`` with "answer", "not_sent" or "no_answer", or never."""
         network, now_s = self._network, self._network.queue.now_s
-        door = self.doors.get(target)
-        if door is None or not network.is_open(source, target) or not network.is_open(target, source):
-            is_refused = door is None and network.powered.get(target, False)
-            loop.deliver(now_s + (0.001 if is_refused else 1.0), then, "not_sent", None)
+        handler = self.handlers.get(target)
+        if handler is None or not network.is_open(source, target) or not network.is_open(target, source):
+            is_refused = handler is None and network.powered.get(target, False)
+            loop.deliver(now_s + (0.001 if is_refused else 1.0), on_end, "not_sent", None)
             return
         self._number += 1
         number = self._number
 
         def reply(how: str, value: Any) -> None:
-            self._reply(source, loop, target, then, how, value)
+            self._reply(source, loop, target, on_end, how, value)
 
         self._open.setdefault(target, {})[number] = reply
         at_s = now_s + network.delay_s(source, target)
-        door[0].deliver(at_s, self._arrive, source, target, door, request, number)
+        handler[0].deliver(at_s, self._arrive, source, target, handler, request, number)
 
-    def vanish(self, target: str) -> None:
+    def kill_process(self, target: str) -> None:
         """Fail the open requests to a dead process."""
-        self.doors.pop(target, None)
+        self.handlers.pop(target, None)
         for reply in self._open.pop(target, {}).values():
             reply("no_answer", None)
 
     def _arrive(
-        self, source: str, target: str, door: tuple[NodeLoop, Callable[[Any], Any]], request: Any, number: int
+        self, source: str, target: str, handler: tuple[NodeLoop, Callable[[Any], Any]], request: Any, number: int
     ) -> None:
-        if self.doors.get(target) is not door or not self._network.is_open(source, target):
+        if self.handlers.get(target) is not handler or not self._network.is_open(source, target):
             return
-        loop, serve = door
+        loop, serve = handler
 
         async def answer() -> None:
             value = await serve(request)
@@ -441,11 +443,11 @@ class Calls:
         loop.create_task(answer())
 
     def _reply(
-        self, source: str, loop: NodeLoop, target: str, then: Callable[[str, Any], None], how: str, value: Any
+        self, source: str, loop: NodeLoop, target: str, on_end: Callable[[str, Any], None], how: str, value: Any
     ) -> None:
         network = self._network
         if not network.is_open(target, source) or not network.powered.get(target, False):
             return
         if self.answers_lost and self._rng.random() < self.answers_lost:
             return
-        loop.deliver(network.queue.now_s + network.delay_s(target, source), then, how, value)
+        loop.deliver(network.queue.now_s + network.delay_s(target, source), on_end, how, value)

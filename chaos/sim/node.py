@@ -15,11 +15,11 @@ from typing import Any, Protocol
 from chaos.sim.clock import NodeClock
 from chaos.sim.disk import DiskHandle, Inode, SimDisk
 from chaos.sim.frontend import Frontend
-from chaos.sim.helper import HelperLock
 from chaos.sim.loop import EventQueue, NodeLoop
-from chaos.sim.monitors import Monitors, VoteWatch
+from chaos.sim.monitors import DurabilityObserver, Monitors
 from chaos.sim.net import Calls, Network, SimLinks
 from chaos.sim.plan import DRIFT_MAX, Plan
+from chaos.sim.threads import SimLock
 from ringraft.consensus import node
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.modes.bully import Bully
@@ -48,13 +48,13 @@ DIRECTORY = Path("/data")
 EVENTS_KEPT = 1000
 WAITERS_MAX = 1000
 SWEEP_S = 1.0
-ENTRIES_READ_MAX = 4096
+DECODE_CACHE_SIZE = 4096
 """The size of the cache of decoded log entries."""
 
 
-setattr(wal, "Lock", HelperLock)  # noqa: B010 - makes the loop wait for the WAL's lock in virtual time
+setattr(wal, "Lock", SimLock)  # noqa: B010 - makes the loop wait for the WAL's lock in virtual time
 # Entries are immutable, so each is decoded once for all nodes and restarts.
-setattr(node, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
+setattr(node, "decode_entry", lru_cache(DECODE_CACHE_SIZE)(decode_entry))  # noqa: B010
 
 
 class NodeContext(Protocol):
@@ -64,16 +64,16 @@ class NodeContext(Protocol):
     queue: EventQueue
     limits: Limits
     monitors: Monitors
-    watch: VoteWatch
+    watch: DurabilityObserver
     network: Network
     calls: Calls
     node_ids: list[str]
     machines: dict[str, Machine]
-    graveyard: list[Process]
+    killed_processes: list[Process]
     final_items: dict[str, dict[str, Any]]
-    shelved: tuple[int, Process | None]
+    final_items_through: tuple[int, Process | None]
 
-    def tell(self, who: str, kind: str, text: str) -> None: ...
+    def add_note(self, who: str, kind: str, text: str) -> None: ...
 
     def count(self, what: str) -> None: ...
 
@@ -87,7 +87,7 @@ class NodeContext(Protocol):
 
     def removed(self, machine: Machine) -> None: ...
 
-    def died_in_disk(self, machine: Machine) -> None: ...
+    def crashed_in_disk_operation(self, machine: Machine) -> None: ...
 
 
 class StrictMachine(StateMachine):
@@ -119,7 +119,7 @@ class WatchedConsensus(RaftConsensus):
         return opened
 
     async def read_barrier(self, *, deadline_s: float) -> int:
-        applied = self.monitors.frontier
+        applied = self.monitors.highest_applied
         index = await super().read_barrier(deadline_s=deadline_s)
         self.monitors.read(self.node_id, index, applied)
         return index
@@ -152,9 +152,9 @@ class WatchedRebuilding(Rebuilding):
 
     def replace(self) -> Iterator[None]:
         self._process.machine.world.count("restores")
-        rubble = super().replace()
+        cleanup = super().replace()
         self._process.machine.world.monitors.restored(self._process.node_id, self._process.replica.machine)
-        return rubble
+        return cleanup
 
 
 class FinalItemStore:
@@ -181,14 +181,14 @@ class FinalItemStore:
         """Return at once: items are stored as soon as they become final."""
 
     def _is_first(self, index: int) -> bool:
-        through, holder = self._world.shelved
-        if index < through or (index == through and holder is not self._process):
+        through, writer = self._world.final_items_through
+        if index < through or (index == through and writer is not self._process):
             return False
-        self._world.shelved = (index, self._process)
+        self._world.final_items_through = (index, self._process)
         return True
 
 
-class Membership:
+class SimMembership:
     """A failure detector that reads the true state of the simulation. Like the real one, it is only advisory."""
 
     def __init__(self, world: NodeContext, loop: NodeLoop) -> None:
@@ -252,7 +252,7 @@ class Machine:
         self.damaged_tail: Inode | None = None
         """The WAL segment whose last batch was corrupted, until the node has recovered every entry it had acknowledged.
         """
-        self.has_sat = False
+        self.has_had_vote = False
         """True once the node has had voting rights. A node that missed the bootstrap has none until it is admitted."""
         self.joins = False
         """True if the node joins an existing cluster instead of bootstrapping one."""
@@ -261,15 +261,15 @@ class Machine:
         """The number of faults that keep the machine down."""
         self.refusal: str | None = None
         """The error with which the node refused to start on its disk."""
-        self.deadly: tuple[str, int, str] | None = None
-        """The planned crash of the next process (see ``DiskHandle``). ``dead_for_s`` is the downtime after it."""
-        self.dead_for_s = 0.0
+        self.planned_crash: tuple[str, int, str] | None = None
+        """The planned crash of the next process (see ``DiskHandle``). ``downtime_s`` is the downtime after it."""
+        self.downtime_s = 0.0
 
     @property
-    def is_harmed(self) -> bool:
+    def is_degraded(self) -> bool:
         """True if the node may have lost data or cannot vote, now or after its next start."""
         has_lost_entries = self.is_replaced or self.damaged_tail is not None
-        return has_lost_entries or not self.has_sat or self.refusal is not None or self.disk.is_damaged
+        return has_lost_entries or not self.has_had_vote or self.refusal is not None or self.disk.is_damaged
 
     def start(self) -> None:
         """Start a process, unless one is running or a fault keeps the machine down."""
@@ -282,7 +282,7 @@ class Machine:
             return
         self.incarnation += 1
         self.process = Process(self)
-        self.world.tell(self.node_id, "start", f"incarnation {self.incarnation}")
+        self.world.add_note(self.node_id, "start", f"incarnation {self.incarnation}")
         self.process.loop.create_task(self.process.run(), name="process")
         self.world.members_changed()
 
@@ -291,18 +291,18 @@ class Machine:
         process, self.process = self.process, None
         if process is None:
             return
-        self.world.tell(self.node_id, "down", "killed" if refuses else "without power")
-        process.loop.vanish()
-        self.world.network.vanish(self.node_id, refuses=refuses)
-        self.world.calls.vanish(self.node_id)
-        self.world.graveyard.append(process)
+        self.world.add_note(self.node_id, "down", "killed" if refuses else "without power")
+        process.loop.kill_process()
+        self.world.network.kill_process(self.node_id, refuses=refuses)
+        self.world.calls.kill_process(self.node_id)
+        self.world.killed_processes.append(process)
         self.world.members_changed()
 
     def hold_down(self) -> None:
-        """Keep the machine down until a matching ``let_go``."""
+        """Keep the machine down until a matching ``release_hold``."""
         self.down += 1
 
-    def let_go(self) -> None:
+    def release_hold(self) -> None:
         """Undo one ``hold_down``. The last one restores the power and starts a process."""
         self.down -= 1
         if self.down == 0:
@@ -318,8 +318,8 @@ class Machine:
         self.is_replaced = True
         self.damaged_tail = None
         self.refusal = None
-        self.world.monitors.forget(self.node_id)
-        self.world.tell(self.node_id, "wipe", "an empty disk")
+        self.world.monitors.on_wipe(self.node_id)
+        self.world.add_note(self.node_id, "wipe", "an empty disk")
 
     def cut_power(self) -> None:
         self.world.network.powered[self.node_id] = False
@@ -345,8 +345,8 @@ class Process:
         rng = random.Random(machine.rng.getrandbits(64))
         loop.thread_delay = lambda: (machine.disk.delay_s(), machine.disk.rng.random() < 0.5)
         loop.splits = lambda: machine.disk.rng.random() < machine.splits
-        self.disk = DiskHandle(machine.disk, loop, lambda: world.died_in_disk(machine))
-        self.disk.deadly, machine.deadly = machine.deadly, None
+        self.disk = DiskHandle(machine.disk, loop, lambda: world.crashed_in_disk_operation(machine))
+        self.disk.planned_crash, machine.planned_crash = machine.planned_crash, None
         self.links = SimLinks(world.network, loop, self.node_id)
         self.replica = WatchedReplica(
             machine=StrictMachine(),
@@ -384,18 +384,18 @@ class Process:
             links=self.links,
             disk=self.disk,
         )
-        self.consensus.watcher = self._applies
+        self.consensus.watcher = self._before_apply
         self.consensus.monitors = world.monitors
         self.replica.attach(self.consensus)
-        self.door = Frontend(self.node_id, loop, self.replica, world.calls, rng)
-        self.membership: Membership | None = None
+        self.frontend = Frontend(self.node_id, loop, self.replica, world.calls, rng)
+        self.membership: SimMembership | None = None
         self.is_ready = False
 
-    def _applies(self, index: int, term: int, command: bytes) -> None:
+    def _before_apply(self, index: int, term: int, command: bytes) -> None:
         monitors, log = self.machine.world.monitors, self.consensus.node.log
         monitors.committed(self.node_id, index, term, command, own_term=log.term())
         if log.is_leader() and index == log.commit_index():
-            monitors.counted(self.node_id, index, term, log.term())
+            monitors.on_leader_commit(self.node_id, index, term, log.term())
             if log.last_index() >= index + 3:
                 self.machine.world.count("deep_pipeline")
 
@@ -408,7 +408,7 @@ class Process:
         def asked(now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
             answer = decide(now_ms, view, candidate, ask)
             if answer.reason is not None:
-                monitors.grants(node_id, candidate, answer.reason)
+                monitors.on_lease_granted(node_id, candidate, answer.reason)
             return answer
 
         voter.asked = asked  # type: ignore[method-assign]
@@ -430,7 +430,7 @@ class Process:
             world.removed(self.machine)
             return
         self.is_ready = True
-        self.membership = Membership(world, self.loop)
+        self.membership = SimMembership(world, self.loop)
         duties = Duties(
             node_id=self.node_id,
             replica=self.replica,
@@ -439,17 +439,17 @@ class Process:
             limits=world.limits,
             clock=self.clock,
         )
-        world.calls.doors[self.node_id] = (self.loop, self.door.serve)
+        world.calls.handlers[self.node_id] = (self.loop, self.frontend.serve)
         async with asyncio.TaskGroup() as group:
             group.create_task(duties.run(), name="duties")
             group.create_task(self._follow_leadership(), name="leadership")
             group.create_task(self._sweep(), name="sweep")
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """True if the process is running and its disk is not slowed."""
         is_disk_slow = self.machine.disk.sync_ms[1] > self.machine.world.plan.sync_ms[1]
-        return self.is_ready and self.loop.held is None and not is_disk_slow
+        return self.is_ready and self.loop.deferred is None and not is_disk_slow
 
     def may_hold(self, index: int, term: int) -> bool:
         """Return whether the entry may be durable on this node. True if the process cannot tell."""
@@ -464,7 +464,7 @@ class Process:
         """Return whether the node is running with a vote floor, because it may have lost acknowledged entries."""
         return self.is_ready and self.consensus.node.log.vote_floor() is not None
 
-    def counts_all(self) -> bool:
+    def counts_all_voters(self) -> bool:
         """Return whether this node votes, and counts the current data directory of every other node as a voter."""
         if not self.is_ready:
             return False
@@ -481,9 +481,9 @@ class Process:
     async def _follow_leadership(self) -> None:
         world = self.machine.world
         async for leadership in self.consensus.watch():
-            world.monitors.leads(self.node_id, leadership.leader_id, leadership.epoch)
+            world.monitors.on_leader_reported(self.node_id, leadership.leader_id, leadership.epoch)
             world.role_changed(self)
-            self.door.leadership_changed()
+            self.frontend.leadership_changed()
             if leadership.leader_id != self.node_id:
                 self.replica.release_waiting_claims()
 

@@ -24,11 +24,11 @@ LEADER = -1
 """The node number that stands for whichever node is the leader when the fault starts."""
 
 
-APART = (0.9, 1.1)
+NORMAL_CLOCK_RATES = (0.9, 1.1)
 """The range of clock rates without a clock fault."""
 DRIFT_MAX = 0.1
 """The drift bound that the leader lease assumes. Only clock faults exceed it."""
-TOLD_RATES = (0.5, 2.0)
+FAULTY_CLOCK_RATES = (0.5, 2.0)
 MODES = ("raft", "bully", "hybrid")
 OPS_PER_S = 20.0
 """The default request rate of all clients together."""
@@ -44,7 +44,7 @@ class Fault:
     nodes: tuple[int, ...] = ()
     args: dict[str, Any] = field(default_factory=dict)
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """Format the fault as one readable line."""
         parts = [f"{self.kind}"]
         if self.nodes:
@@ -125,7 +125,7 @@ class Plan:
         return replace(self, faults=faults)
 
 
-Draw = Callable[[random.Random, int], dict[str, Any]]
+FaultGenerator = Callable[[random.Random, int], dict[str, Any]]
 
 
 def _one(rng: random.Random, voters: int) -> tuple[int, ...]:
@@ -148,69 +148,69 @@ def _target(rng: random.Random, voters: int) -> tuple[int, ...]:
     return (LEADER,) if rng.random() < 0.4 else _some(rng, voters)
 
 
-def _short(rng: random.Random, low_s: float, high_s: float) -> float:
+def _duration(rng: random.Random, low_s: float, high_s: float) -> float:
     """Draw a duration, biased towards short ones."""
     return round(low_s + (high_s - low_s) * rng.random() ** 2, 3)
 
 
 def _kill(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _target(rng, voters), "for_s": _short(rng, 0.02, 8.0)}
+    return {"nodes": _target(rng, voters), "for_s": _duration(rng, 0.02, 8.0)}
 
 
 def _power(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _target(rng, voters), "for_s": _short(rng, 0.05, 8.0)}
+    return {"nodes": _target(rng, voters), "for_s": _duration(rng, 0.05, 8.0)}
 
 
 def _power_all(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": tuple(range(voters)), "for_s": _short(rng, 0.05, 3.0)}
+    return {"nodes": tuple(range(voters)), "for_s": _duration(rng, 0.05, 3.0)}
 
 
 def _pause(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _target(rng, voters), "for_s": _short(rng, 0.05, 12.0)}
+    return {"nodes": _target(rng, voters), "for_s": _duration(rng, 0.05, 12.0)}
 
 
 def _restart(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _target(rng, voters), "for_s": _short(rng, 0.05, 1.0)}
+    return {"nodes": _target(rng, voters), "for_s": _duration(rng, 0.05, 1.0)}
 
 
 def _rolling(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"for_s": _short(rng, 2.0, 8.0)}
+    return {"for_s": _duration(rng, 2.0, 8.0)}
 
 
 def _isolate(rng: random.Random, voters: int) -> dict[str, Any]:
     way = rng.choice(("both", "both", "in", "out"))
-    return {"nodes": _target(rng, voters)[:1], "for_s": _short(rng, 0.1, 12.0), "args": {"way": way}}
+    return {"nodes": _target(rng, voters)[:1], "for_s": _duration(rng, 0.1, 12.0), "args": {"way": way}}
 
 
 def _halves(rng: random.Random, voters: int) -> dict[str, Any]:
     side = tuple(sorted(rng.sample(range(voters), voters // 2)))
-    return {"nodes": side, "for_s": _short(rng, 0.1, 12.0)}
+    return {"nodes": side, "for_s": _duration(rng, 0.1, 12.0)}
 
 
 def _ring(rng: random.Random, voters: int) -> dict[str, Any]:
     order = list(range(voters))
     rng.shuffle(order)
-    return {"nodes": tuple(order), "for_s": _short(rng, 0.5, 12.0)}
+    return {"nodes": tuple(order), "for_s": _duration(rng, 0.5, 12.0)}
 
 
 def _bridge(rng: random.Random, voters: int) -> dict[str, Any]:
     order = list(range(voters))
     rng.shuffle(order)
-    return {"nodes": tuple(order), "for_s": _short(rng, 0.5, 12.0)}
+    return {"nodes": tuple(order), "for_s": _duration(rng, 0.5, 12.0)}
 
 
 def _one_link(rng: random.Random, voters: int) -> dict[str, Any]:
     pair = tuple(rng.sample(range(voters), 2))
-    return {"nodes": pair, "for_s": _short(rng, 0.1, 12.0), "args": {"way": rng.choice(("both", "out"))}}
+    return {"nodes": pair, "for_s": _duration(rng, 0.1, 12.0), "args": {"way": rng.choice(("both", "out"))}}
 
 
 def _flap(rng: random.Random, voters: int) -> dict[str, Any]:
     args = {"period_s": round(rng.uniform(0.1, 2.0), 3)}
-    return {"nodes": tuple(rng.sample(range(voters), 2)), "for_s": _short(rng, 1.0, 10.0), "args": args}
+    return {"nodes": tuple(rng.sample(range(voters), 2)), "for_s": _duration(rng, 1.0, 10.0), "args": args}
 
 
 def _resets(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"for_s": _short(rng, 0.1, 5.0), "args": {"every_s": round(rng.uniform(0.02, 0.5), 3)}}
+    return {"for_s": _duration(rng, 0.1, 5.0), "args": {"every_s": round(rng.uniform(0.02, 0.5), 3)}}
 
 
 def _storm(rng: random.Random, voters: int) -> dict[str, Any]:
@@ -219,26 +219,28 @@ def _storm(rng: random.Random, voters: int) -> dict[str, Any]:
         "loss": round(rng.choice((0.0, 0.05, 0.2)), 2),
         "duplicate": round(rng.choice((0.0, 0.1, 0.3)), 2),
     }
-    return {"for_s": _short(rng, 0.5, 10.0), "args": args}
+    return {"for_s": _duration(rng, 0.5, 10.0), "args": args}
 
 
 def _slow_node(rng: random.Random, voters: int) -> dict[str, Any]:
     args = {"share": round(rng.uniform(0.05, 0.4), 2), "period_s": 0.1}
-    return {"nodes": _target(rng, voters)[:1], "for_s": _short(rng, 0.5, 8.0), "args": args}
+    return {"nodes": _target(rng, voters)[:1], "for_s": _duration(rng, 0.5, 8.0), "args": args}
 
 
 def _slow_disk(rng: random.Random, voters: int) -> dict[str, Any]:
     return {
-        "nodes": _target(rng, voters), "for_s": _short(rng, 0.5, 8.0), "args": {"sync_ms": [5, rng.choice((50, 500))]}
-    }  # fmt: skip
+        "nodes": _target(rng, voters),
+        "for_s": _duration(rng, 0.5, 8.0),
+        "args": {"sync_ms": [5, rng.choice((50, 500))]},
+    }
 
 
 def _fail_sync(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _one(rng, voters), "for_s": _short(rng, 0.1, 4.0)}
+    return {"nodes": _one(rng, voters), "for_s": _duration(rng, 0.1, 4.0)}
 
 
 def _full_disk(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _minority(rng, voters) or _one(rng, voters), "for_s": _short(rng, 0.5, 8.0)}
+    return {"nodes": _minority(rng, voters) or _one(rng, voters), "for_s": _duration(rng, 0.5, 8.0)}
 
 
 def _die_in_disk(rng: random.Random, voters: int) -> dict[str, Any]:
@@ -247,7 +249,7 @@ def _die_in_disk(rng: random.Random, voters: int) -> dict[str, Any]:
         "step": rng.choice(("", "", *LOG_STEPS)),
         "count": rng.randint(1, 12), "moment": rng.choice(("before", "torn", "after")),
     }  # fmt: skip
-    return {"nodes": _target(rng, voters)[:1], "for_s": _short(rng, 0.02, 4.0), "args": args}
+    return {"nodes": _target(rng, voters)[:1], "for_s": _duration(rng, 0.02, 4.0), "args": args}
 
 
 def _clock_jump(rng: random.Random, voters: int) -> dict[str, Any]:
@@ -258,8 +260,8 @@ def _clock_jump(rng: random.Random, voters: int) -> dict[str, Any]:
 def _clock_rate(rng: random.Random, voters: int) -> dict[str, Any]:
     return {
         "nodes": _one(rng, voters),
-        "for_s": _short(rng, 1.0, 20.0),
-        "args": {"rate": round(rng.uniform(*TOLD_RATES), 2)},
+        "for_s": _duration(rng, 1.0, 20.0),
+        "args": {"rate": round(rng.uniform(*FAULTY_CLOCK_RATES), 2)},
     }
 
 
@@ -269,11 +271,11 @@ def _transfer(rng: random.Random, voters: int) -> dict[str, Any]:
 
 def _bit_flip(rng: random.Random, voters: int) -> dict[str, Any]:
     args = {"file": rng.choice(("journal-", "snapshot-", "vote")), "how": rng.choice(("flip", "flip", "cut"))}
-    return {"nodes": _one(rng, voters), "for_s": _short(rng, 0.1, 3.0), "args": args}
+    return {"nodes": _one(rng, voters), "for_s": _duration(rng, 0.1, 3.0), "args": args}
 
 
 def _wipe(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"nodes": _one(rng, voters), "for_s": _short(rng, 0.1, 5.0)}
+    return {"nodes": _one(rng, voters), "for_s": _duration(rng, 0.1, 5.0)}
 
 
 def _hunt(rng: random.Random, voters: int) -> dict[str, Any]:
@@ -284,7 +286,7 @@ def _hunt(rng: random.Random, voters: int) -> dict[str, Any]:
         "delay_ms": round(rng.choice((0.0, 20.0, 80.0)), 1),
         "duplicate": rng.choice((0.0, 0.3, 0.6)),
     }
-    return {"for_s": _short(rng, 2.0, 10.0), "args": args}
+    return {"for_s": _duration(rng, 2.0, 10.0), "args": args}
 
 
 def _unsynced_power_cut(rng: random.Random, voters: int) -> dict[str, Any]:
@@ -294,21 +296,25 @@ def _unsynced_power_cut(rng: random.Random, voters: int) -> dict[str, Any]:
         "first": rng.choice(("leader", "others", "together")),
         "snapshot": rng.random() < 0.4,
     }
-    return {"nodes": tuple(range(voters)), "for_s": _short(rng, 0.1, 1.5), "args": args}
+    return {"nodes": tuple(range(voters)), "for_s": _duration(rng, 0.1, 1.5), "args": args}
 
 
 def _resize(rng: random.Random, voters: int) -> dict[str, Any]:
-    args = {"away_s": _short(rng, 0.05, 3.0), "lingers_s": rng.choice((0.0, 1.0, 5.0)), "struck": rng.choice((0, 0.3))}
+    args = {
+        "away_s": _duration(rng, 0.05, 3.0),
+        "lingers_s": rng.choice((0.0, 1.0, 5.0)),
+        "struck": rng.choice((0, 0.3)),
+    }
     return {"nodes": tuple(rng.sample(range(voters), rng.randint(2, voters - 1))), "args": args}
 
 
 def _replace_voter(rng: random.Random, voters: int) -> dict[str, Any]:
     nodes = (LEADER,) if rng.random() < 0.4 else _one(rng, voters)
-    return {"nodes": nodes, "args": {"away_s": _short(rng, 0.05, 3.0)}}
+    return {"nodes": nodes, "args": {"away_s": _duration(rng, 0.05, 3.0)}}
 
 
 def _lagging_majority(rng: random.Random, voters: int) -> dict[str, Any]:
-    return {"for_s": _short(rng, 0.3, 3.0), "args": {"away_s": round(rng.uniform(1.0, 5.0), 3)}}
+    return {"for_s": _duration(rng, 0.3, 3.0), "args": {"away_s": round(rng.uniform(1.0, 5.0), 3)}}
 
 
 def _damaged_tail(rng: random.Random, _voters: int) -> dict[str, Any]:
@@ -318,7 +324,7 @@ def _damaged_tail(rng: random.Random, _voters: int) -> dict[str, Any]:
         "again": rng.choice(("", "", "kill", "power_cut")),
         "away_s": round(rng.uniform(1.0, 4.0), 3),
     }
-    return {"for_s": _short(rng, 0.1, 1.0), "args": args}
+    return {"for_s": _duration(rng, 0.1, 1.0), "args": args}
 
 
 def _old_words(_rng: random.Random, _voters: int) -> dict[str, Any]:
@@ -326,7 +332,7 @@ def _old_words(_rng: random.Random, _voters: int) -> dict[str, Any]:
 
 
 def _reject(rng: random.Random, _voters: int) -> dict[str, Any]:
-    return {"nodes": (LEADER,), "for_s": _short(rng, 0.2, 3.0)}
+    return {"nodes": (LEADER,), "for_s": _duration(rng, 0.2, 3.0)}
 
 
 def _switch_mode(rng: random.Random, _voters: int) -> dict[str, Any]:
@@ -336,22 +342,22 @@ def _switch_mode(rng: random.Random, _voters: int) -> dict[str, Any]:
 SWITCH_MODE = "switch_mode"
 """A fault kind that only dense plans use."""
 OLD_WORDS, REJECT = "old_words", "reject"
-OLD_EVERY_S = 5.0
+STALE_LEADER_EVERY_S = 5.0
 """The mean time between the faults that concern deposed leaders."""
 REPLACE_VOTER = "replace_voter"
-REPLACING = 0.4
+REPLACE_SHARE = 0.4
 """The share of seeds in which voters are replaced."""
 RESIZE = "resize"
-DISTANT = 0.25
+DISTANT_SHARE = 0.25
 """The share of seeds whose voters are far apart."""
-RESIZING = 0.3
+RESIZE_SHARE = 0.3
 """The share of seeds in which the cluster shrinks, down to one voter, and grows again."""
 RESIZE_EVERY_S = 4.0
 DAMAGED_TAIL = "damaged_tail"
-DAMAGING = 0.4
+DAMAGE_SHARE = 0.4
 """The share of seeds in which the last batch of a WAL is corrupted."""
 DAMAGE_EVERY_S = 8.0
-KINDS: dict[str, Draw] = {
+KINDS: dict[str, FaultGenerator] = {
     "kill": _kill,
     "power_cut": _power,
     "power_cut_all": _power_all,
@@ -387,7 +393,7 @@ KINDS: dict[str, Draw] = {
     DAMAGED_TAIL: _damaged_tail,
 }
 """The generator of each fault kind."""
-APART_DRAWN = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL})
+SEPARATE_STREAM_KINDS = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL})
 """These kinds use separate random streams, so the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(
@@ -412,10 +418,10 @@ def draw(
     heartbeat_ms = rng.choice((30, 50, 75, 75, 150, 250))
     election_min_ms = round(heartbeat_ms * rng.choice((3.5, 4, 6)))
     election_max_ms = round(election_min_ms * rng.choice((1.3, 1.7, 2.5)))
-    apart = rng.random() < 0.3
+    has_clock_skew = rng.random() < 0.3
     beat_s = rng.choice((0.0, 0.1, 0.5))
     # Synchronized clients spend time waiting, so the same load needs more of them.
-    crowd = 1 if not beat_s else 2 if beat_s < 0.5 else 4
+    client_factor = 1 if not beat_s else 2 if beat_s < 0.5 else 4
     plan = Plan(
         seed=seed,
         voters=count,
@@ -435,34 +441,38 @@ def draw(
         sync_ms=rng.choice(((0.05, 0.4), (0.1, 1.0), (1.0, 10.0))),
         splits=rng.choice((0.02, 0.1, 0.3)),
         kept=rng.choice((0.0, 0.5, 0.5, 0.9)),
-        clock_rates=tuple(round(rng.uniform(*APART), 3) if apart else 1.0 for _ in range(count)),
+        clock_rates=tuple(round(rng.uniform(*NORMAL_CLOCK_RATES), 3) if has_clock_skew else 1.0 for _ in range(count)),
         clock_begins_s=tuple(round(rng.uniform(1, 1e6), 3) for _ in range(count)),
-        wall_ahead_ms=tuple(rng.randint(-60_000, 60_000) if apart else rng.randint(-50, 50) for _ in range(count)),
+        wall_ahead_ms=tuple(
+            rng.randint(-60_000, 60_000) if has_clock_skew else rng.randint(-50, 50) for _ in range(count)
+        ),
         ops_per_s=ops_per_s,
         beat_s=beat_s,
-        submitters=rng.randint(2, 4) * crowd,
-        workers=rng.randint(2, 6) * crowd,
+        submitters=rng.randint(2, 4) * client_factor,
+        workers=rng.randint(2, 6) * client_factor,
         lease_ms=rng.choice(((500, 1500), (800, 4000), (3000, 10_000))),
         retention_ms=rng.choice((3_000, 20_000, 600_000)),
         payload_bytes=rng.choice((0, 64, 64, 2000)),
         zombies=rng.choice((0.0, 0.06, 0.2)),
     )
-    faults = _faults(rng, plan, without) + _replacements(seed, plan, without) + _old(seed, plan, without)
+    faults = (
+        _faults(rng, plan, without) + _replacements(seed, plan, without) + _stale_leader_faults(seed, plan, without)
+    )
     faults += _resizes(seed, plan, without) + _damaged_tails(seed, plan, without)
     plan = plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))
-    return replace(plan, delay_ms=_delay_ms(seed, plan), **_led(seed, count, mode))
+    return replace(plan, delay_ms=_delay_ms(seed, plan), **_leadership_settings(seed, count, mode))
 
 
 def _delay_ms(seed: int, plan: Plan) -> tuple[float, float]:
     """Return the one-way delay. Some seeds get a round trip of half a heartbeat, so that leaders pipeline entries."""
-    if random.Random(f"distance {seed}").random() >= DISTANT:
+    if random.Random(f"distance {seed}").random() >= DISTANT_SHARE:
         return plan.delay_ms
     return (round(plan.heartbeat_ms * 0.2, 1), round(plan.heartbeat_ms * 0.3, 1))
 
 
 def _replacements(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
     rng = random.Random(f"replacements {seed}")
-    if plan.voters == 1 or REPLACE_VOTER in without or rng.random() >= REPLACING:
+    if plan.voters == 1 or REPLACE_VOTER in without or rng.random() >= REPLACE_SHARE:
         return ()
     end_s = max(WARM_UP_S, plan.fault_s)
     at_s = sorted(rng.uniform(WARM_UP_S, end_s) for _ in range(rng.randint(1, 2)))
@@ -471,7 +481,7 @@ def _replacements(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault
 
 def _resizes(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
     rng = random.Random(f"resizes {seed}")
-    if plan.voters == 1 or RESIZE in without or rng.random() >= RESIZING:
+    if plan.voters == 1 or RESIZE in without or rng.random() >= RESIZE_SHARE:
         return ()
     faults, at_s = [], WARM_UP_S
     while (at_s := at_s + rng.expovariate(1 / RESIZE_EVERY_S)) < plan.fault_s:
@@ -481,7 +491,7 @@ def _resizes(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...
 
 def _damaged_tails(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
     rng = random.Random(f"damaged tails {seed}")
-    if plan.voters == 1 or DAMAGED_TAIL in without or rng.random() >= DAMAGING:
+    if plan.voters == 1 or DAMAGED_TAIL in without or rng.random() >= DAMAGE_SHARE:
         return ()
     faults, at_s = [], WARM_UP_S
     while (at_s := at_s + rng.expovariate(1 / DAMAGE_EVERY_S)) < plan.fault_s:
@@ -489,10 +499,10 @@ def _damaged_tails(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Faul
     return tuple(faults)
 
 
-def _old(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
+def _stale_leader_faults(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
     rng = random.Random(f"old {seed}")
     faults, at_s = [], WARM_UP_S
-    while (at_s := at_s + rng.expovariate(1 / OLD_EVERY_S)) < plan.fault_s:
+    while (at_s := at_s + rng.expovariate(1 / STALE_LEADER_EVERY_S)) < plan.fault_s:
         kind = REJECT if plan.voters > 1 and rng.random() < 0.5 else OLD_WORDS
         fault = Fault(kind, round(at_s, 4), **KINDS[kind](rng, plan.voters))
         if kind not in without:
@@ -500,7 +510,7 @@ def _old(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
     return tuple(faults)
 
 
-def _led(seed: int, voters: int, mode: str | None) -> dict[str, Any]:
+def _leadership_settings(seed: int, voters: int, mode: str | None) -> dict[str, Any]:
     """Draw the leadership settings from a separate stream, so that forcing a mode changes nothing else."""
     rng = random.Random(f"mode {seed}")
     drawn = rng.choice(("raft", "raft", "bully", "bully", "hybrid"))
@@ -513,7 +523,9 @@ def _led(seed: int, voters: int, mode: str | None) -> dict[str, Any]:
 
 
 def _faults(rng: random.Random, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
-    possible = [kind for kind in KINDS if kind not in APART_DRAWN and (plan.voters > 1 or kind not in NEEDS_PEERS)]
+    possible = [
+        kind for kind in KINDS if kind not in SEPARATE_STREAM_KINDS and (plan.voters > 1 or kind not in NEEDS_PEERS)
+    ]
     chosen = [kind for kind in possible if rng.random() < 0.4] or [rng.choice(possible)]
     chosen = [kind for kind in chosen if kind not in without]
     weights = [rng.random() + 0.1 for _ in chosen]

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.machine import commit
-from chaos.sim.batch import Total
+from chaos.sim.batch import Totals
 
 Row = Mapping[str, Any]
 
@@ -24,13 +24,18 @@ class Recorder:
 
     def __init__(self, path: Path, command: str, seconds: float) -> None:
         self._path = path
-        self._of_run = {"commit": commit(), "command": command, "python": platform.python_version(), "seconds": seconds}
+        self._run_fields = {
+            "commit": commit(),
+            "command": command,
+            "python": platform.python_version(),
+            "seconds": seconds,
+        }
 
-    def record(self, first: int, total: Total) -> None:
+    def record(self, first: int, total: Totals) -> None:
         """Append ``total``, which covers consecutive seeds starting at ``first``."""
         self._path.parent.mkdir(parents=True, exist_ok=True)
         with self._path.open("a", encoding="utf-8") as file:
-            file.write(json.dumps({**self._of_run, "from": first, **total.as_dict()}, sort_keys=True) + "\n")
+            file.write(json.dumps({**self._run_fields, "from": first, **total.as_dict()}, sort_keys=True) + "\n")
 
 
 def recorded(path: Path) -> list[Row]:

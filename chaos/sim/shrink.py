@@ -19,16 +19,16 @@ SHORTEST_S = 0.01
 
 
 @dataclass(slots=True)
-class Shrunk:
+class ShrunkPlan:
     """The smallest failing plan that the search has found, its violation, and the number of runs so far."""
 
     plan: Plan
     rule: str
-    told: str
+    message: str
     runs: int
 
 
-def breaks(plan: Plan) -> tuple[str, str, float] | None:
+def violation_of(plan: Plan) -> tuple[str, str, float] | None:
     """Run the plan and return (rule, description, time) of its violation, or None."""
     result = World(plan).run()
     if result.violation is None or result.violated_s is None:
@@ -36,12 +36,12 @@ def breaks(plan: Plan) -> tuple[str, str, float] | None:
     return result.violation.rule, result.violation.message, result.violated_s
 
 
-def shrink(plan: Plan, *, runs_max: int, told: Callable[[str], None] = lambda _line: None) -> Shrunk | None:
+def shrink(plan: Plan, *, runs_max: int, on_progress: Callable[[str], None] = lambda _line: None) -> ShrunkPlan | None:
     """Return the shortest plan found in ``runs_max`` runs, or None if ``plan`` has no violation."""
-    first = breaks(plan)
+    first = violation_of(plan)
     if first is None:
         return None
-    search = _Search(Shrunk(plan, first[0], first[1], 1), runs_max, told)
+    search = _Search(ShrunkPlan(plan, first[0], first[1], 1), runs_max, on_progress)
     search.cut_after(first[2])
     search.leave_out()
     search.shorten()
@@ -50,10 +50,10 @@ def shrink(plan: Plan, *, runs_max: int, told: Callable[[str], None] = lambda _l
 
 
 class _Search:
-    def __init__(self, best: Shrunk, runs_max: int, told: Callable[[str], None]) -> None:
+    def __init__(self, best: ShrunkPlan, runs_max: int, on_progress: Callable[[str], None]) -> None:
         self.best = best
         self._runs_max = runs_max
-        self._told = told
+        self._on_progress = on_progress
 
     def cut_after(self, violated_s: float) -> None:
         """Drop the faults after the violation, and end the fault phase soon after it."""
@@ -91,11 +91,11 @@ class _Search:
         if plan == self.best.plan or not self._has_runs():
             return False
         self.best.runs += 1
-        broken = breaks(plan)
-        if broken is None or broken[0] != self.best.rule:
+        found = violation_of(plan)
+        if found is None or found[0] != self.best.rule:
             return False
-        self.best = replace(self.best, plan=plan, told=broken[1])
-        self._told(f"run {self.best.runs}: {len(plan.faults)} faults in {plan.fault_s:.1f} s")
+        self.best = replace(self.best, plan=plan, message=found[1])
+        self._on_progress(f"run {self.best.runs}: {len(plan.faults)} faults in {plan.fault_s:.1f} s")
         return True
 
 

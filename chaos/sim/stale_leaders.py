@@ -23,15 +23,15 @@ READ_S = 0.5
 """The deadline of a read on a leader that may be deposed."""
 
 
-def speak(machine: Machine) -> None:
+def inject_stale_messages(machine: Machine) -> None:
     """Feed the machine's log an entry of the previous epoch and acknowledgements of the previous term."""
     if machine.process is not None:
-        machine.process.loop.call_soon(_speak, machine.process)
+        machine.process.loop.call_soon(_inject, machine.process)
 
 
-def _speak(process: Process) -> None:
+def _inject(process: Process) -> None:
     """Inject them only if this node is the Raft leader, its epoch has begun, and its WAL still accepts entries."""
-    if not process.is_ready or process.disk.has_refused:
+    if not process.is_ready or process.disk.has_failed:
         return
     node, replicated = process.consensus.node, process.replica
     if not node.log.is_leader() or not node.entries.has_begun():
@@ -58,7 +58,7 @@ def refuse(world: WorldContext, machine: Machine) -> None:
             other.process.loop.deliver(world.queue.now_s + REFUSED_S, listener.on_refused, machine.node_id)
 
 
-def ask_the_replaced(world: WorldContext, leader_id: str) -> None:
+def read_from_deposed_leaders(world: WorldContext, leader_id: str) -> None:
     """Send a read to every node that still considers itself the leader after ``leader_id`` has won a newer term."""
     for machine in world.machines.values():
         process = machine.process

@@ -32,8 +32,8 @@ class Span:
 
     begin_s: float
     end_s: float
-    what: str
-    told: str
+    state: str
+    label: str
 
 
 def html(result: Result) -> str:
@@ -61,10 +61,10 @@ def svg(result: Result) -> str:
         parts.append(f'<text x="10" y="{y + LANE / 2 + 4}">{node}</text>')
         for span in spans(result.notes, node, end_s):
             width = max(0.5, x(span.end_s) - x(span.begin_s))
-            told = escape(f"{node} {span.begin_s:.3f}–{span.end_s:.3f} s: {span.told}")
+            label = escape(f"{node} {span.begin_s:.3f}–{span.end_s:.3f} s: {span.label}")
             parts.append(
-                f'<rect x="{x(span.begin_s)}" y="{y}" width="{width:.2f}" height="{LANE}" fill="{COLOURS[span.what]}">'
-                f"<title>{told}</title></rect>"
+                f'<rect x="{x(span.begin_s)}" y="{y}" width="{width:.2f}" height="{LANE}" fill="{COLOURS[span.state]}">'
+                f"<title>{label}</title></rect>"
             )
         y += LANE + GAP
     y = _throughput(parts, result, x, y + 10)
@@ -82,8 +82,8 @@ def svg(result: Result) -> str:
 def spans(notes: list[Note], node: str, end_s: float) -> list[Span]:
     """Return a node's states in order of time."""
     found: list[Span] = []
-    begin_s, what, told = 0.0, "down", "not started"
-    before = (what, told)
+    begin_s, state, label = 0.0, "down", "not started"
+    before = (state, label)
     for note in notes:
         if note.who != node:
             continue
@@ -98,15 +98,15 @@ def spans(notes: list[Note], node: str, end_s: float) -> list[Span]:
         else:
             continue
         if note.kind == "pause":
-            before = (what, told)
-        elif note.kind == "role" and what == "pause":
+            before = (state, label)
+        elif note.kind == "role" and state == "pause":
             before = after
             continue
-        if what == "refused" and note.kind == "down":
+        if state == "refused" and note.kind == "down":
             continue
-        found.append(Span(begin_s, note.at_s, what, told))
-        begin_s, (what, told) = note.at_s, after
-    found.append(Span(begin_s, end_s, what, told))
+        found.append(Span(begin_s, note.at_s, state, label))
+        begin_s, (state, label) = note.at_s, after
+    found.append(Span(begin_s, end_s, state, label))
     return [span for span in found if span.end_s > span.begin_s]
 
 
@@ -163,7 +163,7 @@ def _faults(parts: list[str], result: Result, x: object, y: int) -> int:
         top = y + row * (BAR + 3)
         parts.append(
             f'<rect x="{left}" y="{top}" width="{right - left:.2f}" height="{BAR}" fill="#e4572e55" stroke="#e4572e">'
-            f"<title>{escape(f'{fault.at_s:.3f} s: {fault.told()}')}</title></rect>"
+            f"<title>{escape(f'{fault.at_s:.3f} s: {fault.describe()}')}</title></rect>"
             f'<text class="small" x="{left + 3}" y="{top + 10}">{escape(_name(fault))}</text>'
         )
     return y + max(1, len(rows)) * (BAR + 3)
@@ -174,8 +174,8 @@ def _name(fault: Fault) -> str:
     return f"{fault.kind} {who}" if who and len(fault.nodes) < 3 else fault.kind
 
 
-def _line(left: float, bottom: int, colour: str, told: str) -> str:
+def _line(left: float, bottom: int, colour: str, label: str) -> str:
     return (
         f'<line x1="{left}" x2="{left}" y1="{TOP - 6}" y2="{bottom}" stroke="{colour}" stroke-width="2"/>'
-        f'<text x="{left + 4}" y="{bottom + 14}" style="fill:{colour}">{escape(told)}</text>'
+        f'<text x="{left + 4}" y="{bottom + 14}" style="fill:{colour}">{escape(label)}</text>'
     )

@@ -15,7 +15,7 @@ HEAD = """\
 KINDS_HEAD = """\
 | options | passing seeds of 120 s | operations per seed | terms with a leader per seed |
 |---|--:|--:|--:|"""
-SHAPING = re.compile(r"--dense|--(?:ops|nodes|mode|without)[ =]\S+")
+LOAD_OPTIONS = re.compile(r"--dense|--(?:ops|nodes|mode|without)[ =]\S+")
 """Matches the command-line options that change the load or the faults of a full-length seed."""
 
 
@@ -37,7 +37,7 @@ def render_kinds(rows: list[Row]) -> str:
     newest: dict[int, str] = {}
     for row in rows:
         if seeds := clean_seeds([row]):
-            kind = " ".join(sorted(SHAPING.findall(row["command"])))
+            kind = " ".join(sorted(LOAD_OPTIONS.findall(row["command"])))
             kinds.setdefault(kind, []).append(row)
             newest.update(dict.fromkeys(seeds, kind))
     clean = Counter(newest[seed] for seed in clean_seeds(rows))

@@ -33,12 +33,12 @@ def lines(result: Result) -> Iterator[str]:
         f"a snapshot every {plan.snapshot_entries} entries, network {plan.delay_ms[0]}–{plan.delay_ms[1]} ms, syncs "
         f"{plan.sync_ms[0]}–{plan.sync_ms[1]} ms"
     )
-    told: list[tuple[float, int, str]] = [(note.at_s, 0, _line(note)) for note in result.notes]
+    rows: list[tuple[float, int, str]] = [(note.at_s, 0, _line(note)) for note in result.notes]
     if result.violated_s is not None:
         for op in result.history:
             if op.returned_s is not None and op.returned_s >= result.violated_s - AROUND_S:
-                told.append((op.returned_s, 1, f"{op.returned_s:10.4f}    {'op':<6}{op.describe()}"))
-    for _, _, line in sorted(told, key=lambda one: (one[0], one[1])):
+                rows.append((op.returned_s, 1, f"{op.returned_s:10.4f}    {'op':<6}{op.describe()}"))
+    for _, _, line in sorted(rows, key=lambda one: (one[0], one[1])):
         yield line
     if result.violation is not None:
         yield f"{result.violated_s or 0.0:10.4f}  ✗ {result.violation}"

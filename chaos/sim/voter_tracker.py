@@ -11,11 +11,11 @@ from ringraft.state.model import Event
 class VoterTracker:
     """The voter set at every log index."""
 
-    def __init__(self, founders: Iterable[str]) -> None:
+    def __init__(self, initial_voters: Iterable[str]) -> None:
         self._since = [0]
-        self._voters = [frozenset(founders)]
+        self._voters = [frozenset(initial_voters)]
 
-    def happened(self, event: Event) -> bool:
+    def on_event(self, event: Event) -> bool:
         """Process an event of a newly applied entry. Returns True if the voter set changed."""
         voters = self._voters[-1]
         if event.type == "VOTER_REMOVED":

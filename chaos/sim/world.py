@@ -11,20 +11,20 @@ from typing import Any
 from zlib import crc32
 
 from chaos.checkers.history import FinalState, History, Op, Violation
-from chaos.sim import verdict
-from chaos.sim.clients import Client, Holder, Submitter, Worker
+from chaos.sim import history_check
+from chaos.sim.admin_commands import send_admin_command
+from chaos.sim.clients import Client, LockHolder, Submitter, Worker
 from chaos.sim.disk import SimDisk
+from chaos.sim.election_monitor import ElectionMonitor
 from chaos.sim.faults import Faults
-from chaos.sim.loop import WAKER, Event, EventQueue, NodeLoop
-from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
+from chaos.sim.loop import SIMULATOR_LOOP, Event, EventQueue, NodeLoop
+from chaos.sim.monitors import DurabilityObserver, InvariantViolated, Lease, Monitors
 from chaos.sim.net import Calls, LinkConditions, Network
 from chaos.sim.node import Machine, Process, limits
-from chaos.sim.orders import give_order
-from chaos.sim.outages import Outages
 from chaos.sim.plan import OPS_PER_S, Plan
-from chaos.sim.replacing import Replacements
-from chaos.sim.stale_leaders import ask_the_replaced
-from chaos.sim.stalls import Stalls
+from chaos.sim.replication_monitor import ReplicationMonitor
+from chaos.sim.stale_leaders import read_from_deposed_leaders
+from chaos.sim.voter_replacement import Replacements
 from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.base import Role
 from ringraft.consensus.modes.bully import Bully
@@ -33,7 +33,7 @@ from ringraft.state.commands import LiftQuarantine
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 
-REST_S = 60.0
+QUIESCE_S = 60.0
 """The time after healing within which the queue must drain and all nodes must agree."""
 SETTLE_S = 5.0
 """The extra time for which the drained cluster runs, so that further elections are counted."""
@@ -41,9 +41,9 @@ ELECTIONS_AFTER_HEALING_MAX = 3
 STEP_S = 0.5
 RESTART_S = (0.3, 2.0)
 """The range of time that a supervisor waits before it restarts a process that has exited."""
-REPLACED = 0.5
+DISK_REPLACED_SHARE = 0.5
 """The probability that a node which refuses to start on its disk gets an empty one before healing."""
-REPLACED_AFTER_S = (0.5, 5.0)
+DISK_REPLACED_AFTER_S = (0.5, 5.0)
 NOTES_MAX = 200_000
 
 
@@ -78,7 +78,7 @@ class Result:
     notes: list[Note] = field(default_factory=list)
 
 
-def _lift(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
+def _lift_quarantine(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
     """Lift a quarantine. A failed attempt is repeated at the next step."""
     return process.replica.submit(Command(quarantine), deadline_s=STEP_S)
 
@@ -105,43 +105,43 @@ class World:
         self.counts: Counter[str] = Counter()
         self.notes: list[Note] = []
         self._keeps_notes = keep_notes
-        self.monitors = Monitors(self._rng("monitors"), lambda kind, text: self.tell("*", kind, text))
+        self.monitors = Monitors(self._rng("monitors"), lambda kind, text: self.add_note("*", kind, text))
         self.limits = limits(plan.retention_ms)
         self.network = Network(self.queue, self._rng("network"), link_conditions(plan))
-        self.network.on_message = self.monitors.said
-        self.network.on_vote = self.monitors.promised
-        self.network.on_election = self.monitors.elects
+        self.network.on_message = self.monitors.on_delivered
+        self.network.on_vote = self.monitors.on_vote_sent
+        self.network.on_election = self.monitors.on_lease_message
         self.monitors.clocks_agree = plan.clocks_agree
         self.monitors.leases = self._leases
         self.monitors.modes[0] = plan.mode
         self.monitors.holders = self._holders
         self.monitors.log_of = self._log_of
-        self.monitors.replaced = lambda by: ask_the_replaced(self, by)
+        self.monitors.replaced = lambda by: read_from_deposed_leaders(self, by)
         self.calls = Calls(self.network, self._rng("calls"))
         self.calls.answers_lost = plan.answers_lost
         self.node_ids = [f"n{number + 1}" for number in range(plan.voters)]
         self.monitors.voters = VoterTracker(self.node_ids)
         disks: dict[str, SimDisk] = {}
-        self.watch = VoteWatch(self.monitors, disks)
+        self.watch = DurabilityObserver(self.monitors, disks)
         self.machines: dict[str, Machine] = {}
         for number, node_id in enumerate(self.node_ids):
             self.machines[node_id] = machine = Machine(self, number, self._rng(f"machine {number}"))
             disks[node_id] = machine.disk
             self.network.powered[node_id] = True
-        self.graveyard: list[Process] = []
+        self.killed_processes: list[Process] = []
         self.known: list[str] = []
         """The ids of items that clients have seen."""
         self.final_items: dict[str, dict[str, Any]] = {}
         """Every item that became final, as it was at that time, including retired items."""
-        self.shelved: tuple[int, Process | None] = (0, None)
+        self.final_items_through: tuple[int, Process | None] = (0, None)
         self.is_submitting = True
         self.is_over = False
         self.ops: list[Op] = []
         self.faults = Faults(self)
         self.replacements = Replacements(self)
         self.monitors.voters_changed = self.replacements.voters_changed
-        self._stalls = Stalls(self)
-        self._outages = Outages(self)
+        self._replication_monitor = ReplicationMonitor(self)
+        self._election_monitor = ElectionMonitor(self)
         self._clients = self._make_clients()
 
     def _rng(self, name: str) -> random.Random:
@@ -154,7 +154,7 @@ class World:
         work_s = max(0.05, plan.workers / plan.ops_per_s)
         submitters = [Submitter(self, f"s{n}", self._rng(f"s{n}"), rate) for n in range(plan.submitters)]
         workers = [Worker(self, f"w{n}", self._rng(f"w{n}"), work_s) for n in range(plan.workers)]
-        holders = [Holder(self, f"h{n}", self._rng(f"h{n}")) for n in range(plan.holders)]
+        holders = [LockHolder(self, f"h{n}", self._rng(f"h{n}")) for n in range(plan.holders)]
         return [*submitters, *workers, *holders]
 
     # Running
@@ -162,15 +162,15 @@ class World:
     def run(self) -> Result:
         """Run the plan to its end, or to the first violation."""
         try:
-            self._play()
-        except Broken:
+            self._run_phases()
+        except InvariantViolated:
             assert self.monitors.violation is not None
         finally:
             result = self._result()
-            self._bury_all()
+            self._close_all()
         return result
 
-    def _play(self) -> None:
+    def _run_phases(self) -> None:
         self.faults.arm()
         for machine in self.machines.values():
             machine.start()
@@ -178,28 +178,28 @@ class World:
             client.begin()
         if not self._run_until(self.plan.fault_s):
             return
-        self.tell("*", "heal", "all faults are over")
+        self.add_note("*", "heal", "all faults are over")
         self.faults.heal()
         self.is_submitting = False
-        elected = self.monitors.ledger.elected
-        self._come_to_rest(elected)
+        elected = self.monitors.queue_monitor.elected
+        self._quiesce_and_check(elected)
 
     def _run_until(self, until_s: float) -> bool:
         """Advance the simulation. Returns False if a violation stopped it."""
         while self.queue.now_s < until_s:
             self.queue.run_until(min(until_s, self.queue.now_s + STEP_S))
-            for process in self._standing():
+            for process in self._processes():
                 process.loop.sweep()
             for client in self._clients:
                 client.loop.sweep()
             if self.monitors.violation is not None:
                 return False
-            self._bury()
+            self._close_killed()
             self._lift_quarantines()
             self._note_repairs()
-            well = [process for process in self._standing() if process.is_well]
-            self._stalls.look(well)
-            self._outages.look(well)
+            healthy = [process for process in self._processes() if process.is_healthy]
+            self._replication_monitor.check(healthy)
+            self._election_monitor.check(healthy)
         return True
 
     def _lift_quarantines(self) -> None:
@@ -209,23 +209,23 @@ class World:
             return
         for fault in leader.process.replica.machine.tables.faults.values():
             if fault.since_wall_ms is not None:
-                give_order(leader, partial(_lift, LiftQuarantine(fault.work_type, fault.class_key)))
+                send_admin_command(leader, partial(_lift_quarantine, LiftQuarantine(fault.work_type, fault.class_key)))
 
-    def may_harm(self, machine: Machine) -> bool:
+    def may_lose_data(self, machine: Machine) -> bool:
         """Return whether ``machine`` may lose data: the nodes that lost data or are being replaced must stay a
         minority.
         """
-        harmed = {one for one in self.machines.values() if one.is_harmed}
-        return len({*harmed, *self.replacements.under_way, machine}) <= (self.plan.voters - 1) // 2
+        degraded = {one for one in self.machines.values() if one.is_degraded}
+        return len({*degraded, *self.replacements.in_progress, machine}) <= (self.plan.voters - 1) // 2
 
     def _note_repairs(self) -> None:
         """Mark wiped disks as repaired once all voters count each other again. Another disk may then be wiped."""
-        for process in self._standing():
+        for process in self._processes():
             if process.is_ready and process.consensus.node.voter_set.status.formation_id:
-                process.machine.has_sat |= process.consensus.node.voter_set.may_vote()
+                process.machine.has_had_vote |= process.consensus.node.voter_set.may_vote()
             self._note_tail_repaired(process)
         replaced = [machine for machine in self.machines.values() if machine.is_replaced]
-        if replaced and not self._not_counting():
+        if replaced and not self._nodes_with_outdated_voters():
             for machine in replaced:
                 machine.is_replaced = False
                 self.count("repaired")
@@ -235,49 +235,54 @@ class World:
         machine = process.machine
         if machine.damaged_tail is not None and process.is_ready and not process.has_vote_floor():
             log = process.consensus.node.log
-            if min(log.durable_index(), log.applied_index()) >= self.monitors.frontier:
+            if min(log.durable_index(), log.applied_index()) >= self.monitors.highest_applied:
                 machine.damaged_tail.is_damaged, machine.damaged_tail = False, None
                 self.count("tail_repaired")
 
-    def _not_counting(self) -> list[str]:
-        return [name for name, one in self.machines.items() if one.process is None or not one.process.counts_all()]
+    def _nodes_with_outdated_voters(self) -> list[str]:
+        return [
+            name for name, one in self.machines.items() if one.process is None or not one.process.counts_all_voters()
+        ]
 
-    def _come_to_rest(self, elected: int) -> None:
+    def _quiesce_and_check(self, elected: int) -> None:
         # A higher load leaves a longer backlog to drain.
-        rest_s = REST_S * max(1.0, self.plan.ops_per_s / OPS_PER_S)
-        end_s = self.queue.now_s + rest_s
-        while (unrest := self._unrest()) is not None:
+        quiesce_s = QUIESCE_S * max(1.0, self.plan.ops_per_s / OPS_PER_S)
+        end_s = self.queue.now_s + quiesce_s
+        while (reason := self._why_not_quiescent()) is not None:
             if self.queue.now_s >= end_s:
-                self.monitors.broken("no_rest", f"the cluster is not quiescent {rest_s:g} s after healing: {unrest}")
+                self.monitors.violate(
+                    "no_rest",
+                    f"the cluster is not quiescent {quiesce_s:g} s after healing: {reason}",
+                )
             for machine in self.machines.values():
                 self._replace_disk(machine)
             if not self._run_until(self.queue.now_s + STEP_S):
                 return
-            if self.replacements.under_way:
+            if self.replacements.in_progress:
                 # Elections caused by the leadership transfers of a removal are not counted.
-                elected = self.monitors.ledger.elected
+                elected = self.monitors.queue_monitor.elected
         self.is_over = True
         if not self._run_until(self.queue.now_s + SETTLE_S):
             return
-        while (unrest := self._disagreement()) is not None:
+        while (reason := self._disagreement()) is not None:
             if self.queue.now_s >= end_s + SETTLE_S:
-                self.monitors.broken("no_agreement", unrest)
+                self.monitors.violate("no_agreement", reason)
             if not self._run_until(self.queue.now_s + STEP_S):
                 return
-        elections = self.monitors.ledger.elected - elected
+        elections = self.monitors.queue_monitor.elected - elected
         if elections > ELECTIONS_AFTER_HEALING_MAX:
-            self.monitors.broken(
+            self.monitors.violate(
                 "elections",
                 f"{elections} elections took place after healing; the limit is {ELECTIONS_AFTER_HEALING_MAX}",
             )
         for machine in self.machines.values():
             if machine.process is not None:
                 self.monitors.check_state(machine.node_id, machine.process.replica.machine)
-        told = verdict.judge(self)
-        self.counts["histories"] += told.histories
-        self.counts["undecided"] += told.undecided
-        for violation in told.violations:
-            self.monitors.found(violation)
+        report = history_check.check_history(self)
+        self.counts["histories"] += report.histories
+        self.counts["undecided"] += report.undecided
+        for violation in report.violations:
+            self.monitors.report(violation)
 
     def leader(self) -> Machine | None:
         """Return the node that reports itself as the leader of the newest epoch."""
@@ -308,24 +313,24 @@ class World:
         log = process.consensus.node.log
         return log.last_index(), log.durable_index()
 
-    def _bullies(self) -> dict[str, Bully]:
+    def _bully_policies(self) -> dict[str, Bully]:
         return {
             process.node_id: process.consensus.policy
-            for process in self._standing()
+            for process in self._processes()
             if isinstance(process.consensus.policy, Bully)
         }
 
     def _leases(self) -> dict[str, Lease]:
         return {
             node_id: Lease(lease.epoch, frozenset(filter(bully.counts_on, self.node_ids)))
-            for node_id, bully in self._bullies().items()
+            for node_id, bully in self._bully_policies().items()
             if (lease := bully.lease) is not None
         }
 
-    def _standing(self) -> list[Process]:
+    def _processes(self) -> list[Process]:
         return [machine.process for machine in self.machines.values() if machine.process is not None]
 
-    def _unrest(self) -> str | None:
+    def _why_not_quiescent(self) -> str | None:
         """Return the reason that the cluster is not quiescent, or None."""
         if not all(client.has_ended for client in self._clients if isinstance(client, Submitter)):
             return "a submitter is still waiting for a response"
@@ -338,39 +343,39 @@ class World:
             return f"{', '.join(missing)} did not start"
         if self._disagreement() is not None:
             return self._disagreement()
-        if self.replacements.under_way:
+        if self.replacements.in_progress:
             return "a voter is being replaced"
-        if doubters := self._not_counting():
-            return f"on {', '.join(doubters)}, not every node is counted as a voter"
-        if floored := [process.node_id for process in self._standing() if process.has_vote_floor()]:
-            return f"{', '.join(floored)} may still lack acknowledged entries (the vote floor is still set)"
-        state: StateMachine = self._standing()[0].replica.machine
+        if outdated := self._nodes_with_outdated_voters():
+            return f"on {', '.join(outdated)}, not every node is counted as a voter"
+        if with_vote_floor := [process.node_id for process in self._processes() if process.has_vote_floor()]:
+            return f"{', '.join(with_vote_floor)} may still lack acknowledged entries (the vote floor is still set)"
+        state: StateMachine = self._processes()[0].replica.machine
         live = [item for item in state.tables.items.values() if not item.is_final]
         if live:
-            told = ", ".join(f"{item.spec.work_id} is {item.state}" for item in live[:3])
-            return f"{len(live)} items are not final: {told}; {state.work_status()['by_status']}"
+            examples = ", ".join(f"{item.spec.work_id} is {item.state}" for item in live[:3])
+            return f"{len(live)} items are not final: {examples}; {state.work_status()['by_status']}"
         return None
 
     def _disagreement(self) -> str | None:
         """Return the reason that the running nodes disagree, or None."""
-        standing = self._standing()
-        if not any(process.consensus.status().role is Role.LEADER for process in standing):
+        processes = self._processes()
+        if not any(process.consensus.status().role is Role.LEADER for process in processes):
             return "no node is the leader"
-        indexes = {process.node_id: process.consensus.applied_index for process in standing}
+        indexes = {process.node_id: process.consensus.applied_index for process in processes}
         if len(set(indexes.values())) > 1:
             return f"the nodes have different applied indexes: {indexes}"
-        if min(indexes.values()) < self.monitors.frontier:
-            self.monitors.broken(
+        if min(indexes.values()) < self.monitors.highest_applied:
+            self.monitors.violate(
                 "lost",
-                f"entry {self.monitors.frontier} was applied, but all nodes are now at index {min(indexes.values())}",
+                f"entry {self.monitors.highest_applied} was applied, but all nodes are at {min(indexes.values())}",
             )
-        if len({process.replica.machine.digest() for process in standing}) > 1:
+        if len({process.replica.machine.digest() for process in processes}) > 1:
             return "the nodes have the same applied index but different states"
         return None
 
     # Callbacks from the components
 
-    def tell(self, who: str, kind: str, text: str) -> None:
+    def add_note(self, who: str, kind: str, text: str) -> None:
         """Add a line to the timeline and to the trace checksum."""
         self.trace = crc32(f"{self.queue.now_s:.9f} {who} {kind} {text}".encode(), self.trace)
         if self._keeps_notes and len(self.notes) < NOTES_MAX:
@@ -381,12 +386,14 @@ class World:
 
     def record(self, op: Op) -> None:
         self.ops.append(op)
-        told = f"{op.invoked_s:.9f} {op.client} {op.number} {op.verb} {op.node} {op.returned_s:.9f} {op.ending}"
-        self.trace = crc32(told.encode(), self.trace)
+        line = f"{op.invoked_s:.9f} {op.client} {op.number} {op.verb} {op.node} {op.returned_s:.9f} {op.ending}"
+        self.trace = crc32(line.encode(), self.trace)
 
     def role_changed(self, process: Process) -> None:
         status = process.consensus.status()
-        self.tell(process.node_id, "role", f"{status.role.value} term {status.epoch.number} follows {status.leader_id}")
+        self.add_note(
+            process.node_id, "role", f"{status.role.value} term {status.epoch.number} follows {status.leader_id}"
+        )
 
     def members_changed(self) -> None:
         for machine in self.machines.values():
@@ -396,8 +403,8 @@ class World:
     def process_failed(self, process: Process, error: BaseException) -> None:
         """Handle a fatal error: the process exits and its supervisor restarts it."""
         machine = process.machine
-        is_explained = isinstance(error, DiskFailed) and process.disk.has_refused
-        self.tell(machine.node_id, "failed", str(error))
+        is_explained = isinstance(error, DiskFailed) and process.disk.has_failed
+        self.add_note(machine.node_id, "failed", str(error))
         self.count("process_failed")
         self.monitors.failed(machine.node_id, error, is_explained=is_explained)
         self.after(0.0, machine.kill)
@@ -405,22 +412,22 @@ class World:
 
     def refused(self, machine: Machine, error: Exception, *, is_explained: bool) -> None:
         """Handle a process that refuses to start on its disk."""
-        self.tell(machine.node_id, "refused", str(error))
+        self.add_note(machine.node_id, "refused", str(error))
         self.count("refused_start")
         self.monitors.refused(machine.node_id, error, is_explained=is_explained)
         machine.refusal = str(error)
         self.after(0.0, machine.kill)
-        if self.faults.rng.random() < REPLACED:
-            self.after(self.faults.rng.uniform(*REPLACED_AFTER_S), self._replace_disk, machine)
+        if self.faults.rng.random() < DISK_REPLACED_SHARE:
+            self.after(self.faults.rng.uniform(*DISK_REPLACED_AFTER_S), self._replace_disk, machine)
 
     def removed(self, machine: Machine) -> None:
         """Handle a process that exits because its node was removed from the cluster."""
-        self.tell(machine.node_id, "expelled", "the cluster has removed it")
-        if not self.replacements.is_to_go(machine):
-            self.monitors.broken("removed", f"{machine.node_id} was removed from the cluster without a request")
-        self.after(0.0, self._end_life, machine, machine.process)
+        self.add_note(machine.node_id, "expelled", "the cluster has removed it")
+        if not self.replacements.is_being_removed(machine):
+            self.monitors.violate("removed", f"{machine.node_id} was removed from the cluster without a request")
+        self.after(0.0, self._kill_if_running, machine, machine.process)
 
-    def _end_life(self, machine: Machine, process: Process) -> None:
+    def _kill_if_running(self, machine: Machine, process: Process) -> None:
         if machine.process is process:
             machine.kill()
 
@@ -430,40 +437,40 @@ class World:
             machine.wipe()
             machine.start()
 
-    def died_in_disk(self, machine: Machine) -> None:
+    def crashed_in_disk_operation(self, machine: Machine) -> None:
         """Handle a planned crash inside a disk operation."""
-        self.tell(machine.node_id, "died", "inside a disk operation")
+        self.add_note(machine.node_id, "died", "inside a disk operation")
         self.count("died_in_disk")
         machine.kill()
         machine.hold_down()
-        self.after(max(RESTART_S[0], machine.dead_for_s), machine.let_go)
+        self.after(max(RESTART_S[0], machine.downtime_s), machine.release_hold)
 
     def after(self, delay_s: float, callback: Any, *args: Any) -> None:
         """Schedule a callback of the simulator, which no paused process can delay."""
-        self.queue.at(self.queue.now_s + delay_s, Event(WAKER, callback, args, None, 0.0))
+        self.queue.at(self.queue.now_s + delay_s, Event(SIMULATOR_LOOP, callback, args, None, 0.0))
 
     def _uncaught(self, loop: NodeLoop, error: BaseException, where: str) -> None:
-        if isinstance(error, Broken) or self.monitors.violation is not None:
+        if isinstance(error, InvariantViolated) or self.monitors.violation is not None:
             self.queue.is_halted = True
             return
         try:
-            self.monitors.broken("uncaught", f"{loop.name}: {where}: {error!r}")
-        except Broken:
+            self.monitors.violate("uncaught", f"{loop.name}: {where}: {error!r}")
+        except InvariantViolated:
             self.queue.is_halted = True
 
-    def _bury(self) -> None:
-        for process in self.graveyard:
-            process.loop.bury()
-        self.graveyard.clear()
+    def _close_killed(self) -> None:
+        for process in self.killed_processes:
+            process.loop.close_killed()
+        self.killed_processes.clear()
 
-    def _bury_all(self) -> None:
+    def _close_all(self) -> None:
         self._keeps_notes = False
         for machine in self.machines.values():
             machine.kill()
         for client in self._clients:
-            client.loop.vanish()
-            client.loop.bury()
-        self._bury()
+            client.loop.kill_process()
+            client.loop.close_killed()
+        self._close_killed()
 
     def finals(self) -> list[FinalState]:
         """Return the final state of every running node."""
@@ -475,7 +482,7 @@ class World:
                 items=self._items(process),
                 archived=self.final_items,
             )
-            for process in self._standing()
+            for process in self._processes()
         ]
 
     def _items(self, process: Process) -> dict[str, dict[str, Any]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.sim.batch import Asked, play, quiet
+from chaos.sim.batch import SeedSpec, quiet, simulate
 from tests.breadth import sampled
 
 
@@ -16,27 +16,27 @@ def _quiet() -> object:
 
 @pytest.mark.parametrize("seed", sampled([3, 104, 110], usual=[3]))
 def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
-    asked = Asked(seed, 20.0, None)
-    first, second = play(asked), play(asked)
+    spec = SeedSpec(seed, 20.0, None)
+    first, second = simulate(spec), simulate(spec)
     assert first.trace == second.trace
     assert first.history.ops == second.history.ops
     assert first.events == second.events
 
 
 def test_another_seed_gives_another_trace() -> None:
-    assert play(Asked(1, 5.0, 3)).trace != play(Asked(2, 5.0, 3)).trace
+    assert simulate(SeedSpec(1, 5.0, 3)).trace != simulate(SeedSpec(2, 5.0, 3)).trace
 
 
 @pytest.mark.parametrize("seed", sampled(range(10), usual=range(2)))
 def test_no_seed_breaks_a_promise(seed: int) -> None:
     """A taste: the checks on a change run more seeds, for longer (``.ci/run``)."""
-    result = play(Asked(seed, 30.0, None))
+    result = simulate(SeedSpec(seed, 30.0, None))
     assert result.violation is None, f"{result.violation}\npython -m chaos.sim replay {seed} --seconds 30 --timeline"
     assert result.endings["done"] > 20
 
 
 @pytest.mark.parametrize("seed", sampled(range(5), usual=[0]))
 def test_faults_within_the_recovery_from_others_break_no_promise(seed: int) -> None:
-    result = play(Asked(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
+    result = simulate(SeedSpec(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
     assert len(result.plan.faults) > 15
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"

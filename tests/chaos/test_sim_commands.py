@@ -13,7 +13,7 @@ from chaos.mutants.catalogue import MUTANTS
 from chaos.sim import __main__ as commands
 from chaos.sim import batch
 from chaos.sim.__main__ import main
-from chaos.sim.batch import Asked, Outcome, run_many, run_one
+from chaos.sim.batch import SeedSpec, SeedSummary, run_many, run_one
 from chaos.sim.results import clean_seeds, recorded, seeds_left
 from chaos.sim.table import render, render_kinds
 
@@ -63,7 +63,7 @@ def test_the_long_run_takes_the_options_of_a_run_but_no_short_seeds(
     monkeypatch.setattr(batch, "run_one", lambda asked: ran.append(asked) or run_one(replace(asked, seconds=1.0)))
     assert "only seeds of at least 120 s count" in CliRunner().invoke(main, [*words, "--seconds", "5"]).output
     CliRunner().invoke(main, words, catch_exceptions=False)
-    assert ran == [Asked(0, 120.0, 1, is_dense=True)]
+    assert ran == [SeedSpec(0, 120.0, 1, is_dense=True)]
     assert recorded(path)[0]["command"].endswith("--record sim.jsonl --dense --nodes 1")
 
 
@@ -77,7 +77,7 @@ def test_short_seeds_and_those_that_broke_a_promise_last_do_not_count() -> None:
 def test_the_long_run_goes_on_where_time_or_ctrl_c_ended_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, interrupted = tmp_path / "sim.jsonl", {4}
 
-    def briefly(asked: Asked) -> Outcome:
+    def briefly(asked: SeedSpec) -> SeedSummary:
         if asked.seed in interrupted:
             interrupted.clear()
             raise KeyboardInterrupt
@@ -97,5 +97,5 @@ def test_the_long_run_goes_on_where_time_or_ctrl_c_ended_it(tmp_path: Path, monk
 
 
 def test_seeds_in_other_processes_come_in_order_and_with_the_same_traces() -> None:
-    asked = [Asked(0, 8.0, 5), Asked(1, 1.0, 1), Asked(2, 1.0, 1)]
+    asked = [SeedSpec(0, 8.0, 5), SeedSpec(1, 1.0, 1), SeedSpec(2, 1.0, 1)]
     assert [one.trace for one in run_many(asked, jobs=2)] == [one.trace for one in run_many(asked, jobs=1)]

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from chaos.sim.batch import Asked, Total, run_many
+from chaos.sim.batch import SeedSpec, Totals, run_many
 
 SEEDS = 300
 SECONDS = 120.0
@@ -15,8 +15,8 @@ SECONDS = 120.0
 @pytest.mark.long
 @pytest.mark.timeout(4 * 3600)
 def test_three_hundred_seeds_break_no_promise() -> None:
-    total = Total()
-    for outcome in run_many((Asked(seed, SECONDS, None) for seed in range(SEEDS)), jobs=os.cpu_count() or 1):
+    total = Totals()
+    for outcome in run_many((SeedSpec(seed, SECONDS, None) for seed in range(SEEDS)), jobs=os.cpu_count() or 1):
         total.add(outcome)
     assert total.seeds == SEEDS
     assert total.violations == [], "python -m chaos.sim replay SEED --timeline"

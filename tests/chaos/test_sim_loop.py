@@ -13,9 +13,9 @@ def test_work_behind_a_piece_that_stands_still_is_done_after_it() -> None:
     done: list[str] = []
 
     def syncs() -> None:
-        assert loop.helper is not None
+        assert loop.paused_job is not None
         done.append("begins")
-        loop.helper.wait()
+        loop.paused_job.wait()
         done.append("ends")
 
     disk = object()

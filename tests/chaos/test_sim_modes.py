@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.sim.batch import Asked, play, quiet
+from chaos.sim.batch import SeedSpec, quiet, simulate
 from chaos.sim.disk import Inode, SimDisk
-from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
+from chaos.sim.monitors import DurabilityObserver, InvariantViolated, Lease, Monitors
 from chaos.sim.plan import MODES, Fault, Plan, draw
 from chaos.sim.voter_tracker import VoterTracker
 from chaos.sim.world import World
@@ -26,7 +26,7 @@ from tests.breadth import sampled
 @pytest.mark.parametrize("seed", sampled([11, 12], usual=[11]))
 def test_no_seed_breaks_a_promise(mode: str, seed: int) -> None:
     with quiet():
-        result = play(Asked(seed, 20.0, 3, mode=mode))
+        result = simulate(SeedSpec(seed, 20.0, 3, mode=mode))
     assert result.violation is None, str(result.violation)
     assert result.plan.mode == mode
 
@@ -40,12 +40,12 @@ def test_a_forced_mode_changes_nothing_else_of_a_plan() -> None:
 def test_a_fresh_read_that_misses_what_was_applied_is_seen() -> None:
     watched = monitors()
     watched.read("n1", 7, applied=7)
-    with pytest.raises(Broken, match="stale_read"):
+    with pytest.raises(InvariantViolated, match="stale_read"):
         watched.read("n1", 6, applied=7)
 
 
 class Deaf:
-    def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
+    def on_operation(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
         """Nobody is told."""
 
 
@@ -55,9 +55,9 @@ def monitors() -> Monitors:
 
 def test_two_holders_of_one_epoch_are_found() -> None:
     watch = monitors()
-    watch.elects("n1", "n2", encode(Victory(3, 0)))
-    with pytest.raises(Broken, match="two_holders"):
-        watch.elects("n2", "n1", encode(Victory(3, 0)))
+    watch.on_lease_message("n1", "n2", encode(Victory(3, 0)))
+    with pytest.raises(InvariantViolated, match="two_holders"):
+        watch.on_lease_message("n2", "n1", encode(Victory(3, 0)))
 
 
 def holding(voters: set[str]) -> Monitors:
@@ -70,49 +70,49 @@ def holding(voters: set[str]) -> Monitors:
 
 def test_a_grant_by_expiry_on_which_another_still_counts_is_found() -> None:
     watch = holding({"n1", "n3"})
-    watch.grants("n3", "n1", GrantReason.NONE)
-    watch.grants("n3", "n1", GrantReason.HOLDER)
-    with pytest.raises(Broken, match="grant_cut_short"):
-        watch.grants("n3", "n2", GrantReason.EXPIRED)
+    watch.on_lease_granted("n3", "n1", GrantReason.NONE)
+    watch.on_lease_granted("n3", "n1", GrantReason.HOLDER)
+    with pytest.raises(InvariantViolated, match="grant_cut_short"):
+        watch.on_lease_granted("n3", "n2", GrantReason.EXPIRED)
 
 
 def test_a_grant_that_went_to_a_higher_one_meanwhile_may_end_by_itself() -> None:
     watch = holding({"n1", "n3"})
-    watch.grants("n3", "n1", GrantReason.NONE)
-    watch.grants("n3", "n2", GrantReason.HIGHER)
-    watch.grants("n3", "n4", GrantReason.NONE)
-    watch.elects("n2", "n3", encode(Victory(4, 0)))
+    watch.on_lease_granted("n3", "n1", GrantReason.NONE)
+    watch.on_lease_granted("n3", "n2", GrantReason.HIGHER)
+    watch.on_lease_granted("n3", "n4", GrantReason.NONE)
+    watch.on_lease_message("n2", "n3", encode(Victory(4, 0)))
 
 
 def test_a_holder_whose_grants_have_run_out_is_found() -> None:
-    with pytest.raises(Broken, match="lease_outlived"):
-        holding({"n1"}).elects("n1", "n3", encode(Victory(3, 0)))
+    with pytest.raises(InvariantViolated, match="lease_outlived"):
+        holding({"n1"}).on_lease_message("n1", "n3", encode(Victory(3, 0)))
 
 
 def test_a_grant_that_is_not_on_the_disk_is_found() -> None:
-    with pytest.raises(Broken, match="grant_not_kept"):
-        monitors().elects("n3", "n2", encode(Granted(1, 4)))
+    with pytest.raises(InvariantViolated, match="grant_not_kept"):
+        monitors().on_lease_message("n3", "n2", encode(Granted(1, 4)))
 
 
 def test_a_sync_of_another_directory_hides_no_grant() -> None:
     watch, disk = monitors(), SimDisk("n1", random.Random(0), Deaf())
-    seen, log = VoteWatch(watch, {"n1": disk}), Path("/data/log")
+    seen, log = DurabilityObserver(watch, {"n1": disk}), Path("/data/log")
     inode = Inode()
     inode.write(GRANT.pack(b"ringgrnt", 1, 2, 7, 0, 2000, 1) + b"n2", 0)
     disk.names[log / GRANT_NAME] = inode
-    seen.wrote("n1", "rename", log / GRANT_NAME, inode)
-    seen.wrote("n1", "sync_directory", Path("/data/snapshot"), Inode())
-    seen.wrote("n1", "sync_directory", log, Inode())
-    watch.elects("n1", "n2", encode(Granted(1, 7)))
+    seen.on_operation("n1", "rename", log / GRANT_NAME, inode)
+    seen.on_operation("n1", "sync_directory", Path("/data/snapshot"), Inode())
+    seen.on_operation("n1", "sync_directory", log, Inode())
+    watch.on_lease_message("n1", "n2", encode(Granted(1, 7)))
 
 
 def test_a_snapshot_of_entries_that_the_log_may_lose_is_found() -> None:
     watch = monitors()
     watch.log_of = lambda node_id: (9, 6)
-    watch.imaged("n1", 6)
-    watch.imaged("n1", 10)
-    with pytest.raises(Broken, match="snapshot_ahead"):
-        watch.imaged("n1", 7)
+    watch.on_snapshot_stored("n1", 6)
+    watch.on_snapshot_stored("n1", 10)
+    with pytest.raises(InvariantViolated, match="snapshot_ahead"):
+        watch.on_snapshot_stored("n1", 7)
 
 
 def test_another_order_of_sets_gives_the_same_trace() -> None:

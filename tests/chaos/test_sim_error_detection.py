@@ -69,7 +69,7 @@ def test_a_full_disk_explains_nothing_in_a_later_life() -> None:
 
 def test_no_disk_explains_a_broken_rule_of_the_log() -> None:
     def fail(process: Process) -> None:
-        process.disk.has_refused = True
+        process.disk.has_failed = True
         process.consensus.node.access.fail(SafetyViolation("a commit is undone"))
 
     assert rule(played(FULL_DISK, then=fail)) == "unexplained_failure"

@@ -12,13 +12,13 @@ from _thread import allocate_lock
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from chaos.sim.died import Died
+from chaos.sim.killed import ProcessKilled
 
 
-class HelperOwner(Protocol):
+class JobOwner(Protocol):
     """The event loop that started an executor job."""
 
-    def finish_helper(self) -> None: ...
+    def finish_paused_job(self) -> None: ...
 
 
 class Thread:
@@ -27,10 +27,10 @@ class Thread:
     idle: list[Thread] = []  # noqa: RUF012 - one pool of idle threads for the whole process
 
     def __init__(self) -> None:
-        self.go = allocate_lock()
-        self.back = allocate_lock()
-        self.go.acquire()
-        self.back.acquire()
+        self.resume = allocate_lock()
+        self.yielded = allocate_lock()
+        self.resume.acquire()
+        self.yielded.acquire()
         self.work: Callable[[], None] = lambda: None
         self.thread = threading.Thread(target=self._run, daemon=True, name="sim-helper")
         self.thread.start()
@@ -41,22 +41,22 @@ class Thread:
 
     def switch(self) -> None:
         """Run the thread until it yields."""
-        self.go.release()
-        self.back.acquire()
+        self.resume.release()
+        self.yielded.acquire()
 
     def switch_back(self) -> None:
         """Yield from the thread to the loop, until the loop switches back."""
-        self.back.release()
-        self.go.acquire()
+        self.yielded.release()
+        self.resume.acquire()
 
     def _run(self) -> None:
-        self.go.acquire()
+        self.resume.acquire()
         while True:
             self.work()
             self.switch_back()
 
 
-class Helper:
+class PausableJob:
     """One executor job that is interleaved with the event loop."""
 
     def __init__(self, func: Callable[..., Any], args: tuple[Any, ...]) -> None:
@@ -68,7 +68,7 @@ class Helper:
         self.result: Any = None
         self.error: BaseException | None = None
 
-    def go_on(self) -> None:
+    def run_step(self) -> None:
         """Run the job until it waits again or finishes."""
         thread = self._thread
         if thread is None:
@@ -89,7 +89,7 @@ class Helper:
             assert self._thread is not None, "only a running job can wait"
             self._thread.switch_back()
         if self._is_abandoned:
-            raise Died
+            raise ProcessKilled
 
     def abandon(self) -> None:
         """Abort the job because its process was killed."""
@@ -97,7 +97,7 @@ class Helper:
             self.is_done = True
         else:
             self._is_abandoned = True
-            self.go_on()
+            self.run_step()
 
     def _run(self) -> None:
         try:
@@ -107,7 +107,7 @@ class Helper:
         self.is_done = True
 
 
-class HelperLock:
+class SimLock:
     """A replacement for ``threading.Lock``.
 
     If the event loop must wait for the lock, the job that holds it runs to its end.
@@ -115,20 +115,20 @@ class HelperLock:
 
     def __init__(self) -> None:
         self._is_held = False
-        self._holder: HelperOwner | None = None
+        self._holder: JobOwner | None = None
 
     def __enter__(self) -> None:
         if self._is_held:
             assert self._holder is not None, "the event loop tried to acquire a lock that it already holds"
-            self._holder.finish_helper()
+            self._holder.finish_paused_job()
         assert not self._is_held, "an executor job finished without releasing the lock"
         self._is_held = True
-        self._holder = RUNNING[0]
+        self._holder = RUNNING_LOOP[0]
 
     def __exit__(self, *_: object) -> None:
         self._is_held = False
         self._holder = None
 
 
-RUNNING: list[HelperOwner | None] = [None]
+RUNNING_LOOP: list[JobOwner | None] = [None]
 """The event loop whose executor job is running now, if any."""

@@ -19,14 +19,14 @@ ROUNDING = 1.01
 
 def fastest_clock(plan: Plan) -> float:
     """Return an upper bound on the rate of any node's clock relative to true time."""
-    of_faults: dict[tuple[int, ...], list[float]] = defaultdict(list)
+    rates_by_nodes: dict[tuple[int, ...], list[float]] = defaultdict(list)
     for fault in plan.faults:
         if fault.kind == "clock_rate":
-            of_faults[fault.nodes].append(max(1.0, fault.args["rate"]))
-    return max([1.0, *plan.clock_rates]) * max([1.0, *map(prod, of_faults.values())]) * ROUNDING
+            rates_by_nodes[fault.nodes].append(max(1.0, fault.args["rate"]))
+    return max([1.0, *plan.clock_rates]) * max([1.0, *map(prod, rates_by_nodes.values())]) * ROUNDING
 
 
-def judge(world: WorldContext) -> Report:
+def check_history(world: WorldContext) -> Report:
     """Check the whole history. The cluster must be quiescent."""
     rate_max = fastest_clock(world.plan)
     run = RunSettings(
@@ -34,5 +34,5 @@ def judge(world: WorldContext) -> Report:
         key_grace_s=world.limits.key_grace_ms / 1000 / rate_max,
     )
     history = History(world.ops)
-    told = report(history.only(VERBS), world.finals(), run, rate_max=rate_max, drained=True)
-    return replace(told, violations=(*told.violations, *locks.check(history.only(LOCK_VERBS), rate_max)))
+    result = report(history.only(VERBS), world.finals(), run, rate_max=rate_max, drained=True)
+    return replace(result, violations=(*result.violations, *locks.check(history.only(LOCK_VERBS), rate_max)))

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from chaos.sim.batch import quiet
-from chaos.sim.monitors import Broken
+from chaos.sim.monitors import InvariantViolated
 from chaos.sim.plan import LEADER, MODES, REPLACE_VOTER, RESIZE, Fault, Plan, draw
-from chaos.sim.replacing import BLOWS
+from chaos.sim.voter_replacement import FAULTS_AT_CHANGE
 from chaos.sim.voter_tracker import VoterTracker
 from chaos.sim.world import World
 from tests.breadth import sampled
@@ -30,7 +30,7 @@ def test_a_leader_is_replaced_and_nothing_is_lost() -> None:
 
 def test_a_node_that_was_removed_by_nobody_is_found() -> None:
     world = World(plan())
-    with pytest.raises(Broken, match="removed"):
+    with pytest.raises(InvariantViolated, match="removed"):
         world.removed(world.machines["n1"])
 
 
@@ -50,13 +50,13 @@ def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: 
         result = world.run()
     assert result.violation is None, str(result.violation)
     assert [len(voters) for voters in world.monitors.voters._voters] == [5, 4, 3, 2, 1, 2, 3, 4, 5]
-    assert sum(result.counts[kind] for kind in BLOWS) >= 4
+    assert sum(result.counts[kind] for kind in FAULTS_AT_CHANGE) >= 4
 
 
 def test_a_majority_is_one_of_the_voters_then_or_one_change_before() -> None:
     book = VoterTracker(["n1"])
     for index, node_id in ((10, "n2"), (15, "n2"), (20, "n3")):
-        book.happened(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
+        book.on_event(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
     assert [book.is_majority(["n1"], index) for index in (9, 19, 20)] == [True, True, False]
     assert [book.is_majority(["n2", "n3"], index) for index in (19, 20)] == [False, True]
     assert book.is_majority(["n1"], 20, since=9)

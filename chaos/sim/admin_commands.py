@@ -11,14 +11,14 @@ from ringraft.consensus.base import ProposalError
 DEADLINE_S = 2.0
 
 
-def give_order(machine: Machine | None, act: Callable[[Process], Awaitable[object]]) -> None:
+def send_admin_command(machine: Machine | None, act: Callable[[Process], Awaitable[object]]) -> None:
     """Run ``act`` in the machine's process, if there is one. Rejections and unknown outcomes are ignored."""
     process = None if machine is None else machine.process
     if process is None or not process.is_ready:
         return
 
-    async def ask() -> None:
+    async def send() -> None:
         with contextlib.suppress(ProposalError):
             await act(process)
 
-    process.loop.create_task(ask(), name="order")
+    process.loop.create_task(send(), name="order")

@@ -11,7 +11,7 @@ from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
 
 
 @dataclass(slots=True)
-class Track:
+class TrackedItem:
     """One item's state, reconstructed from its events."""
 
     token: int = 0
@@ -21,29 +21,29 @@ class Track:
     is_completed: bool = False
 
 
-class Ledger:
+class QueueMonitor:
     """Checks the queue's invariants, entry by entry."""
 
-    def __init__(self, break_promise: Callable[[str, str], None]) -> None:
-        self._break = break_promise
-        self._tracks: dict[str, Track] = {}
+    def __init__(self, violate: Callable[[str, str], None]) -> None:
+        self._violate = violate
+        self._items: dict[str, TrackedItem] = {}
         self._epoch: Epoch | None = None
         self._begun: dict[Epoch, str] = {}
         self._log_ms = 0
-        self._keys: dict[tuple[str, str], dict[str, Track]] = {}
+        self._keys: dict[tuple[str, str], dict[str, TrackedItem]] = {}
         """The items that each idempotency key added, in order.
 
         They are compared by identity, because ids can be reused.
         """
         self._limits = Limits()
-        self._locks = LockMonitor(break_promise)
+        self._locks = LockMonitor(violate)
         self.completed = 0
         self.added = 0
         self.elected = 0
 
-    def account(self, entry: Entry, applied: Applied, log_ms: int) -> None:
+    def check_entry(self, entry: Entry, applied: Applied, log_ms: int) -> None:
         """Check an entry when the first node applies it."""
-        self._epoch_of(entry, applied, log_ms)
+        self._check_epoch(entry, applied, log_ms)
         lease_ms: dict[str, int] = {}
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
             if not isinstance(outcome, Done):
@@ -57,23 +57,25 @@ class Ledger:
             elif isinstance(op, Configure):
                 self._limits = op.limits
         for event in applied.events:
-            self._happened(event, lease_ms, log_ms)
+            self._check_event(event, lease_ms, log_ms)
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
             if isinstance(outcome, Done):
                 self._locks.answered(command, outcome, log_ms)
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
             if command.key is not None and isinstance(outcome, Done) and isinstance(command.op, Add | AddBatch):
                 answers = outcome.value["items"] if isinstance(command.op, AddBatch) else [outcome.value]
-                made = tuple(one["work_id"].lower() for one in answers if one["status"] == "added")
+                added = tuple(one["work_id"].lower() for one in answers if one["status"] == "added")
                 # An add that only finds existing items does not store its key.
-                if made:
-                    self._keyed((command.key.principal, command.key.key), made)
+                if added:
+                    self._check_key((command.key.principal, command.key.key), added)
 
-    def _epoch_of(self, entry: Entry, applied: Applied, log_ms: int) -> None:
+    def _check_epoch(self, entry: Entry, applied: Applied, log_ms: int) -> None:
         """Check that each epoch has one leader, and that entries of old epochs change neither state nor log time."""
         if self._epoch is not None and entry.epoch < self._epoch:
             if log_ms != self._log_ms or any(isinstance(outcome, Done) for outcome in applied.outcomes):
-                self._break("old_epoch", f"an entry of epoch {entry.epoch} was accepted after {self._epoch} had begun")
+                self._violate(
+                    "old_epoch", f"an entry of epoch {entry.epoch} was accepted after {self._epoch} had begun"
+                )
         else:
             self._epoch = entry.epoch
             for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
@@ -81,41 +83,41 @@ class Ledger:
                     leader_id = command.op.leader_id
                     known = self._begun.setdefault(entry.epoch, leader_id)
                     if known != leader_id:
-                        self._break("two_begin", f"{leader_id} began epoch {entry.epoch}, but {known} already had")
+                        self._violate("two_begin", f"{leader_id} began epoch {entry.epoch}, but {known} already had")
         self._log_ms = log_ms
 
-    def _keyed(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
+    def _check_key(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
         """Check that a retry with an idempotency key returns the same items.
 
         A key is valid while one of its items is retained. A later retry is a new add.
         """
         known = self._keys.get(key, {})
-        if any(self._tracks.get(work_id) is track for work_id, track in known.items()):
+        if any(self._items.get(work_id) is item for work_id, item in known.items()):
             if tuple(known) != work_ids:
-                self._break(
+                self._violate(
                     "key_twice", f"idempotency key {key[1]} of {key[0]} added {tuple(known)} and later {work_ids}"
                 )
             return
-        gone = [work_id for work_id in work_ids if work_id not in self._tracks]
-        if gone:
-            self._break(
+        retired = [work_id for work_id in work_ids if work_id not in self._items]
+        if retired:
+            self._violate(
                 "key_outlived",
-                f"idempotency key {key[1]} of {key[0]} still returns {gone[0]}, although its items are retired",
+                f"idempotency key {key[1]} of {key[0]} still returns {retired[0]}, although its items are retired",
             )
-        self._keys[key] = {work_id: self._tracks[work_id] for work_id in work_ids}
+        self._keys[key] = {work_id: self._items[work_id] for work_id in work_ids}
 
     def _renewed(self, outcome: Done, log_ms: int) -> None:
         for lease in outcome.value["leases"]:
-            track = self._tracks.get(lease["work_id"].lower())
+            item = self._items.get(lease["work_id"].lower())
             if lease["ok"] and not lease["cancel"]:
-                if track is None or track.until_ms is None:
-                    self._break(
+                if item is None or item.until_ms is None:
+                    self._violate(
                         "renewed_without_lease", f"item {lease['work_id']} was renewed although it has no lease"
                     )
                     return
-                track.until_ms = log_ms + track.lease_ms
+                item.until_ms = log_ms + item.lease_ms
 
-    def _happened(self, event: Event, lease_ms: dict[str, int], log_ms: int) -> None:
+    def _check_event(self, event: Event, lease_ms: dict[str, int], log_ms: int) -> None:
         kind = event.type
         if kind == "LEADER_ELECTED":
             self.elected += 1
@@ -128,57 +130,57 @@ class Ledger:
         work_id = str(name).lower()
         if kind == "WORK_ADDED":
             self.added += 1
-            if work_id in self._tracks:
-                self._break("added_twice", f"item {name} was added in entry {event.index} but already existed")
-            self._tracks[work_id] = Track()
+            if work_id in self._items:
+                self._violate("added_twice", f"item {name} was added in entry {event.index} but already existed")
+            self._items[work_id] = TrackedItem()
             return
-        track = self._tracks.get(work_id)
-        if track is None:
-            self._break("ghost", f"entry {event.index} reports {kind} for item {name}, which does not exist")
+        item = self._items.get(work_id)
+        if item is None:
+            self._violate("ghost", f"entry {event.index} reports {kind} for item {name}, which does not exist")
             return
         if kind == "WORK_CLAIMED":
-            self._claimed(track, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
+            self._claimed(item, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
         elif kind == "WORK_COMPLETED":
-            self._completed(track, event)
+            self._completed(item, event)
         elif kind == "WORK_EXPIRED":
-            if track.until_ms is not None and log_ms < track.until_ms:
-                self._break(
+            if item.until_ms is not None and log_ms < item.until_ms:
+                self._violate(
                     "expired_early",
-                    f"the lease on {name} expired at log time {log_ms} but was valid until {track.until_ms}",
+                    f"the lease on {name} expired at log time {log_ms} but was valid until {item.until_ms}",
                 )
-            track.until_ms = None
+            item.until_ms = None
         elif kind in ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED"):
-            track.until_ms = None
+            item.until_ms = None
         elif kind == "WORK_RETRIED":
-            if track.is_completed:
-                self._break("completed_undone", f"item {name} was completed and then retried in entry {event.index}")
+            if item.is_completed:
+                self._violate("completed_undone", f"item {name} was completed and then retried in entry {event.index}")
         elif kind == "WORK_RETIRED":
-            del self._tracks[work_id]
+            del self._items[work_id]
 
-    def _claimed(self, track: Track, event: Event, lease_ms: int, log_ms: int) -> None:
+    def _claimed(self, item: TrackedItem, event: Event, lease_ms: int, log_ms: int) -> None:
         name, token = event.data["work_id"], event.data["token"]
-        if token <= track.token:
-            self._break(
-                "token_fell", f"the fencing token of {name} did not increase: {token} was granted after {track.token}"
+        if token <= item.token:
+            self._violate(
+                "token_fell", f"the fencing token of {name} did not increase: {token} was granted after {item.token}"
             )
-        if track.until_ms is not None and track.until_ms > log_ms:
-            self._break(
+        if item.until_ms is not None and item.until_ms > log_ms:
+            self._violate(
                 "lease_overlap",
                 f"{name} was granted with token {token} at log time {log_ms}, but the lease with token "
-                f"{track.token} was valid until {track.until_ms}",
+                f"{item.token} was valid until {item.until_ms}",
             )
-        if track.is_completed:
-            self._break("claimed_after_end", f"{name} was granted with token {token} after it was completed")
-        track.token, track.lease_ms, track.until_ms = token, lease_ms, log_ms + lease_ms
+        if item.is_completed:
+            self._violate("claimed_after_end", f"{name} was granted with token {token} after it was completed")
+        item.token, item.lease_ms, item.until_ms = token, lease_ms, log_ms + lease_ms
 
-    def _completed(self, track: Track, event: Event) -> None:
+    def _completed(self, item: TrackedItem, event: Event) -> None:
         # An item that was recorded as completed outside the queue was never claimed, so it has no token.
         name, token = event.data["work_id"], event.data.get("token", 0)
         self.completed += 1
-        if track.is_completed:
-            self._break("completed_twice", f"{name} was completed again in entry {event.index} with token {token}")
-        if token != track.token:
-            self._break(
-                "stale_completion", f"{name} was completed with token {token}, but its newest token is {track.token}"
+        if item.is_completed:
+            self._violate("completed_twice", f"{name} was completed again in entry {event.index} with token {token}")
+        if token != item.token:
+            self._violate(
+                "stale_completion", f"{name} was completed with token {token}, but its newest token is {item.token}"
             )
-        track.is_completed, track.until_ms = True, None
+        item.is_completed, item.until_ms = True, None

@@ -3,5 +3,5 @@
 from __future__ import annotations
 
 
-class Died(BaseException):
+class ProcessKilled(BaseException):
     """The current process was killed. This is not an Exception, so the code under test does not catch it."""

@@ -16,29 +16,29 @@ It exceeds several packet losses in a row, and is below the time-outs that resta
 """
 
 
-class Stalls:
+class ReplicationMonitor:
     """Tracks how long replication from each leader to each follower has made no progress."""
 
     def __init__(self, world: WorldContext) -> None:
         self._world = world
         self._since_s: dict[object, float] = {}
 
-    def look(self, well: list[Process]) -> None:
-        """Raise ``Broken`` if a healthy follower has made no progress for too long. Called at every step."""
+    def check(self, healthy: list[Process]) -> None:
+        """Raise ``InvariantViolated`` if a healthy follower has made no progress for too long. Called at every step."""
         now_s, before, self._since_s = self._world.queue.now_s, self._since_s, {}
-        for leader in (process for process in well if process.consensus.node.log.is_leader()):
-            for follower in well:
-                lag = self._lag(leader, follower)
-                if lag is None:
+        for leader in (process for process in healthy if process.consensus.node.log.is_leader()):
+            for follower in healthy:
+                marker = self._progress_marker(leader, follower)
+                if marker is None:
                     continue
-                self._since_s[lag] = before.get(lag, now_s)
-                if now_s - self._since_s[lag] > STALL_S:
-                    told = (
+                self._since_s[marker] = before.get(marker, now_s)
+                if now_s - self._since_s[marker] > STALL_S:
+                    message = (
                         f"{follower.node_id} is behind leader {leader.node_id} and made no progress for {STALL_S:g} s"
                     )
-                    self._world.monitors.broken("stalled", told)
+                    self._world.monitors.violate("stalled", message)
 
-    def _lag(self, leader: Process, follower: Process) -> object:
+    def _progress_marker(self, leader: Process, follower: Process) -> object:
         """Return a value that changes when the follower makes progress, or None if no progress is expected."""
         log = leader.consensus.node.log
         progress = log.progress.get(follower.node_id)
@@ -48,5 +48,5 @@ class Stalls:
         if not all(links):
             return None
         # A snapshot transfer advances no index, but it writes to the disk.
-        kept_bytes = sum(len(inode.data) for inode in follower.machine.disk.names.values())
-        return links, log.term(), progress.match_index, kept_bytes
+        stored_bytes = sum(len(inode.data) for inode in follower.machine.disk.names.values())
+        return links, log.term(), progress.match_index, stored_bytes

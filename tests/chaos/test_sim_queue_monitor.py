@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.sim.monitors import Broken, Monitors
+from chaos.sim.monitors import InvariantViolated, Monitors
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem
@@ -22,7 +22,7 @@ class Books:
 
     def __init__(self) -> None:
         self._machine = StateMachine(strict=True)
-        self._ledger = Monitors(random.Random(0), lambda kind, text: None).ledger
+        self._queue_monitor = Monitors(random.Random(0), lambda kind, text: None).queue_monitor
         self._index = 0
         self.apply(0, ops.Configure(Limits(retention_ms=RETENTION_MS)))
 
@@ -31,11 +31,11 @@ class Books:
         entry = Entry(log_ms, log_ms, Epoch(1, 1), (Command(op, key),))
         applied = self._machine.apply(self._index, entry)
         assert isinstance(applied.outcomes[0], Done)
-        self.account(entry, applied)
+        self.check_entry(entry, applied)
         return entry, applied
 
-    def account(self, entry: Entry, applied: Applied) -> None:
-        self._ledger.account(entry, applied, self._machine.log_ms)
+    def check_entry(self, entry: Entry, applied: Applied) -> None:
+        self._queue_monitor.check_entry(entry, applied, self._machine.log_ms)
 
     def add(self, log_ms: int) -> tuple[Entry, Applied]:
         return self.apply(log_ms, BATCH, KEY)
@@ -73,8 +73,8 @@ def test_a_key_that_makes_other_items_while_one_is_held_is_found() -> None:
     books.cancel(2, first, 0)
     books.apply(3 + 2 * RETENTION_MS, ops.Tick())
     entry, forgotten = books.apply(4 + 2 * RETENTION_MS, BATCH)
-    with pytest.raises(Broken, match="key_twice: idempotency key k of anybody added"):
-        books.account(replace(entry, commands=(Command(BATCH, KEY),)), replace(forgotten, events=()))
+    with pytest.raises(InvariantViolated, match="key_twice: idempotency key k of anybody added"):
+        books.check_entry(replace(entry, commands=(Command(BATCH, KEY),)), replace(forgotten, events=()))
 
 
 def test_a_key_that_outlives_its_items_is_found() -> None:
@@ -82,5 +82,5 @@ def test_a_key_that_outlives_its_items_is_found() -> None:
     entry, first = books.add(1)
     books.cancel(2, first, 0, 1)
     books.apply(3 + 2 * RETENTION_MS, ops.Tick())
-    with pytest.raises(Broken, match="key_outlived: idempotency key k of anybody still returns named"):
-        books.account(entry, replace(first, events=()))
+    with pytest.raises(InvariantViolated, match="key_outlived: idempotency key k of anybody still returns named"):
+        books.check_entry(entry, replace(first, events=()))
