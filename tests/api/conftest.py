@@ -1,4 +1,4 @@
-"""The cluster that most tests of the interface ask."""
+"""The in-process cluster that most API tests use."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.api.fake_node import FakeCluster
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[FakeCluster]:
-    """n1, which leads, and n2; the log knows of a worker w1."""
+    """The leader n1 and the follower n2. The worker w1 is recorded in the log."""
     found = FakeCluster()
     for name in ("n1", "n2"):
         await found.add_node(name)

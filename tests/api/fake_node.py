@@ -1,6 +1,6 @@
-"""Nodes small enough to turn by hand: the real replica and state machine over a log that applies at once.
+"""In-process nodes for API tests: the real API, replica and state machine over a fake log that applies at once.
 
-``FakeCluster`` has one log and as many nodes as asked; who leads is set by the test.
+All nodes of a ``FakeCluster`` share one log. The test chooses the leader.
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ SECRET = "correct-horse-battery-staple-0123456789"
 
 
 class FakeLog:
-    """One node's end of the shared log."""
+    """One node's consensus interface to the cluster's shared log."""
 
     def __init__(self, cluster: FakeCluster, node_id: str) -> None:
         self.cluster = cluster
         self.node_id = node_id
         self.fails: Exception | None = None
-        """Raised by the next proposals, after applying when it is Indeterminate."""
+        """The error of the next proposals. With Indeterminate, the command is applied before the error is raised."""
         self.campaigns: list[str] = []
         self.refuses_transfer: Exception | None = None
         self.contact_s: float | None = 0.0
@@ -202,7 +202,7 @@ class FakeLoops:
 
 
 class FakeWorker:
-    """Serves output from a directory."""
+    """A worker that serves item output from a directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -224,7 +224,7 @@ class FakeWorker:
 
 
 class FakeArchive:
-    """Final items in a dictionary."""
+    """An archive that keeps finished items in a dictionary."""
 
     def __init__(self) -> None:
         self.rows: dict[str, dict[str, Any]] = {}
@@ -244,13 +244,13 @@ class FakeArchive:
 
 
 def fake_gossip(node: FakeNode) -> Gossiper:
-    """The real core, whose ticks nobody turns."""
+    """A real gossip service whose rounds never run."""
 
     async def keep(kept: SavedPeers) -> None: ...
 
     class Nowhere:
         async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-            raise NoResponse("nobody is asked in these tests")
+            raise NoResponse("these tests send no gossip")
 
     gossip = Gossiper(
         Gossip(node.settings.node.node_id, 1, random.Random(1)),
@@ -268,7 +268,7 @@ def fake_gossip(node: FakeNode) -> Gossiper:
 
 @dataclass
 class FakeNode:
-    """What ``build_app`` needs."""
+    """A node with the interface that ``build_app`` needs."""
 
     cluster: FakeCluster
     settings: Any
@@ -281,7 +281,7 @@ class FakeNode:
     replicator: FileReplicator | None = None
     usage: Usage | None = None
     shelf: Archive | None = None
-    """Where the results lie; the tests put items there."""
+    """The real SQLite archive behind ``results`` and ``usage``. Tests store finished items in it."""
     worker: Any = None
     outgoing: Any = None
     leader_lease: Any = None
@@ -363,14 +363,14 @@ class FakeNode:
 
 
 class FakeCluster:
-    """A log that applies at once at every node, and the nodes' servers."""
+    """Nodes with real HTTP servers, and a shared log that applies each entry on all of them at once."""
 
     def __init__(self, clock: ManualClock | None = None) -> None:
         self.clock = clock or ManualClock()
         self.nodes: dict[str, FakeNode] = {}
         self.guests: dict[str, FakeNode] = {}
         self.heard: list[FakeNode] = []
-        """Those guests that the membership knows."""
+        """The workers that appear in the member list."""
         self.leader: str | None = None
         self.term = 0
         self.epoch = Epoch(0, 0)
@@ -381,7 +381,7 @@ class FakeCluster:
         self.lagging: set[str] = set()
         """Nodes that apply nothing until ``catch_up``."""
         self.folder = tempfile.TemporaryDirectory()
-        """Where the nodes' files lie."""
+        """The temporary directory for the nodes' files."""
 
     def append(self, *commands: Command) -> Outcome:
         self.index += 1
@@ -392,7 +392,7 @@ class FakeCluster:
         assert all(one == outcomes[0] for one in outcomes), "replicas disagree"
         began = max(node.replica.machine.epoch for node in self.nodes.values())
         if began > self.epoch:
-            # As a leader does after a change of mode.
+            # A real leader also starts a new epoch after a change of the consensus mode.
             self.epoch = Epoch(began.generation, self.term)
             self.append(Command(Begin(self.leader or "")))
         return outcomes[0][0]
@@ -404,7 +404,7 @@ class FakeCluster:
             replica.apply(replica.machine.index + 1, entry)
 
     def form(self) -> None:
-        """The nodes are the voters from now on."""
+        """Bootstrap the cluster with the current nodes as its voters."""
         founders = [VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, COMMAND_VERSION) for name in self.nodes]
         self.append(Command(FormVoters("f", tuple(founders))))
 
@@ -498,15 +498,15 @@ class FakeCluster:
 
 
 async def until(holds: Callable[[], object], *, deadline_s: float = 5.0) -> None:
-    """Return once ``holds`` is true; fail when it is not in time."""
+    """Wait until ``holds()`` is true. Raises TimeoutError after ``deadline_s``."""
     async with asyncio.timeout(deadline_s):
-        while not holds():  # noqa: ASYNC110 - what is waited for has no event
+        while not holds():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
 
 
 @asynccontextmanager
 async def one_node(**options: Any) -> AsyncIterator[FakeNode]:
-    """A cluster of one that leads."""
+    """A single-node cluster whose node is the leader."""
     cluster = FakeCluster()
     node = await cluster.add_node("n1", **options)
     cluster.lead("n1")
@@ -519,7 +519,7 @@ async def one_node(**options: Any) -> AsyncIterator[FakeNode]:
 
 
 class Asker:
-    """Requests to one node, with a credential."""
+    """Sends HTTP requests to one node with a credential. Each method returns (status, body, headers)."""
 
     def __init__(self, node: FakeNode, token: str | None = SECRET) -> None:
         self.node = node

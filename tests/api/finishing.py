@@ -28,7 +28,7 @@ async def finish(ask: Asker, item: dict[str, Any], *, node_id: str = "w1", **end
 
 
 async def archive(node: FakeNode) -> None:
-    """Do what a voter's backlog does."""
+    """Store the finished items in the archive, as a voter's archive backlog does."""
     machine = node.replica.machine
     items = list(machine.tables.items.values())
     final = [to_row(item, machine.pack(item)) for item in items if item.is_final]

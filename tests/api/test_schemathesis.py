@@ -1,4 +1,4 @@
-"""Requests generated from the OpenAPI document find nothing at a real node: all checks, with a credential."""
+"""Schemathesis sends requests generated from the OpenAPI document to a real node, with all its checks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         f"--max-examples={examples}",
         f"--phases={phases}",
         f"--seed={SEED}",
-        # It ends the node that is tested.
+        # This route would stop the node under test.
         "--exclude-path=/admin/shutdown",
         "--generation-database=none",
         "--no-color",
@@ -59,7 +59,7 @@ def test_generated_requests_find_nothing(tmp_path: Path) -> None:
 
 
 def test_generated_sequences_of_requests_find_nothing(tmp_path: Path) -> None:
-    # After a token is made the tool takes any id in a body for that token's, and a 404 for a fault.
+    # After creating a token, Schemathesis expects any token id to exist, and reports the 404 as a failure.
     run(tmp_path, by_tier(20, long=EXAMPLES_LONG), "stateful", "--exclude-path=/admin/tokens/revoke")
 
 

@@ -1,4 +1,4 @@
-"""A voter whose authenticator fails at each request: ``python -m tests.defences.broken_door`` with its arguments."""
+"""Runs a voter whose credential lookup always fails. It takes the arguments of ``ringraft-voter``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ringraft.cli.main import run_command
 
 
 def fail(self: Credentials, authorization: str | None) -> Principal | None:
-    """In place of ``Credentials.principal``."""
+    """Replaces ``Credentials.principal``."""
     raise OSError("the keys cannot be read")
 
 

@@ -1,4 +1,4 @@
-"""One cluster that would be worth attacking, for all tests of one file: none of them may harm it."""
+"""A secured cluster that all tests of one file share. No test may damage it."""
 
 from __future__ import annotations
 

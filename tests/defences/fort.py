@@ -1,4 +1,4 @@
-"""What the attacks of this folder are made with, and what they must leave as it was."""
+"""Helpers for the security tests: a cluster with tokens, raw connections, and the state that must not change."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.integration.cluster import Answer, Cluster, Process, eventually
 
 SECRET = "the-secret-of-a-fort-for-tests-only-0000"
 HEALTH_S = 5.0
-"""An answer that waited for no attacker, on a machine that is busy with both."""
+"""The time limit of a response that must not wait for an attacker. It allows for a busy machine."""
 
 
 class Fort:
@@ -26,19 +26,19 @@ class Fort:
         self.tokens["worker"] = self.token(role="worker", node_id="w1")
 
     def token(self, **fields: Any) -> str:
-        """A new token that each voter knows."""
+        """Create a token and wait until every voter accepts it."""
         token = str(self.cluster.post("n1", "/admin/tokens", fields).ok()["token"])
         for node in ("n1", "n2", "n3"):
             eventually(lambda node=node: self.ask(token, "GET", "/whoami", node=node).status == 200)
         return token
 
     def ask(self, token: str, method: str, path: str, body: Any = None, node: str = "n2", **options: Any) -> Answer:
-        """One request with a token, or the name of a role that has one."""
+        """Send one request. ``token`` is a token, or the name of a role whose token is used."""
         headers = {**bearer(self.tokens.get(token, token)), **options.pop("headers", {})}
         return self.cluster.send(node, method, path, body, headers=headers, **options)
 
     def standing(self) -> Mapping[str, Any]:
-        """What no outsider may change: who votes, and what work there is."""
+        """The state that no attack may change: the voters, and the item counts by type."""
         leader = self.cluster.leader([name for name in self.cluster.nodes if name.startswith("n")])
         members = self.cluster.get(leader, "/raft/members").ok()["items"]
         return {
@@ -47,7 +47,7 @@ class Fort:
         }
 
     def swim(self, node: str) -> tuple[str, int]:
-        """Where a node's SWIM listens."""
+        """The host and port of a node's SWIM listener."""
         address = eventually(lambda: self.cluster.get(node, "/swim/status").ok()["address"])
         host, _, port = address.rpartition(":")
         return host, int(port)
@@ -64,7 +64,7 @@ def port_of(node: Process) -> tuple[str, int]:
 
 
 def tell(address: tuple[str, int], sent: bytes, timeout_s: float = 1.0) -> bytes:
-    """What a TCP port answers to raw bytes until it ends the connection or says nothing for a while."""
+    """Send raw bytes to a TCP port, and return what arrives until it closes or is silent for ``timeout_s``."""
     heard = b""
     with socket.create_connection(address, timeout=10) as connection:
         connection.settimeout(timeout_s)

@@ -1,4 +1,4 @@
-"""What comes by gossip and over UDP, to real nodes: T9, T10, T11."""
+"""Forged gossip and UDP datagrams sent to real nodes. Covers the threats T9, T10 and T11 of SECURITY.md."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from tests.integration.cluster import call, eventually
 from tests.membership.conformance.sniffer import sniffed
 
 MADE_UP = 2**40
-"""A sequence that no node reaches by itself."""
+"""A gossip sequence number that no node reaches by itself."""
 
 
 def signed(to: str, raw: bytes, secret: str = SECRET) -> dict[str, str]:
-    """The header with which a node that knows ``secret`` vouches for gossip to ``to``."""
+    """The headers of a gossip request to node ``to``, signed with ``secret``."""
     said = NodeSigner(secret).sign(
         Principal("n2", Role.PEER, "n2"), sender="n2", to=to, request_id="r", method="POST", target="/gossip", body=raw
     )
@@ -36,7 +36,7 @@ def poison(**more: Any) -> bytes:
 
 
 @pytest.mark.parametrize("fault", ["no key", "key", "body", "node", "bit"])
-def test_forged_gossip_is_not_heard(fort: Fort, fault: str) -> None:
+def test_forged_gossip_is_rejected(fort: Fort, fault: str) -> None:
     raw = poison()
     headers = signed(
         "n3" if fault == "node" else "n1", raw, "another secret of some length" if fault == "key" else SECRET
@@ -53,8 +53,8 @@ def test_forged_gossip_is_not_heard(fort: Fort, fault: str) -> None:
     assert all(row["sequence"] < MADE_UP for row in rows)
 
 
-def test_poisoned_gossip_of_a_node_that_is_believed_changes_no_voter_and_no_leader(fort: Fort) -> None:
-    """Signed as it should be, and told again and again: a node that turned bad."""
+def test_false_gossip_from_an_authenticated_node_changes_no_voter_and_no_leader(fort: Fort) -> None:
+    """A compromised node repeatedly sends false gossip with valid signatures."""
     before = fort.standing()
     for words in ({"voters": {"evil": "203.0.113.9:1"}}, {"leader_id": "evil"}, {"term": 99}):
         raw = poison(**words)
@@ -76,10 +76,10 @@ def test_poisoned_gossip_of_a_node_that_is_believed_changes_no_voter_and_no_lead
         assert fort.cluster.post(node, "/work/add", {"work_type": "a"}).status == 200
 
 
-def test_a_datagram_brings_no_more_than_it_weighs(fort: Fort) -> None:
-    """Whoever writes another's address on a datagram must not have that one flooded.
+def test_a_datagram_is_never_amplified(fort: Fort) -> None:
+    """A datagram with a spoofed source address must not cause a flood at that address.
 
-    Noise, plain probes of the protocol, and real ones that were recorded, each sent again from elsewhere.
+    The test sends random bytes and replays recorded datagrams from another address.
     """
     address = fort.swim("n1")
     recorded = sniffed(address[1], enough=40)
@@ -91,6 +91,6 @@ def test_a_datagram_brings_no_more_than_it_weighs(fort: Fort) -> None:
             heard = 0
             while select.select([sender], [], [], 0.05)[0]:
                 heard += len(sender.recv(65_535))
-            assert heard <= len(datagram), f"{len(datagram)} bytes brought {heard}"
+            assert heard <= len(datagram), f"{len(datagram)} bytes caused a response of {heard}"
     assert fort.standing() == before
     eventually(lambda: fort.cluster.get("n1", "/status").ok()["voters_alive"] == 3)

@@ -1,4 +1,4 @@
-"""What a process refuses at its start, and what it does when its own defences fail: T1, T27, T28, T30."""
+"""Unsafe starts are refused, and a failing check denies access. Covers T1, T27, T28 and T30 of SECURITY.md."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ VOTER = "ringraft.cli.voter"
 
 
 def own(tmp_path: Path, host: str = "127.0.0.1") -> list[str]:
-    """What a voter alone is started with."""
+    """The command-line arguments of a single voter."""
     (port,) = free_ports(1)
     return ["--node-id", "n1", "--bind", f"{host}:{port}", "--data-dir", str(tmp_path / "data")]
 
 
 @pytest.mark.parametrize("is_secret_there", [False, True])
-def test_a_port_for_everybody_wants_a_secret_and_tls(tmp_path: Path, is_secret_there: bool) -> None:
+def test_a_public_port_needs_a_secret_and_tls(tmp_path: Path, is_secret_there: bool) -> None:
     environment = {"RINGRAFT_AUTH__SECRET": SECRET} if is_secret_there else {}
     said = refused_start(VOTER, *own(tmp_path, "0.0.0.0"), "--advertise", "192.0.2.1:8770", environment=environment)
     assert ("tls" if is_secret_there else "secret") in said.lower()
@@ -35,14 +35,14 @@ def test_a_port_for_everybody_wants_a_secret_and_tls(tmp_path: Path, is_secret_t
      "node: {{node_id: !!python/name:os.mkdir }}\n"],
     ids=["call", "whole", "name"],
 )  # fmt: skip
-def test_settings_make_no_objects(tmp_path: Path, text: str) -> None:
+def test_yaml_settings_cannot_construct_python_objects(tmp_path: Path, text: str) -> None:
     marker, file = tmp_path / "made", tmp_path / "ringraft.yaml"
     file.write_text(text.format(marker=marker))
     assert str(file) in refused_start(VOTER, *own(tmp_path), "--config", str(file))
     assert not marker.exists()
 
 
-def test_a_node_that_cannot_tell_who_asks_lets_nobody_in(tmp_path: Path) -> None:
+def test_a_node_with_a_failing_credential_lookup_denies_access(tmp_path: Path) -> None:
     node = Process(
         tmp_path, "tests.defences.broken_door", "n1", *own(tmp_path), environment={"RINGRAFT_AUTH__SECRET": SECRET}
     )
@@ -65,7 +65,7 @@ def test_a_node_that_cannot_tell_who_asks_lets_nobody_in(tmp_path: Path) -> None
         node.kill()
 
 
-def test_every_dependency_is_named_with_its_hash() -> None:
+def test_every_dependency_is_pinned_by_hash() -> None:
     lines = (ROOT / "requirements" / "run.txt").read_text().replace("\\\n", " ").splitlines()
     packages = [line for line in lines if line.strip() and not line.lstrip().startswith("#")]
     assert len(packages) > 10

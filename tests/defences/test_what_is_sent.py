@@ -1,4 +1,7 @@
-"""What strangers and bad workers send to real nodes: T6, T7, T8, T12, T17 to T21, T25, T28."""
+"""Malicious input from outsiders and workers to real nodes.
+
+Covers the threats T6, T7, T8, T12, T17 to T21, T25 and T28 of SECURITY.md.
+"""
 
 from __future__ import annotations
 
@@ -42,18 +45,18 @@ class Trap:
 
 
 def library_frame(message: object) -> bytes:
-    """As the log library's own transport frames what it takes."""
+    """Encode a message as PySyncObj's own TCP transport does."""
     packed = zlib.compress(pickle.dumps(message), 3)
     return struct.pack("i", len(packed)) + packed
 
 
 def masked(payload: bytes, *, opcode: int = 2, claims: int | None = None, bits: int = 0x80) -> bytes:
-    """A client's WebSocket frame; ``claims`` is the length that it says."""
+    """A client's WebSocket frame. ``claims`` overrides the length in its header."""
     length = struct.pack("!BQ", 0xFF, len(payload) if claims is None else claims)
     return bytes([bits | opcode]) + length + bytes(4) + payload
 
 
-def test_a_pickle_is_opened_at_no_port(fort: Fort, tmp_path: Path) -> None:
+def test_no_port_unpickles_its_input(fort: Fort, tmp_path: Path) -> None:
     marker = tmp_path / "opened"
     trap = pickle.dumps(Trap(marker))
     assert b"mkdir" in trap
@@ -70,7 +73,7 @@ def test_a_pickle_is_opened_at_no_port(fort: Fort, tmp_path: Path) -> None:
     assert marker.exists(), "the trap works"
 
 
-def test_the_log_librarys_commands_do_nothing(fort: Fort) -> None:
+def test_pysyncobj_admin_commands_have_no_effect(fort: Fort) -> None:
     before = fort.standing()
     for process in fort.cluster.nodes.values():
         for command in (["add", "127.0.0.1:1"], ["remove", "n3"], ["set_version", 1], ["transfer", "n2"], ["status"]):
@@ -79,7 +82,7 @@ def test_the_log_librarys_commands_do_nothing(fort: Fort) -> None:
     assert fort.standing() == before
 
 
-def test_lengths_that_lie_and_bombs_take_no_memory(fort: Fort) -> None:
+def test_false_frame_lengths_and_compression_bombs_use_no_memory(fort: Fort) -> None:
     node = fort.cluster.nodes[fort.cluster.leader()]
     before = memory_bytes(node)
     stream = UPGRADE.replace(b"/raft/connect", b"/work/stream").replace(
@@ -111,13 +114,13 @@ def test_a_bad_body_leaves_nothing_in_the_log(fort: Fort, raw: bytes) -> None:
     before = fort.standing()["work"]
     for path in ("/work/add", "/work/add_batch"):
         if path == "/work/add_batch" and len(raw) > MIB:
-            continue  # It may have 8 MiB.
+            continue  # A batch may have 8 MiB.
         answer = fort.cluster.post("n2", path, raw=raw)
         assert (answer.status in (400, 413, 422), answer.body["outcome"]) == (True, "not_applied"), answer.raw
     assert fort.standing()["work"] == before
 
 
-def test_a_file_has_one_name_and_lies_in_one_place(fort: Fort) -> None:
+def test_file_paths_and_hashes_are_validated(fort: Fort) -> None:
     cluster, raw = fort.cluster, {"Content-Type": "application/octet-stream"}
     content = b"what is wanted"
     sha256 = hashlib.sha256(content).hexdigest()
@@ -135,8 +138,8 @@ def test_a_file_has_one_name_and_lies_in_one_place(fort: Fort) -> None:
         cluster.get(node, path).refused(404, "not_found")
 
 
-def test_a_link_among_the_files_is_not_followed(fort: Fort) -> None:
-    """Somebody who may write there, as an executor may, makes the node read what it should not."""
+def test_a_symlink_in_the_content_store_is_not_followed(fort: Fort) -> None:
+    """A local job plants a symlink in the content store, to make the node serve another file."""
     w1 = fort.cluster.nodes["w1"]
     sha256 = hashlib.sha256(b"a link").hexdigest()
     content = b"a file"
@@ -165,7 +168,7 @@ def test_a_model_that_hides_a_pickle_fails_its_item_and_runs_nothing(fort: Fort,
 
 
 class Neighbour(BaseHTTPRequestHandler):
-    """Another service on the machine that a node is told to ask; it sends whoever comes on to the next."""
+    """Another service on the same machine. It records each request and responds with a redirect."""
 
     seen: list[tuple[str, str]]
 
@@ -178,7 +181,7 @@ class Neighbour(BaseHTTPRequestHandler):
     do_POST = do_PUT = do_GET
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Log nothing."""
 
 
 @pytest.fixture
@@ -192,8 +195,10 @@ def neighbour() -> Iterator[ThreadingHTTPServer]:
         thread.join()
 
 
-def test_an_address_that_a_node_made_up_leads_nobody_anywhere(fort: Fort, neighbour: ThreadingHTTPServer) -> None:
-    """A worker says that it is reached where another service is, and at an address that is always refused."""
+def test_an_advertised_address_gets_no_credential_and_no_redirect_is_followed(
+    fort: Fort, neighbour: ThreadingHTTPServer
+) -> None:
+    """One worker advertises the address of another service, and one an address that is always rejected."""
     cluster = fort.cluster
     beat = {"data_id": "d", "incarnation": 1, "roles": ["worker"], "version": "1", "resources": {}, "gpus": [],
             "heard": [], "view": None, "cluster_id": None}  # fmt: skip
@@ -204,9 +209,9 @@ def test_an_address_that_a_node_made_up_leads_nobody_anywhere(fort: Fort, neighb
         assert fort.ask(token, "POST", "/nodes/heartbeat", said, node="n1").ok()["accepted"]
         answer = cluster.get("n1", f"/relay/to/{node_id}/status")
         assert (answer.status, b"meta-data" in answer.raw) in ((503, False), (403, False)), answer.raw
-    assert Neighbour.seen, "it was asked who it is"
+    assert Neighbour.seen, "the node contacted the service"
     assert {path for path, _ in Neighbour.seen}.isdisjoint({"/latest/meta-data"}), "no redirect is followed"
-    assert not [shown for _, shown in Neighbour.seen if shown], "no credential is shown"
+    assert not [shown for _, shown in Neighbour.seen if shown], "no credential is sent"
 
 
 @pytest.mark.parametrize(
@@ -214,8 +219,8 @@ def test_an_address_that_a_node_made_up_leads_nobody_anywhere(fort: Fort, neighb
     ["; touch {marker}", "$(touch {marker})", "`touch {marker}`", "\ntouch {marker}\n", "-c", "--help", "x" * 25_000],
     ids=["semicolon", "substitution", "backticks", "line", "option", "help", "long"],
 )
-def test_nothing_of_an_item_becomes_a_command(fort: Fort, tmp_path: Path, word: str) -> None:
-    """The program gets it as data, whatever it is and wherever it stands."""
+def test_item_data_is_never_executed_as_a_command(fort: Fort, tmp_path: Path, word: str) -> None:
+    """The program receives any text in the item's config as data."""
     marker = tmp_path / "touched"
     said = word.format(marker=marker)
     config = {"text": said, "LD_PRELOAD": said, "command": ["touch", str(marker)]}
@@ -226,7 +231,7 @@ def test_nothing_of_an_item_becomes_a_command(fort: Fort, tmp_path: Path, word: 
     assert not marker.exists()
 
 
-def test_what_a_worker_says_is_text(fort: Fort) -> None:
+def test_a_workers_result_is_escaped_in_responses_and_terminals(fort: Fort) -> None:
     cluster, work_type = fort.cluster, fresh()
     nasty = "<script>alert(1)</script>\x1b[2J\x1b]0;owned\x07\r\nfake line"
     work_id = cluster.add(work_type=work_type)
@@ -249,7 +254,7 @@ def test_what_a_worker_says_is_text(fort: Fort) -> None:
         assert not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", done.stdout), done.stdout
 
 
-def test_nobody_writes_a_line_of_his_own_into_a_log(fort: Fort) -> None:
+def test_clients_cannot_forge_log_lines(fort: Fort) -> None:
     word = fresh("forged")
     line = f"\r\n2026-01-01 ERROR {word}\x1b[31m"
     for node in fort.cluster.nodes:
@@ -264,7 +269,7 @@ def test_nobody_writes_a_line_of_his_own_into_a_log(fort: Fort) -> None:
         assert not re.search(rb"^2026-01-01 ERROR " + word.encode(), text, re.MULTILINE), log
 
 
-def test_nothing_updates_a_node_over_its_port(fort: Fort) -> None:
+def test_no_route_updates_a_node(fort: Fort) -> None:
     paths = fort.cluster.get("n1", "/openapi.json").ok()["paths"]
     assert len(paths) > 80
     assert not [path for path in paths if re.search(r"update|upgrade|git|install|exec|deploy|shell|eval", path)]

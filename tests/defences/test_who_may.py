@@ -1,4 +1,4 @@
-"""Who may do what, asked of real nodes: T2, T3, T14, T16, T22, T23, T26."""
+"""Authorisation at real nodes. Covers the threats T2, T3, T14, T16, T22, T23 and T26 of SECURITY.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HEX = "0" * 64
 
 @pytest.fixture(scope="module")
 def routes() -> list[Route]:
-    """All that a node registers, and no asset."""
+    """All routes except the dashboard's static files."""
     return [route for route in route_table(Submission(Limits()), timeout_s_max=30) if not route.is_asset]
 
 
@@ -38,12 +38,12 @@ def test_every_route_is_closed_to_a_role_that_it_does_not_name(fort: Fort, route
             fort.ask(role, route.method, path_of(route), node=node).refused(403, "forbidden")
 
 
-def test_a_token_that_expired_opens_no_route_on_any_node(fort: Fort, routes: list[Route]) -> None:
+def test_an_expired_token_is_rejected_on_every_route_and_node(fort: Fort, routes: list[Route]) -> None:
     made = fort.cluster.post("n1", "/admin/tokens", {"role": "submitter", "expires_in_s": 0.5}).ok()
     brief = made["token"]
 
     def is_over(node: str) -> bool:
-        """It is known there, and known to have ended."""
+        """Whether the node lists the token as expired."""
         rows = fort.cluster.get(node, "/admin/tokens?limit=1000").ok()["items"]
         return made["token_id"] in {row["token_id"] for row in rows if row["is_expired"]}
 
@@ -55,7 +55,7 @@ def test_a_token_that_expired_opens_no_route_on_any_node(fort: Fort, routes: lis
             fort.ask(brief, route.method, path_of(route)).refused(401, "unauthenticated")
 
 
-def test_a_worker_finishes_no_work_of_another_and_gives_no_orders(fort: Fort) -> None:
+def test_a_worker_cannot_act_on_the_leases_of_another_or_use_other_roles(fort: Fort) -> None:
     work_type = fresh()
     work_id = fort.cluster.add(work_type=work_type)
     (item,) = fort.cluster.claim(work_type, "w-other")
@@ -78,7 +78,7 @@ def test_a_worker_finishes_no_work_of_another_and_gives_no_orders(fort: Fort) ->
     "name", ["w\u0456", "n1\u200b", "x" * 10_240, "../n1", "n1\r\nX: y", "", "-n1"],
     ids=["homoglyph", "invisible", "10 kB", "path", "line", "empty", "option"],
 )  # fmt: skip
-def test_what_is_no_name_of_a_node_is_refused_by_all_who_take_one(fort: Fort, name: str) -> None:
+def test_an_invalid_node_id_is_refused_by_every_route(fort: Fort, name: str) -> None:
     before = fort.standing()
     for path, body in {
         "/work/claim": {"node_id": name},
@@ -91,8 +91,8 @@ def test_what_is_no_name_of_a_node_is_refused_by_all_who_take_one(fort: Fort, na
     assert fort.standing() == before
 
 
-def test_no_page_of_another_site_gives_orders(fort: Fort) -> None:
-    """A form, a name made to point here, a script elsewhere; each with an administrator's own credential."""
+def test_cross_site_requests_to_admin_routes_are_refused(fort: Fort) -> None:
+    """A form post, DNS rebinding and a cross-origin script are rejected, even with an administrator's credential."""
     cluster = fort.cluster
     for node in cluster.nodes:
         form = {"Content-Type": "text/plain"}
@@ -105,7 +105,7 @@ def test_no_page_of_another_site_gives_orders(fort: Fort) -> None:
         assert cluster.nodes[node].alive
 
 
-def test_a_reset_wants_the_clusters_name_and_is_in_the_audit_log(fort: Fort) -> None:
+def test_a_reset_needs_the_cluster_id_and_is_audited(fort: Fort) -> None:
     cluster, work_type = fort.cluster, fresh()
     work_id = cluster.add(work_type=work_type)
     cluster.post("n2", "/admin/reset", {"scope": "queue"}).refused(422, "invalid_field")
@@ -120,8 +120,8 @@ def test_a_reset_wants_the_clusters_name_and_is_in_the_audit_log(fort: Fort) -> 
         assert {"/admin/reset", "/admin/drain"} <= {row["action"].split()[-1] for row in rows}, rows
 
 
-def test_nobody_speaks_for_another_node_by_a_header(fort: Fort) -> None:
-    """Forged, made for another, or hidden in what is passed on to the leader."""
+def test_forged_headers_cannot_impersonate_a_node(fort: Fort) -> None:
+    """Forged signatures, headers injected through the path, and forwarding headers have no effect."""
     cluster = fort.cluster
     follower, leader = cluster.followers()[0], cluster.leader()
     for forged in ("v2.e30.aa.bb", "v1.x", "", "v2." + "a" * 5000):
@@ -135,8 +135,8 @@ def test_nobody_speaks_for_another_node_by_a_header(fort: Fort) -> None:
     assert moved.headers["location"].startswith(cluster.nodes[leader].url)
 
 
-def test_one_callers_flood_is_cut_and_the_others_are_served(fort: Fort) -> None:
-    """More requests at once than one token may have in a second, while somebody else works."""
+def test_one_callers_flood_is_limited_and_others_are_served(fort: Fort) -> None:
+    """One token floods the cluster with adds while another submitter works."""
     cluster, work_type = fort.cluster, fresh()
     cluster.post("n1", "/work/shares", {"shares": [{"submitter": "submitter:flood", "items": 5}]}).ok()
     flood = fort.token(role="submitter", name="flood")
@@ -160,7 +160,7 @@ def test_one_callers_flood_is_cut_and_the_others_are_served(fort: Fort) -> None:
     assert cluster.get("n1", "/health").ok()["status"] == "ok"
 
 
-def test_the_secret_itself_is_taken(fort: Fort) -> None:
-    """Everything above would hold of a node that refuses everybody."""
+def test_valid_credentials_are_accepted(fort: Fort) -> None:
+    """Without this check, a node that rejects every request would pass the other tests."""
     assert fort.cluster.get("n1", "/whoami", headers=bearer(SECRET)).ok()["role"] == "admin"
     assert fort.ask("worker", "GET", "/whoami", node="w1").ok()["role"] == "worker"

@@ -1,4 +1,4 @@
-"""Small stand-ins: a state machine that knows ids only, and a one-voter log that applies at once."""
+"""Test doubles: a state machine that tracks only ids and states, and a one-voter log that applies at once."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def complete(work_id: str) -> Command:
 
 
 class FakeItem:
-    """A record: an item as it was at one instant."""
+    """An item record at one instant."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields
@@ -50,7 +50,7 @@ class FakeItem:
 
 
 def sealed(fields: dict[str, Any]) -> ArchiveRow:
-    """The row of an item in the API's shape."""
+    """Build an archive row from an item as the API shows it."""
     return ArchiveRow(
         fields["work_id"].lower(),
         fields["state"],
@@ -63,7 +63,7 @@ def sealed(fields: dict[str, Any]) -> ArchiveRow:
 
 
 class FakeMachine:
-    """Items are pending, claimed or completed; ``not_before_wall_ms`` delays one."""
+    """A state machine whose items are pending, claimed or completed. ``not_before_wall_ms`` delays an item."""
 
     def __init__(self) -> None:
         self.log_ms = 0
@@ -191,7 +191,7 @@ class FakeRestoring:
 
 
 class OneVoterLog:
-    """Leads for ever and applies each command in an entry of its own, at once."""
+    """A single-voter log that applies each command at once, in its own entry."""
 
     def __init__(self, replicated: Replicated, clock: ManualClock, node_id: str = "n1") -> None:
         self.replicated = replicated
@@ -201,9 +201,9 @@ class OneVoterLog:
         self.proposed: list[Any] = []
         self.fault: ProposalError | None = None
         self.lost_outcomes = 0
-        """Of this many proposals to come the outcome is not told, though they are applied."""
+        """The number of next proposals that are applied but fail with Indeterminate."""
         self.refusals: list[Rejected] = []
-        """What the next proposals are answered; they are not applied."""
+        """The rejections that the next proposals get. Those proposals are not applied."""
         self._leadership = Leadership(node_id, Epoch(0, 1))
         self._watchers: list[asyncio.Queue[Leadership]] = []
 
@@ -249,7 +249,7 @@ class OneVoterLog:
 
 
 async def settle(rounds: int = 20) -> None:
-    """Let every task that can run now do so."""
+    """Let all runnable tasks run."""
     for _ in range(rounds):
         await asyncio.sleep(0)
 
@@ -258,5 +258,5 @@ async def eventually(true: Any, timeout_s: float = 5.0) -> None:
     """Poll until ``true()``, failing after ``timeout_s``."""
     until_s = asyncio.get_running_loop().time() + timeout_s
     while not true():
-        assert asyncio.get_running_loop().time() < until_s, "did not come true in time"
+        assert asyncio.get_running_loop().time() < until_s, "the condition was not met in time"
         await asyncio.sleep(0.005)

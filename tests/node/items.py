@@ -17,7 +17,7 @@ async def add(cluster, node_id, key):
 
 
 async def held(cluster, node_id):
-    """Every item id the node holds."""
+    """Return the ids of all items on the node."""
     found, cursor = set(), None
     while True:
         page = await cluster.get(node_id, f"/work/items?limit=1000{'&cursor=' + cursor if cursor else ''}")

@@ -24,14 +24,16 @@ ROOT = Path(__file__).parents[2]
 
 READY_S = 30.0
 STEADY = ("--set", "raft.heartbeat_ms=100", "--set", "raft.election_min_ms=1500", "--set", "raft.election_max_ms=2000")
-"""A busy machine starts no election with these. Founding, and the election after a leader's process has ended, do not
-wait for the time-out."""
+"""Election timeouts with which a busy machine starts no election.
+
+The bootstrap and the election after a leader's exit do not wait for the timeout.
+"""
 
 
 def _own_ports() -> list[int]:
-    """This process's share of the ports below those that the system hands out, in an order of its own.
+    """This process's share of the ports below the ephemeral range, in random order.
 
-    A node's SWIM port is 1000 above its own, so only every other thousand is used.
+    A node's SWIM port is 1000 above its API port, so only every other block of 1000 is used.
     """
     number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     usable = [port for port in range(10_000, 31_000) if port // 1000 % 2 == 0]
@@ -43,13 +45,13 @@ _PORTS = itertools.cycle(_own_ports())
 
 
 def with_timers(flags: Sequence[str]) -> list[str]:
-    """``flags`` and ``STEADY``, unless they name timers of their own: a node refuses a setting that is given twice."""
+    """Add ``STEADY`` to ``flags`` unless they set Raft timers, because a node rejects a setting that is given twice."""
     has_own = any(flag.startswith(("raft.heartbeat_ms=", "raft.election_")) for flag in flags)
     return [*(() if has_own else STEADY), *flags]
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now; no other process of this test run is given them."""
+    """Return ports that are free now. No other process of this test run gets them."""
     found: list[int] = []
     while len(found) < count:
         with socket.socket() as trial, suppress(OSError):
@@ -78,7 +80,7 @@ class VoterProcess:
             self.process = forking.start(["ringraft.cli.voter", *self._arguments], errors)
 
     def wait_ready(self) -> None:
-        """Read the ready line; the process's own words when there is none."""
+        """Read the ready line. If there is none, fail with the process's stderr."""
         assert self.process is not None
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
@@ -87,15 +89,15 @@ class VoterProcess:
         self.url = self.ready["url"]
 
     def kill(self) -> None:
-        """End it as the kernel does when memory is out: nothing is said, nothing is flushed."""
+        """Send SIGKILL, so that the process neither notifies its peers nor flushes anything."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> int:
-        """Ask it to end; its exit code."""
+        """Send SIGTERM and return the exit code."""
         return self._end(signal.SIGTERM)
 
     def run(self) -> tuple[int, str, str]:
-        """Run it to its end: exit code, stdout, stderr. For starts that are refused."""
+        """Run the process until it exits, and return (exit code, stdout, stderr). For starts that are refused."""
         found = forking.run("ringraft.cli.voter", *self._arguments, timeout_s=READY_S)
         return found.returncode, found.stdout, found.stderr
 
@@ -114,7 +116,7 @@ class VoterProcess:
 
 
 class Cluster:
-    """Three voters and a session to talk to them."""
+    """Voter processes, three by default, and an HTTP session for them."""
 
     def __init__(self, directory: Path, *flags: str, voters: int = 3) -> None:
         ports = free_ports(voters)
@@ -129,7 +131,7 @@ class Cluster:
         self.session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=40))
         try:
             self.start()
-            # A founder that came late follows the leader before it has a vote.
+            # A voter that starts late follows the leader before it may vote.
             await eventually_some(self._are_ready)
         except BaseException:
             await self.__aexit__()
@@ -164,7 +166,7 @@ class Cluster:
             return answer.status, await answer.json()
 
     async def leader(self, among: list[str] | None = None) -> str:
-        """Wait until the nodes agree on who leads."""
+        """Wait until the nodes agree on the leader, and return its id."""
         names = among or list(self.voters)
 
         async def agreed() -> str | None:
@@ -174,7 +176,7 @@ class Cluster:
         return str(await eventually_some(agreed))
 
     async def digests(self) -> set[tuple[int, str]]:
-        """(index, digest) of every node; one element when they agree."""
+        """The set of the nodes' (index, state digest) pairs. It has one element if they agree."""
         found = set()
         for name in self.voters:
             digest = (await self.get(name, "/status"))["state_digest"]
@@ -183,7 +185,7 @@ class Cluster:
 
 
 async def eventually_some(look: Any, timeout_s: float = 40.0) -> Any:
-    """The first true answer of ``look()``, failing after ``timeout_s``."""
+    """Poll ``look()`` and return its first truthy result. Fails after ``timeout_s``."""
     until_s = time.monotonic() + timeout_s
     while True:
         try:
@@ -192,5 +194,5 @@ async def eventually_some(look: Any, timeout_s: float = 40.0) -> Any:
             found = None
         if found:
             return found
-        assert time.monotonic() < until_s, "did not come true in time"
+        assert time.monotonic() < until_s, "the condition was not met in time"
         await asyncio.sleep(0.05)

@@ -93,7 +93,7 @@ async def test_killing_all_and_restarting_them_keeps_every_acknowledged_write(tm
             assert json.loads((cluster.voters[node_id].data_dir / "cluster.json").read_text())["incarnation"] == 2
 
 
-async def test_sigterm_hands_over_and_ends_with_0(tmp_path):
+async def test_sigterm_transfers_leadership_and_exits_with_0(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         survivors = [node_id for node_id in cluster.voters if node_id != leader]
@@ -107,7 +107,7 @@ async def test_sigterm_hands_over_and_ends_with_0(tmp_path):
         await eventually_some(said_goodbye)
 
 
-async def test_a_parked_claim_at_a_follower_outlives_the_leader(tmp_path):
+async def test_a_waiting_claim_at_a_follower_survives_the_leaders_death(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         first, second = (node_id for node_id in cluster.voters if node_id != leader)
@@ -123,7 +123,7 @@ async def test_a_parked_claim_at_a_follower_outlives_the_leader(tmp_path):
         assert (status, body["work"]["work_id"]) == (200, "later")
 
 
-async def test_a_parked_claim_ends_with_its_client_through_any_node(tmp_path):
+async def test_a_waiting_claim_ends_with_its_client_through_any_node(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         follower = next(node_id for node_id in cluster.voters if node_id != leader)
@@ -144,7 +144,7 @@ async def test_a_parked_claim_ends_with_its_client_through_any_node(tmp_path):
         assert (status, [item["work_id"] for item in body["items"]]) == (200, ["for-the-living"])
 
 
-async def test_a_claim_parked_at_a_stopping_leader_goes_on_at_the_next(tmp_path):
+async def test_a_waiting_claim_ends_cleanly_when_its_leader_stops(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         other = next(node_id for node_id in cluster.voters if node_id != leader)
@@ -158,12 +158,12 @@ async def test_a_claim_parked_at_a_stopping_leader_goes_on_at_the_next(tmp_path)
         try:
             status, body = await claiming
         except aiohttp.ClientError:
-            return  # It may lose its connection, which tells a client to repeat: nothing was granted.
+            return  # The connection may break instead. No item was leased, and the client retries.
         assert (status, body.get("code")) in ((503, "shutting_down"), (504, "commit_unknown"), (200, None)), body
         assert await add(cluster, other, "after")
 
 
-async def test_a_cluster_with_a_secret_works_together_and_lets_nobody_else_in(tmp_path):
+async def test_a_cluster_with_a_secret_works_and_rejects_requests_without_it(tmp_path):
     secret = tmp_path / "secret"
     secret.write_text("a-secret-of-more-than-sixteen-characters")
     secret.chmod(0o600)
@@ -184,7 +184,7 @@ async def test_a_cluster_with_a_secret_works_together_and_lets_nobody_else_in(tm
             assert secret.read_text() not in voter.errors()
 
 
-async def test_a_finished_item_reaches_the_archive_and_a_parked_claim_its_work(tmp_path):
+async def test_a_waiting_claim_gets_an_item_and_the_finished_item_is_archived(tmp_path):
     voter = VoterProcess(
         tmp_path, "n1", "127.0.0.1:0", None, "--set", "queue.retention_s=1", "--set", "lease.min_s=0.2"
     )
@@ -237,7 +237,7 @@ def test_a_second_signal_ends_at_once_and_a_restart_works(tmp_path):
     assert voter.stop() == 0
 
 
-def test_starts_that_must_not_be_are_refused_with_a_sentence(tmp_path):
+def test_invalid_starts_are_refused_with_a_message(tmp_path):
     first = VoterProcess(tmp_path, "n1", "127.0.0.1:0")
     first.start()
     first.wait_ready()
@@ -260,7 +260,7 @@ def test_starts_that_must_not_be_are_refused_with_a_sentence(tmp_path):
     assert (tmp_path / "n2" / "cluster.json").read_text() == before
 
 
-def test_a_port_that_was_taken_between_is_said_with_the_port(tmp_path):
+def test_the_error_for_a_used_port_names_the_port(tmp_path):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -281,7 +281,7 @@ async def _all(cluster, node_id, wanted):
 
 @pytest.fixture(autouse=True)
 def nothing_left_running():
-    """Each process a test starts descends from this one, so it can be counted. The fork server stays."""
+    """Fail if a test leaves a child process running. The fork server is started first, so it does not count."""
     forking.server()
     before = set(psutil.Process().children(recursive=True))
     yield

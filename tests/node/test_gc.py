@@ -1,4 +1,4 @@
-"""What the collector is let do, and that the state leaves nothing for it."""
+"""The garbage collection policy, and the absence of reference cycles in the state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.node.fakes import ManualClock
 
 
 class Collector:
-    """Stands in for the interpreter's, and notes what it is asked to do."""
+    """Replaces the ``gc`` module and records the calls to it."""
 
     def __init__(self) -> None:
         self.portions = 0
@@ -69,10 +69,10 @@ def test_nothing_is_collected_while_a_state_is_restored(collector: Collector) ->
     assert collector.did[-2:] == ["enable", "freeze"]
     with pytest.raises(ValueError, match="damaged"), policy.restoring():
         raise ValueError("damaged")
-    assert collector.did[-1] == "enable", "who cannot start may run on"
+    assert collector.did[-1] == "enable", "collection is enabled again after an error"
 
 
-async def test_little_that_is_old_is_collected_and_much_is_frozen(collector: Collector) -> None:
+async def test_a_small_old_generation_is_collected_and_a_large_one_is_frozen(collector: Collector) -> None:
     policy = GcPolicy(clock=ManualClock(), items=lambda: 1_000_000)
     many = OLD_MAX // (YOUNG_COLLECTIONS * YOUNG)
     assert await look(policy, collector) == []
@@ -81,7 +81,7 @@ async def test_little_that_is_old_is_collected_and_much_is_frozen(collector: Col
     assert await look(policy, collector, 1) == ["collect"]
 
 
-async def test_everything_is_looked_at_only_where_that_is_quick(collector: Collector) -> None:
+async def test_a_full_collection_runs_only_while_the_state_is_small(collector: Collector) -> None:
     clock = ManualClock()
     held = 1_000_000
     policy = GcPolicy(clock=clock, items=lambda: held)
@@ -101,7 +101,7 @@ def no_collections() -> Iterator[None]:
 
 
 def garbage() -> list[str]:
-    """What only a collection could free."""
+    """Describe the objects that only a garbage collection could free."""
     gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     gc.set_debug(0)
@@ -111,7 +111,7 @@ def garbage() -> list[str]:
 
 
 def live(rounds: int) -> StateMachine:
-    """Every kind of end an item can come to, images and a restoration between."""
+    """Run items to every kind of end, with snapshots in between, and return the state machine."""
     machine = StateMachine(strict=True)
 
     def apply(*verbs: Any, after_ms: int = 1) -> Applied:
@@ -139,9 +139,9 @@ def live(rounds: int) -> StateMachine:
 
 
 @pytest.mark.usefixtures("no_collections")
-def test_a_state_that_lives_and_goes_leaves_no_cycles() -> None:
+def test_the_state_creates_no_reference_cycles() -> None:
     live(1)
-    gc.collect()  # what a first run makes once: caches, classes
+    gc.collect()  # The first run creates caches and classes.
     machine = live(20)
     assert garbage() == []
     restoring = SnapshotRestore(strict=True)

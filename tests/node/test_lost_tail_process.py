@@ -1,4 +1,4 @@
-"""Damage to the end of a voter's journal, with real processes."""
+"""Damage to the end of a voter's write-ahead log (WAL), with real processes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def long(*values: object) -> object:
         long("cut off", 1, "hybrid"),
     ],
 )
-async def test_one_damaged_journal_loses_no_acknowledged_item(tmp_path: Path, how: str, starts: int, mode: str) -> None:
+async def test_one_damaged_wal_loses_no_acknowledged_item(tmp_path: Path, how: str, starts: int, mode: str) -> None:
     async with Cluster(tmp_path, "--set", f"consensus.mode={mode}") as cluster:
         assert await eventually_some(lambda: add(cluster, "n1", "held-by-all"), 60)
         await agree(cluster)
@@ -65,7 +65,8 @@ async def test_one_damaged_journal_loses_no_acknowledged_item(tmp_path: Path, ho
         intact = cluster.voters[leader]
         damaged, lagging = (voter for voter in cluster.voters.values() if voter is not intact)
         lagging.kill()
-        # The mark is written once a second. One that covers the record makes the voter refuse to start instead.
+        # The file ``mark`` records the synced position once a second. If it covered the record, the voter would refuse
+        # to start.
         mark = damaged.data_dir / "log" / "mark"
         older_mark = mark.read_bytes()
         assert await eventually_some(lambda: add(cluster, leader, ITEM_ID), 60)

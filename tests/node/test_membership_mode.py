@@ -1,4 +1,4 @@
-"""A new node that insists on a membership mode: judged by what the log says, not by what it once said."""
+"""A new node's explicit membership mode is compared with the cluster's current mode, not with earlier ones."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ringraft.node.membership_mode import MembershipModeSelector
 
 
 class FakeVoter:
-    """A log whose modes of the past are applied one after the other."""
+    """A voter that replays the given membership modes one after another."""
 
     def __init__(self, *modes: str) -> None:
         self.membership_mode = ""
@@ -37,7 +37,7 @@ class FakeDetection:
 
 
 @pytest.mark.parametrize(("modes", "is_refused"), [(("http", "swim"), False), (("swim", "http"), True)])
-async def test_a_new_node_is_judged_by_the_newest_mode(modes: tuple[str, ...], is_refused: bool) -> None:
+async def test_a_new_node_is_compared_with_the_newest_mode(modes: tuple[str, ...], is_refused: bool) -> None:
     faults: list[str] = []
     settings = SimpleNamespace(
         membership=SimpleNamespace(mode=SimpleNamespace(value="swim")), origin=lambda name: "cli"

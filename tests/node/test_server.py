@@ -1,4 +1,4 @@
-"""How the port of a node closes."""
+"""Shutdown of a node's HTTP server."""
 
 import asyncio
 import logging
@@ -32,8 +32,8 @@ async def opened(handler):
     ), f"http://127.0.0.1:{bound.getsockname()[1]}/"
 
 
-async def test_a_request_that_ends_as_patience_does_is_answered(closing_soon, caplog):
-    """The loop stands still over both moments, so that both come in one turn."""
+async def test_a_request_that_ends_at_the_shutdown_timeout_is_answered(closing_soon, caplog):
+    """The event loop is blocked until both the request and the shutdown timeout are due in the same iteration."""
     began = asyncio.Event()
 
     async def ends_with_patience(request):
@@ -53,7 +53,7 @@ async def test_a_request_that_ends_as_patience_does_is_answered(closing_soon, ca
     assert caplog.records == []
 
 
-async def test_what_outlives_its_connection_has_ended_when_the_port_has(closing_soon):
+async def test_close_waits_for_handlers_that_outlive_their_connection(closing_soon):
     began, ended = asyncio.Event(), asyncio.Event()
 
     async def tidies_up(request):

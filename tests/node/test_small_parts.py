@@ -1,4 +1,4 @@
-"""Rates, log lines, the listener, metrics."""
+"""Work rates, load samples, log line escaping, port binding, the open-file limit and metrics."""
 
 import logging
 import resource
@@ -50,7 +50,7 @@ async def test_gpus_that_no_driver_lists_are_shown_as_configured(tmp_path, monke
         load.close()
 
 
-def test_what_a_client_sent_cannot_make_a_log_line_of_its_own():
+def test_control_characters_in_log_lines_are_escaped():
     record = logging.LogRecord("ringraft.x", logging.INFO, "", 0, "claimed node=%s", ("w1\nFAKE\x1b[31m",), None)
     line = OneLine(FORMAT).format(record)
     assert "\n" not in line
@@ -58,7 +58,7 @@ def test_what_a_client_sent_cannot_make_a_log_line_of_its_own():
     assert "w1\\nFAKE\\x1b[31m" in line
 
 
-def test_a_traceback_stays_below_its_line():
+def test_a_traceback_is_indented_below_its_log_line():
     try:
         raise ValueError("bad\nnews")
     except ValueError as fault:
@@ -70,7 +70,7 @@ def test_a_traceback_stays_below_its_line():
     assert all(line.startswith("    ") for line in lines[1:])
 
 
-def test_port_0_finds_a_free_port_and_says_which():
+def test_port_0_binds_a_free_port_and_reports_it():
     with bind("127.0.0.1", 0) as bound:
         port = bound.getsockname()[1]
         assert address_of(bound, "127.0.0.1") == f"127.0.0.1:{port}"

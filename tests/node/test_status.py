@@ -1,4 +1,4 @@
-"""What a node works out for its own figures."""
+"""Values that a node computes for its metrics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DAY_MS = 86_400_000
 
 
 @pytest.mark.parametrize(("judge", "days"), [({}, [0, 1, 2, 0, 1]), (None, [0] * 5)])
-def test_trainings_whose_models_are_never_promoted_are_seen(judge: object, days: list[int]) -> None:
+def test_the_time_without_a_promotion_is_measured(judge: object, days: list[int]) -> None:
     queue, found = Queue(limits=Limits(lease_default_ms=3_600_000)), []
     config = msgpack.packb({"board_type": "hex8", "judge": judge})
     queue.done(ops.CreateCampaign(order(work_type="training", games=10, window=2, config=config), "t"))

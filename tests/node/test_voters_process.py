@@ -1,4 +1,4 @@
-"""Lost directories and voters that come and go, with real processes."""
+"""Lost data directories and membership changes, with real voter processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.node.processes import Cluster, VoterProcess, eventually_some, free_po
 
 
 async def cli(*words: str) -> tuple[int, str, str]:
-    """``ringraft …``: its exit code and what it said."""
+    """Run ``ringraft`` and return (exit code, stdout, stderr)."""
     done = await asyncio.to_thread(forking.run, "ringraft", *words)
     return done.returncode, done.stdout, done.stderr
 
@@ -30,7 +30,7 @@ async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up
         shutil.rmtree(cluster.voters["n3"].data_dir)
         cluster.voters["n3"].start()
         cluster.voters["n3"].wait_ready()
-        await asyncio.sleep(3)  # what must not happen would take two elections
+        await asyncio.sleep(3)  # Long enough for two elections, neither of which may succeed.
         for name in ("n2", "n3"):
             assert (await cluster.get(name, "/health"))["leader_id"] is None
         assert (await cluster.get("n3", "/status"))["standing"] == "learner"
@@ -54,7 +54,7 @@ async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up
         await eventually_some(has_all)
 
 
-async def test_a_damaged_journal_refuses_and_an_emptied_directory_rejoins(tmp_path: Path) -> None:
+async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_emptied(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         await cluster.leader()
         for number in range(20):
@@ -107,7 +107,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         assert await eventually_some(lambda: add(cluster, "n4", "b"))
         await agree(cluster)
 
-        # n4's configuration names nobody; what it knows is in its log.
+        # n4's settings name no voters, so it must find them in its log.
         joining.kill()
         joining.start()
         joining.wait_ready()
@@ -118,7 +118,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         assert '"n4"' in out and f'"{leader}"' not in out
 
 
-async def test_two_of_three_begin_a_cluster_and_the_third_comes_later(tmp_path: Path) -> None:
+async def test_two_of_three_voters_bootstrap_a_cluster_and_the_third_joins_later(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, "--set", "raft.formation_wait_ms=300")
     late = cluster.voters.pop("n3")
     async with cluster:
@@ -156,8 +156,8 @@ async def test_a_voter_is_found_at_its_new_address(tmp_path: Path) -> None:
         await agree(cluster)
 
 
-async def test_a_voter_is_linked_at_whichever_of_its_addresses_works(tmp_path: Path) -> None:
-    """It moves, and the first address that it names answers nobody, as one of a network that others are not in."""
+async def test_a_voter_is_connected_at_whichever_of_its_addresses_works(tmp_path: Path) -> None:
+    """The voter moves, and the first address that it advertises is unreachable for the others."""
     async with Cluster(tmp_path) as cluster:
         await cluster.leader()
         await agree(cluster)
@@ -180,7 +180,7 @@ async def test_a_voter_is_linked_at_whichever_of_its_addresses_works(tmp_path: P
 
 
 async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> None:
-    """The log knows where each of them was; the configuration says where they are."""
+    """The log has the old addresses, and the settings have the new ones."""
     async with Cluster(tmp_path) as cluster:
         await cluster.leader()
         assert await add(cluster, "n1", "a")
@@ -200,7 +200,7 @@ async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> Non
 
 
 async def test_of_two_removals_at_once_the_one_that_would_leave_no_majority_is_refused(tmp_path: Path) -> None:
-    """Of four voters one is dead: either of two others may go, and not both."""
+    """One of four voters is dead. Either of two others may be removed, but not both."""
     async with Cluster(tmp_path, voters=4) as cluster:
 
         async def all_vote() -> bool:
@@ -219,7 +219,7 @@ async def test_of_two_removals_at_once_the_one_that_would_leave_no_majority_is_r
         dead, *leaving = (name for name in cluster.voters if name != leader)
         cluster.voters[dead].kill()
         await eventually_some(is_missed)
-        # Two connections are open then, so that neither request is ahead of the other.
+        # Open two connections first, so that neither removal is ahead of the other.
         await asyncio.gather(*(cluster.get(leader, "/health") for _ in leaving))
         assert sorted(await asyncio.gather(*map(remove, leaving))) == [200, 409]
         assert await eventually_some(lambda: add(cluster, leader, "b"))

@@ -1,9 +1,9 @@
-# Each alert fires in its story and rests in a healthy one: promtool test rules tests/ops/alerts_test.yaml
+# Every alert fires in a failing cluster and none in a healthy one. Run: promtool test rules tests/ops/alerts_test.yaml
 rule_files:
   - ../../config/prometheus/alerts.yaml
 evaluation_interval: 15s
 tests:
-  - name: a healthy cluster wakes nobody
+  - name: no alert fires in a healthy cluster
     interval: 15s
     input_series:
       - {series: 'up{job="ringraft", instance="n1"}', values: '1x240'}
@@ -23,7 +23,7 @@ tests:
       - {series: 'ringraft_raft_fsync_seconds_bucket{job="ringraft", instance="n1", le="+Inf"}', values: '0+100x240'}
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 1h, exp_samples: [{labels: '{}', value: 0}]}
-  - name: everything that can be wrong is told
+  - name: every alert fires in a failing cluster
     interval: 15s
     input_series:
       - {series: 'up{job="ringraft", instance="n3"}', values: '0x240'}

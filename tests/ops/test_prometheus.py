@@ -1,4 +1,4 @@
-"""The alerts and the dashboard that ship, against a real Prometheus that scrapes a living node."""
+"""The shipped alerts and Grafana dashboard, checked with a real Prometheus that scrapes a running node."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ DASHBOARD = json.loads((ROOT / "config" / "grafana" / "ringraft.json").read_text
 QUERIES = [target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"]]
 RULES = [rule["expr"] for group in yaml.safe_load(ALERTS.read_text("utf-8"))["groups"] for rule in group["rules"]]
 EMPTY = ("ringraft_gpus",)
-"""What a machine without GPUs has no series of."""
+"""Metrics that have no series on a machine without GPUs."""
 
 pytestmark = pytest.mark.skipif(PROMTOOL is None or PROMETHEUS is None, reason="needs Prometheus (apt: prometheus)")
 
 
 @pytest.fixture(scope="module")
 def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Scrapes a node that has completed an item; its address."""
+    """The URL of a Prometheus that scrapes a node which has completed one item."""
     directory = tmp_path_factory.mktemp("ops")
     port, own = free_ports(2)
     node = Process(
@@ -62,7 +62,7 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def asked(url: str, query: str) -> list[Any]:
-    """The series that a query gives; none while Prometheus is still starting."""
+    """The series that a query returns; none while Prometheus is still starting."""
     try:
         answer = call(url, "GET", f"/api/v1/query?query={quote(query)}")
     except ConnectionError:
@@ -74,7 +74,7 @@ def asked(url: str, query: str) -> list[Any]:
     return found
 
 
-def test_each_alert_fires_in_its_story_and_rests_in_a_healthy_one() -> None:
+def test_every_alert_fires_in_a_failing_cluster_and_none_in_a_healthy_one() -> None:
     for command in (
         ["check", "rules", str(ALERTS)],
         ["test", "rules", str(Path(__file__).parent / "alerts_test.yaml")],
@@ -88,13 +88,13 @@ def test_every_panel_shows_something(prometheus: str) -> None:
     assert [query for query in silent if not any(name in query for name in EMPTY)] == []
 
 
-def test_every_alert_asks_for_what_nodes_say(prometheus: str) -> None:
+def test_every_alert_uses_metrics_that_nodes_export(prometheus: str) -> None:
     names = {name for rule in RULES for name in re.findall(r"\bringraft_[a-z0-9_]+", rule)}
     assert [name for name in sorted(names) if not asked(prometheus, name)] == []
     assert [alert for alert in asked(prometheus, 'ALERTS{alertstate="firing"}')] == []
 
 
-def test_every_alert_has_its_page() -> None:
+def test_every_alert_has_a_runbook_section() -> None:
     text = (ROOT / "docs" / "failures.md").read_text("utf-8")
     anchors = {
         re.sub(r"[^a-z0-9 -]", "", line[3:].lower()).replace(" ", "-")

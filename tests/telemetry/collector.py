@@ -1,4 +1,4 @@
-"""An OpenTelemetry collector as far as it takes spans: OTLP over HTTP, read by the types that its makers publish."""
+"""A minimal OpenTelemetry collector: it receives spans over OTLP/HTTP and decodes them with the official types."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WAIT_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """One span."""
+    """A span that the collector received."""
 
     node: str
     name: str
@@ -33,7 +33,7 @@ class Taken:
 
 
 class Collector:
-    """Keeps what it is sent, as long as the block runs."""
+    """Receives and stores spans while its ``async with`` block runs."""
 
     def __init__(self) -> None:
         self.spans: list[Taken] = []
@@ -54,7 +54,7 @@ class Collector:
         return str(self._server.make_url("/"))
 
     async def until(self, is_enough: Callable[[list[Taken]], Any]) -> list[Taken]:
-        """What was taken, as soon as it is enough."""
+        """Wait until the received spans satisfy ``is_enough``, and return them."""
         async with asyncio.timeout(WAIT_S), self._news:
             await self._news.wait_for(lambda: is_enough(self.spans))
         return list(self.spans)

@@ -1,4 +1,4 @@
-"""Figures of the last hours: there after a restart, and never in the way of a start."""
+"""The metric history survives a restart, and a bad history file never prevents a start."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def look() -> Snapshot:
     return Snapshot(None, StateMachine().work_status(), {}, {"alive": 2}, gauges={"loop_lag_seconds": 0.25})
 
 
-async def test_a_restart_goes_on_where_the_last_one_ended(tmp_path: Path) -> None:
+async def test_the_history_continues_after_a_restart(tmp_path: Path) -> None:
     clock, path = ManualClock(), tmp_path / "metrics.json"
     first = History(path, look, lambda: {"completed_per_minute": 5.0}, clock)
     for _ in range(WRITE_EVERY):
@@ -34,14 +34,14 @@ async def test_a_restart_goes_on_where_the_last_one_ended(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("kept", [b"{", b"[]", b'{"fields":[],"rows":[[1]]}', b'{"rows":{"a":1},"fields":1}'])
-async def test_a_file_of_another_form_is_left_out(tmp_path: Path, kept: bytes) -> None:
+async def test_a_file_in_another_format_is_ignored(tmp_path: Path, kept: bytes) -> None:
     (tmp_path / "metrics.json").write_bytes(kept)
     history = History(tmp_path / "metrics.json", look, dict, ManualClock())
     await history.sample()
     assert len(history.since(0)["rows"]) == 1
 
 
-async def test_no_more_is_kept_than_there_is_room_for(tmp_path: Path) -> None:
+async def test_the_number_of_rows_is_bounded(tmp_path: Path) -> None:
     rows = [[float(at), *[None] * (len(FIELDS) - 1)] for at in range(ROWS_MAX + 5)]
     (tmp_path / "metrics.json").write_text(json.dumps(view(rows)))
     history = History(tmp_path / "metrics.json", look, dict, ManualClock())

@@ -1,4 +1,4 @@
-"""An OpenTelemetry collector is told how long things take, and nothing waits for it."""
+"""Spans are exported to an OpenTelemetry collector, and a failing collector delays nothing."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TRACE, CALLER = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 
 @pytest.fixture(autouse=True)
 def libraries_are_as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """They send at once, and what they log goes where it went before."""
+    """Make the SDK export at once, and restore its logger after the test."""
     monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "10")
     yield
     libraries = logging.getLogger("opentelemetry")
@@ -32,14 +32,14 @@ def libraries_are_as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @asynccontextmanager
 async def serving(handler: Handler) -> AsyncIterator[str]:
-    """The address of a collector that answers so."""
+    """Yield the URL of a collector that responds with ``handler``."""
     application = web.Application()
     application.router.add_post("/v1/traces", handler)
     async with TestServer(application) as server:
         yield str(server.make_url(""))
 
 
-async def test_a_span_arrives_with_its_parent_and_its_facts() -> None:
+async def test_a_span_is_exported_with_its_parent_and_attributes() -> None:
     async with Collector() as collector:
         tracer = otel.Collector(collector.url, "n1")
         within = f"{TRACE}-{CALLER}-01"
@@ -71,7 +71,7 @@ async def test_proxy_variables_are_ignored(monkeypatch):
         await asyncio.to_thread(tracer.close)
 
 
-async def test_what_is_left_is_sent_at_the_end_unless_the_caller_records_nothing(
+async def test_remaining_spans_are_flushed_at_close_unless_they_are_not_sampled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "3600000")
@@ -89,7 +89,7 @@ async def test_what_is_left_is_sent_at_the_end_unless_the_caller_records_nothing
     assert begun[0].context.startswith(f"{TRACE}-") and begun[0].context.endswith("-00")
 
 
-async def test_a_collector_that_takes_nothing_is_told_once_and_so_is_its_return(
+async def test_export_failure_and_recovery_are_each_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO, "ringraft")
@@ -112,7 +112,7 @@ async def test_a_collector_that_takes_nothing_is_told_once_and_so_is_its_return(
     assert "code: 403, reason: Forbidden" in caplog.text
 
 
-async def test_a_collector_that_hangs_holds_up_no_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hanging_collector_does_not_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(otel, "FLUSH_S", 0.01)
     is_asked, may_answer = asyncio.Event(), asyncio.Event()
 
@@ -126,11 +126,11 @@ async def test_a_collector_that_hangs_holds_up_no_end(monkeypatch: pytest.Monkey
         tracer.begin("one", "INTERNAL", {}, within="", context="").end({})
         await is_asked.wait()
         await asyncio.to_thread(tracer.close)
-        assert "last-spans" in {thread.name for thread in threading.enumerate()}, "it still waits, and nobody for it"
+        assert "last-spans" in {thread.name for thread in threading.enumerate()}, "close() did not wait"
         may_answer.set()
 
 
-async def test_the_libraries_switch_turns_it_off(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_otel_sdk_disabled_turns_export_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
     tracer = otel.Collector(None, "n1")
     assert tracer.begin("one", "SERVER", {}, within=f"{TRACE}-{CALLER}-01", context="own").context == "own"

@@ -1,4 +1,4 @@
-"""The audit log, resetting and the log level, over REST."""
+"""The routes of the audit log, resets and the log level."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def actions(asker: Asker) -> list[str]:
     return [row["action"] for row in (await asker.get("/admin/audit?limit=1000"))[1]["items"]]
 
 
-async def test_every_route_that_only_an_administrator_may_use_is_entered(cluster: FakeCluster) -> None:
+async def test_every_admin_route_is_audited(cluster: FakeCluster) -> None:
     node = cluster.nodes["n1"]
     async with Asker(node) as admin:
         for route in routes(node):
@@ -37,7 +37,7 @@ async def test_every_route_that_only_an_administrator_may_use_is_entered(cluster
         assert len(await actions(admin)) > 8
 
 
-async def test_who_asked_for_what_and_where_is_told_without_secrets(cluster: FakeCluster) -> None:
+async def test_an_audit_entry_has_the_caller_action_and_node_but_no_secrets(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         key = {"Idempotency-Key": "k"}
         for _ in range(2):
@@ -56,7 +56,7 @@ async def test_who_asked_for_what_and_where_is_told_without_secrets(cluster: Fak
         assert (await leader.get("/admin/audit?cursor=x"))[0] == 422
 
 
-async def test_what_cannot_be_entered_is_not_done_except_ending_a_node(cluster: FakeCluster) -> None:
+async def test_a_request_that_cannot_be_audited_is_refused_except_a_shutdown(cluster: FakeCluster) -> None:
     node = cluster.nodes["n1"]
     async with Asker(node) as admin:
         node.consensus.fails = Unavailable("disk_full", "no room")
@@ -65,7 +65,7 @@ async def test_what_cannot_be_entered_is_not_done_except_ending_a_node(cluster: 
         assert (await admin.post("/admin/shutdown", {}))[0] == 200
 
 
-async def test_the_newest_are_kept(cluster: FakeCluster) -> None:
+async def test_the_audit_log_keeps_the_newest_entries(cluster: FakeCluster) -> None:
     from ringraft.state.commands import Audit
 
     for number in range(AUDIT_MAX + 5):
@@ -74,7 +74,7 @@ async def test_the_newest_are_kept(cluster: FakeCluster) -> None:
     assert (len(kept), min(kept), max(kept)) == (AUDIT_MAX, 6, AUDIT_MAX + 5)
 
 
-async def test_a_reset_queue_has_nothing_left_that_is_not_final(cluster: FakeCluster) -> None:
+async def test_a_queue_reset_cancels_all_unfinished_items(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         cluster_id = (await leader.get("/status"))[1]["cluster_id"]
         for _ in range(2):
@@ -90,7 +90,7 @@ async def test_a_reset_queue_has_nothing_left_that_is_not_final(cluster: FakeClu
         assert by_status == {**dict.fromkeys(by_status, 0), "CANCELLED": 2 * (RESET_ITEMS - 10)}
         lease = {"work_id": held["work_id"], "token": held["lease"]["token"]}
         (told,) = (await leader.post("/work/renew", {"node_id": "w1", "leases": [lease]}))[1]["leases"]
-        assert told["cancel"] is True, "whoever runs one hears of it"
+        assert told["cancel"] is True, "the worker learns of the cancellation"
 
 
 async def test_a_node_is_reset_only_where_a_majority_is_left(cluster: FakeCluster) -> None:
@@ -127,7 +127,7 @@ def package() -> Iterator[logging.Logger]:
     found.setLevel(before)
 
 
-async def test_the_log_level_changes_while_it_runs(package: logging.Logger) -> None:
+async def test_the_log_level_changes_without_a_restart(package: logging.Logger) -> None:
     async with one_node() as node, Asker(node) as asker:
         status, body, _ = await asker.post("/admin/loglevel", {"level": "DEBUG"})
         assert (status, body) == (200, {"node_id": node.settings.node.node_id, "level": "DEBUG"})
@@ -139,14 +139,14 @@ async def test_the_log_level_changes_while_it_runs(package: logging.Logger) -> N
         await asyncio.sleep(0)
 
 
-async def test_an_election_can_be_asked_for_while_nobody_leads_and_nothing_can_be_entered() -> None:
+async def test_an_election_can_be_started_without_a_leader_or_an_audit_entry() -> None:
     async with one_node() as node, Asker(node) as asker:
         node.cluster.lead(None)
         status, body, _ = await asker.post("/election/start", {"reason": "stuck"})
         assert (status, node.consensus.campaigns) == (202, ["stuck"]), body
 
 
-async def test_what_another_node_refuses_to_enter_is_not_done(
+async def test_a_request_is_refused_if_the_leader_rejects_its_audit_entry(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refused(call: Call) -> Reply:
@@ -157,4 +157,6 @@ async def test_what_another_node_refuses_to_enter_is_not_done(
         status, body, _ = await follower.post("/admin/drain", {"node_id": "w1"})
         assert (status, body["code"], "clocks differ" in body["detail"]) == (403, "forbidden", True)
         assert "w1" not in cluster.nodes["n1"].replica.machine.tables.drained
-        assert (await follower.post("/admin/loglevel", {"level": "INFO"}))[0] == 200, "a node stays governable alone"
+        assert (await follower.post("/admin/loglevel", {"level": "INFO"}))[0] == 200, (
+            "a node-local request needs no audit entry"
+        )

@@ -1,4 +1,4 @@
-"""Settings of the whole cluster, changed over REST while it runs."""
+"""Changing cluster-wide settings of a running cluster over REST."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.api.fake_node import Asker, FakeCluster
 ITEM = {"work_type": "selfplay", "work_id": "a"}
 
 
-async def test_a_limit_holds_on_every_node_once_it_is_changed(cluster: FakeCluster) -> None:
+async def test_a_changed_limit_applies_on_every_node(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         status, body, _ = await follower.post("/admin/config", {"queue.items_max": 1, "queue.retention_s": 7200.5})
         assert (status, body) == (200, {"status": "set", "queue.items_max": 1, "queue.retention_s": 7200.5})
@@ -22,7 +22,7 @@ async def test_a_limit_holds_on_every_node_once_it_is_changed(cluster: FakeClust
         assert (await leader.post("/work/add", {**ITEM, "work_id": "b"}))[1]["code"] == "queue_full"
 
 
-async def test_a_late_repeat_does_not_undo_what_was_changed_since(cluster: FakeCluster) -> None:
+async def test_a_late_retry_does_not_undo_a_newer_change(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as asker:
         key = {"Idempotency-Key": "k"}
         for change, headers in (
@@ -34,7 +34,7 @@ async def test_a_late_repeat_does_not_undo_what_was_changed_since(cluster: FakeC
         assert cluster.nodes["n2"].replica.machine.limits.nodes_max == 7
 
 
-async def test_the_version_of_the_settings_rises_with_each_change_and_with_nothing_else(cluster: FakeCluster) -> None:
+async def test_the_config_version_increases_only_when_a_setting_changes(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         seen = []
         for change in ({}, {"queue.nodes_max": 5}, {"queue.nodes_max": 5}, {"membership.mode": "hybrid"}):
@@ -57,7 +57,7 @@ async def test_the_version_of_the_settings_rises_with_each_change_and_with_nothi
         ({"raft.heartbeat_ms": 50}, "raft.heartbeat_ms"),
     ],
 )
-async def test_a_change_that_cannot_be_says_why_and_changes_nothing(
+async def test_an_invalid_change_is_explained_and_changes_nothing(
     cluster: FakeCluster, change: dict[str, object], told: str
 ) -> None:
     before = cluster.nodes["n1"].replica.machine.limits

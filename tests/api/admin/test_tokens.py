@@ -1,4 +1,4 @@
-"""Tokens made, listed and revoked over REST, as every node takes them."""
+"""Creating, listing and revoking API tokens, and their validity on every node."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ ITEM = {"work_type": "selfplay"}
 
 
 async def made(asker: Asker, role: str, **more: object) -> tuple[str, str]:
-    """(id, token) of a new one."""
+    """Create a token and return (id, token)."""
     status, body, _ = await asker.post("/admin/tokens", {"role": role, **more})
     assert status == 200, body
     return body["token_id"], body["token"]
 
 
-async def test_a_token_opens_what_its_role_includes_on_every_node_until_it_is_revoked(cluster: FakeCluster) -> None:
+async def test_a_token_grants_its_role_on_every_node_until_it_is_revoked(cluster: FakeCluster) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     async with Asker(n1) as admin, Asker(n2) as admin_2:
-        for asker in (admin, admin_2):  # made by the leader, and by one that passes it on
+        for asker in (admin, admin_2):  # Created at the leader, and through a follower.
             token_id, token = await made(asker, "submitter", name="ci")
             assert token.startswith(f"rrt_{token_id}_")
             async with Asker(n1, token) as first, Asker(n2, token) as second:
@@ -70,7 +70,7 @@ async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster)
         theirs = (await admin.post("/work/claim", {"node_id": "b"}))[1]["work"]["lease"]["token"]
         _, token = await made(admin, "worker", node_id="a")
         async with Asker(cluster.nodes["n2"], token) as worker:
-            # What a host that turned bad can try with the one credential it has.
+            # Everything that a compromised worker can try with its own token.
             lease = {"work_id": "theirs", "token": theirs}
             tries = [
                 ("/work/claim", {"node_id": "b"}),
@@ -95,7 +95,7 @@ async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster)
             assert (await worker.post("/work/fail", {"work_id": "own", "token": own, "error": "a lie"}))[0] == 200
 
 
-async def test_the_log_and_the_list_know_no_token(cluster: FakeCluster) -> None:
+async def test_neither_the_log_nor_a_snapshot_contains_the_token(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n2"]) as admin:
         token_id, token = await made(admin, "worker", node_id="w1", expires_in_s=3600)
         (row,) = (await admin.get("/admin/tokens?consistency=leader"))[1]["items"]
@@ -109,13 +109,13 @@ async def test_the_log_and_the_list_know_no_token(cluster: FakeCluster) -> None:
         assert token_id.encode() in image
 
 
-async def test_one_that_was_made_elsewhere_is_known_by_its_digest(cluster: FakeCluster) -> None:
+async def test_a_client_generated_token_is_registered_by_its_hash(cluster: FakeCluster) -> None:
     token = make_token("mine-1")
     body = {"role": "reader", "token_id": "mine-1", "sha256": digest_of(token).hex()}
     async with Asker(cluster.nodes["n2"]) as admin, Asker(cluster.nodes["n1"], token) as reader:
         status, told, _ = await admin.post("/admin/tokens", body)
         assert (status, told["token"]) == (200, None)
-        assert (await admin.post("/admin/tokens", body))[0] == 200, "a repeat has no second effect"
+        assert (await admin.post("/admin/tokens", body))[0] == 200, "a retry has no second effect"
         assert (await reader.get("/status"))[0] == 200
         status, problem, _ = await admin.post("/admin/tokens", {**body, "sha256": "0" * 64})
         assert (status, problem["code"]) == (409, "conflict")
@@ -124,7 +124,7 @@ async def test_one_that_was_made_elsewhere_is_known_by_its_digest(cluster: FakeC
             assert (await admin.post("/admin/tokens", bad))[0] == 422, bad
 
 
-async def test_a_repeat_by_key_tells_nobody_the_token_again(cluster: FakeCluster) -> None:
+async def test_a_retry_does_not_return_the_token_again(cluster: FakeCluster) -> None:
     key = {"Idempotency-Key": "k"}
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         _, first, _ = await follower.post("/admin/tokens", {"role": "reader"}, headers=key)
@@ -136,7 +136,7 @@ async def test_a_repeat_by_key_tells_nobody_the_token_again(cluster: FakeCluster
         assert len((await leader.get("/admin/tokens"))[1]["items"]) == 1
 
 
-async def test_an_event_stream_ends_with_its_token(cluster: FakeCluster) -> None:
+async def test_an_event_stream_ends_when_its_token_is_revoked(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as admin:
         token_id, token = await made(admin, "reader")
         async with Asker(cluster.nodes["n1"], token) as reader:
@@ -147,14 +147,14 @@ async def test_an_event_stream_ends_with_its_token(cluster: FakeCluster) -> None
                     await stream.content.read()
 
 
-async def test_without_a_secret_there_is_nothing_that_a_token_would_open() -> None:
+async def test_tokens_cannot_be_created_without_a_cluster_secret() -> None:
     async with one_node(secret=None) as node, Asker(node, None) as asker:
         status, body, _ = await asker.post("/admin/tokens", {"role": "reader"})
         assert (status, body["code"]) == (409, "conflict")
         assert "auth.secret_file" in body["detail"]
 
 
-async def test_a_token_s_name_is_the_submitter_whose_share_and_quota_count(cluster: FakeCluster) -> None:
+async def test_shares_and_quotas_apply_by_token_name(cluster: FakeCluster) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     async with Asker(n1) as admin:
         _, alice = await made(admin, "submitter", name="alice")

@@ -1,4 +1,4 @@
-"""Draining, over REST: nothing is granted, a claim that waits is told at once, everybody sees it."""
+"""Draining a node over REST: it gets no leases, its waiting claims return at once, and every node reports it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.api.fake_node import Asker, FakeCluster, until
 ITEM = {"work_type": "selfplay", "work_id": "a"}
 
 
-async def test_a_claim_that_waits_is_told_at_once_and_later_ones_too(cluster: FakeCluster) -> None:
+async def test_waiting_and_later_claims_of_a_drained_node_return_at_once(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         asked = {"node_id": "w1", "wait_s": 30}
         waiting = asyncio.create_task(leader.post("/work/claim", asked))
@@ -29,7 +29,7 @@ async def test_a_claim_that_waits_is_told_at_once_and_later_ones_too(cluster: Fa
         waiting.cancel()
 
 
-async def test_everybody_sees_who_is_drained_and_by_whom(cluster: FakeCluster) -> None:
+async def test_every_node_reports_drained_nodes(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         await follower.post("/admin/drain", {"node_id": "n2"})
         for asker in (leader, follower):
@@ -45,7 +45,7 @@ async def test_everybody_sees_who_is_drained_and_by_whom(cluster: FakeCluster) -
         assert events.count("NODE_DRAINED") == 1
 
 
-async def test_a_node_that_nobody_knows_is_refused(cluster: FakeCluster) -> None:
+async def test_draining_an_unknown_node_is_refused(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n2"]) as asker:
         for verb in ("drain", "undrain"):
             status, body, _ = await asker.post(f"/admin/{verb}", {"node_id": "w9"})

@@ -1,4 +1,4 @@
-"""Events as pages, long polls and server-sent events; headers, health, documents."""
+"""Events as pages, long polls and server-sent events; response headers, health checks and the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -89,11 +89,11 @@ async def test_server_sent_events_resume(node: FakeNode, asker: Asker) -> None:
     assert (status, body["code"]) == (422, "invalid_field")
 
 
-async def test_a_reader_leaves_out_what_it_does_not_want(node: FakeNode, asker: Asker) -> None:
+async def test_event_types_can_be_omitted(node: FakeNode, asker: Asker) -> None:
     _, before, _ = await asker.get("/events")
     await asker.post("/work/add", SELFPLAY)
     _, page, _ = await asker.get(f"/events?since={before['next']}&without=WORK,LOCK")
-    assert page["items"] == [] and page["next"] > before["next"], "what is left out counts as read"
+    assert page["items"] == [] and page["next"] > before["next"], "omitted events advance the cursor"
     _, page, _ = await asker.get("/events?without=WORK")
     assert page["items"] and not any(event["type"].startswith("WORK_") for event in page["items"])
     _, page, _ = await asker.get(f"/events?since={before['next']}&without=WOR")
@@ -105,7 +105,7 @@ async def test_a_reader_leaves_out_what_it_does_not_want(node: FakeNode, asker: 
         assert (await sse(answer))["event"].startswith("LEADER_")
 
 
-async def test_a_stream_that_leaves_all_out_still_says_that_it_lives(
+async def test_a_stream_that_omits_all_events_still_sends_keepalives(
     node: FakeNode, asker: Asker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(events, "KEEPALIVE_S", 0.05)
@@ -117,7 +117,7 @@ async def test_a_stream_that_leaves_all_out_still_says_that_it_lives(
             assert (await answer.content.readline()).startswith(b":")
 
 
-async def test_a_reader_that_fell_behind_is_told(node: FakeNode, asker: Asker) -> None:
+async def test_a_reader_that_fell_behind_is_notified_of_lost_events(node: FakeNode, asker: Asker) -> None:
     for _ in range(9):
         await asker.post("/work/add_batch", {"items": [SELFPLAY] * 1000})
     _, page, _ = await asker.get("/events?since=1")
@@ -129,7 +129,7 @@ async def test_a_reader_that_fell_behind_is_told(node: FakeNode, asker: Asker) -
         assert int((await sse(answer))["id"]) > 1
 
 
-async def test_every_answer_has_its_headers(asker: Asker) -> None:
+async def test_every_response_has_the_common_headers(asker: Asker) -> None:
     await asker.post("/work/add", {**SELFPLAY, "work_id": "a"})
     seen = set()
     for method, path in [
@@ -163,7 +163,7 @@ async def test_health_answers_while_the_node_is_busy(asker: Asker) -> None:
     assert status == 200 and body["status"] == "ok" and body["cpu_percent"] == 1.0
 
 
-async def test_shutdown_is_asked_of_the_node(node: FakeNode, asker: Asker) -> None:
+async def test_the_shutdown_route_requests_a_shutdown(node: FakeNode, asker: Asker) -> None:
     assert (await asker.post("/admin/shutdown", {"graceful": False}))[0] == 200
     async with asyncio.timeout(2):
         while not node.shutdowns:  # noqa: ASYNC110 - the call comes from a timer
@@ -178,7 +178,7 @@ async def test_metrics_count_requests_by_route(asker: Asker) -> None:
     assert 'route="/work/item/{id}"' in text
 
 
-async def test_a_secret_is_nowhere(node: FakeNode, asker: Asker) -> None:
+async def test_no_response_contains_the_secret(node: FakeNode, asker: Asker) -> None:
     from tests.api.fake_node import SECRET
 
     for path in ("/status", "/health", "/metrics", "/openapi.json", "/peers", "/nope"):
@@ -201,7 +201,7 @@ async def test_registration_and_heartbeat(node: FakeNode, asker: Asker) -> None:
     assert (await asker.post("/nodes/heartbeat", {"node_id": "w1"}))[0] == 422
 
 
-# The document.
+# The OpenAPI document.
 
 
 async def test_the_document_describes_every_route(node: FakeNode, asker: Asker) -> None:
@@ -221,13 +221,13 @@ async def test_the_document_describes_every_route(node: FakeNode, asker: Asker) 
 
 
 def pointed_at(doc: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
-    """``shown``, or the component that it names."""
+    """Resolve ``shown`` if it is a ``$ref``."""
     if "$ref" not in shown:
         return shown
     return functools.reduce(lambda part, name: part[name], shown["$ref"].removeprefix("#/").split("/"), doc)
 
 
-async def test_the_document_says_what_routes_have_in_common_once(asker: Asker) -> None:
+async def test_the_document_defines_shared_schemas_once(asker: Asker) -> None:
     _, doc, _ = await asker.get("/openapi.json")
     assert len(json.dumps(doc, separators=(",", ":"))) < 3_180 * sum(map(len, doc["paths"].values()))
     batch = doc["paths"]["/work/add_batch"]["post"]["requestBody"]["content"]["application/json"]["schema"]
@@ -243,9 +243,9 @@ async def test_the_document_says_what_routes_have_in_common_once(asker: Asker) -
     assert all(response.keys() == {"$ref"} for response in refusals)
 
 
-async def test_the_document_is_made_once_and_in_slices(node: FakeNode) -> None:
+async def test_the_document_is_generated_once_and_in_time_slices(node: FakeNode) -> None:
     class SlowClock(ManualClock):
-        """Every step seems to take a whole slice."""
+        """A clock on which every step takes a whole time slice."""
 
         def monotonic_s(self) -> float:
             self.advance_ms(SLICE_MS + 1)
@@ -263,7 +263,7 @@ async def test_the_document_is_made_once_and_in_slices(node: FakeNode) -> None:
     assert first == strictjson.dump(document(routes, timeout_s_max=30))
 
 
-async def test_every_answer_has_a_schema_and_an_example_that_fits(node: FakeNode) -> None:
+async def test_every_response_example_matches_its_schema(node: FakeNode) -> None:
     assert node.server is not None and node.server.app is not None
     doc = document(node.server.app[ROUTES], timeout_s_max=30)
     for path, operations in doc["paths"].items():

@@ -1,4 +1,4 @@
-"""The use of GPUs and the cost of machines, on a clock that the test turns."""
+"""GPU usage and the cost of machines, on a manual clock."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_gpu_that_several_nodes_report_counts_once(ask):
     assert (found["totals"]["gpus"], found["totals"]["busy_gpus"], found["totals"]["spend"]) == (1, 1, None)
 
 
-async def test_nonsense_in_a_heartbeat_is_shown_as_unknown(ask):
+async def test_invalid_heartbeat_values_are_shown_as_unknown(ask):
     odd = {"name": 7, "uuid": [], "percent": "high", "vram_gb": -1, "idle_s": 1e300, "work_ids": [None, "x"]}
     [machine] = (await run_for(ask, 1, member("w1", "RTX 4090", odd, cost="free")))["items"]
     assert machine["cost_per_hour"] is None

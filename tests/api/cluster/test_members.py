@@ -1,4 +1,4 @@
-"""Adding and removing voters over REST; the log applies at once here, so nobody ever catches up by itself."""
+"""Adding and removing voters over REST. The fake log never promotes a learner by itself."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ async def test_a_voter_is_added_as_a_learner_and_removed_again() -> None:
         status, body, _ = await asker.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
         assert (status, body["role"], body["address"]) == (202, "learner", "127.0.0.1:8771")
         status, body, _ = await asker.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
-        assert status == 202, "a repeat says how far it is"
+        assert status == 202, "a retry reports the learner's progress"
         status, body, _ = await asker.ask("DELETE", "/raft/members/n2?confirm=c-another")
-        assert (status, body["code"]) == (409, "conflict"), "it was meant for another cluster"
+        assert (status, body["code"]) == (409, "conflict"), "the request names another cluster"
         assert await members(asker) == {"n1": "voter", "n2": "learner"}
         cluster_id = (await asker.get("/status"))[1]["cluster_id"]
         status, body, _ = await asker.ask("DELETE", f"/raft/members/n2?confirm={cluster_id}")
@@ -43,19 +43,19 @@ async def test_a_voter_is_added_as_a_learner_and_removed_again() -> None:
 @pytest.mark.parametrize(
     "by_log_s, by_heartbeat_s, latest_s", [(612.4, 0.5, 0.5), (0.02, 0.5, 0.02), (None, 0.5, 0.5), (None, None, None)]
 )
-def test_a_voter_was_heard_when_it_was_heard_last(
+def test_the_last_contact_is_the_newer_of_raft_message_and_heartbeat(
     by_log_s: float | None, by_heartbeat_s: float | None, latest_s: float | None
 ) -> None:
-    """A follower hears another one by the log in elections only."""
+    """Followers exchange Raft messages only during elections, so heartbeats count too."""
     member = Member("n2", MemberState.ALIVE, 1, (), ("voter",), by_heartbeat_s)
     assert last_contact_s(VoterStatus("n2", 5, by_log_s, True), member) == latest_s
 
 
-async def test_adding_waits_for_the_admission_when_asked_to() -> None:
+async def test_adding_a_voter_can_wait_for_its_promotion() -> None:
     async with one_node() as node, Asker(node) as asker:
         introspector = asyncio.create_task(asker.post("/raft/members/n2?wait_s=30", {"address": "127.0.0.1:8771"}))
         table = node.replica.machine.tables
-        while "n2" not in table.voters:  # noqa: ASYNC110 - what is waited for has no event
+        while "n2" not in table.voters:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
         admission = AdmitVoter("n2", "d2", 1, 2, "127.0.0.1:8771", table.voters_index)
         node.cluster.append(Command(admission))
@@ -75,7 +75,7 @@ async def test_a_request_for_another_cluster_of_the_same_id_is_refused() -> None
                 status, body, _ = await asker.post("/work/add", {"work_type": "t"}, headers=headers)
                 return status, str(body.get("detail"))
 
-            assert (await add("another"))[0] == 503, "before the first entry about the voters nobody can tell"
+            assert (await add("another"))[0] == 503, "the founding id is unknown before the bootstrap"
             cluster.form()
             status, told = await add("another")
             assert status == 403 and "foreign_cluster" in told
@@ -85,19 +85,19 @@ async def test_a_request_for_another_cluster_of_the_same_id_is_refused() -> None
 
 
 @pytest.mark.parametrize("address", ["", "n2", "n2:0", "http://n2:1", "n2:99999", "n 2:1", 5, None])
-async def test_an_address_that_nobody_can_dial_is_refused(address: object) -> None:
+async def test_an_invalid_address_is_refused(address: object) -> None:
     async with one_node() as node, Asker(node) as asker:
         status, body, _ = await asker.post("/raft/members/n2", {"address": address})
         assert (status, body["code"]) == (422, "invalid_field")
 
 
-async def test_an_address_that_is_none_is_told_in_words() -> None:
+async def test_the_error_for_an_invalid_address_states_the_format() -> None:
     async with one_node() as node, Asker(node) as asker:
         _, body, _ = await asker.post("/raft/members/n2", {"address": "n2:99999"})
         assert body["detail"] == "/address 'n2:99999' is not host:port, with a port from 1 to 65535"
 
 
-async def test_a_leader_that_is_removed_hands_over_first() -> None:
+async def test_a_leader_transfers_leadership_before_it_is_removed() -> None:
     cluster = FakeCluster()
     nodes: list[FakeNode] = [await cluster.add_node(name) for name in ("n1", "n2")]
     try:

@@ -1,4 +1,4 @@
-"""Files by content over REST, and the courier that brings them from node to node."""
+"""The routes of the content store, and file transfer between nodes."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def test_a_file_is_written_in_pieces_and_read_in_ranges(cluster: FakeClust
         assert body == {"items": [{"sha256": sha256(DATA), "size_bytes": size}], "next_cursor": None}
 
 
-async def test_what_is_not_that_file_gets_no_name(cluster: FakeCluster) -> None:
+async def test_content_that_does_not_match_its_hash_is_not_stored(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         path = f"/data/file/{sha256(DATA)}"
         status, body, _ = await ask.ask("PUT", path, data=b"something else")
@@ -109,7 +109,7 @@ async def test_what_is_not_that_file_gets_no_name(cluster: FakeCluster) -> None:
         assert body["items"] == []
 
 
-async def test_who_may_bring_and_who_may_read(cluster: FakeCluster) -> None:
+async def test_uploads_and_downloads_need_their_roles(cluster: FakeCluster) -> None:
     known = {"reader-token": Principal("r", Role.READER), "worker-token": Principal("w", Role.WORKER, "w1")}
 
     class Known(Credentials):
@@ -132,7 +132,7 @@ async def test_who_may_bring_and_who_may_read(cluster: FakeCluster) -> None:
 
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("data", [b"", b"x", DATA[:1000], DATA[:1001], DATA])
-async def test_a_courier_brings_a_file_to_others_and_back(
+async def test_a_file_is_uploaded_to_other_nodes_and_fetched_back(
     cluster: FakeCluster, own: Files, tmp_path: Path, data: bytes
 ) -> None:
     urls = [node.url for node in cluster.nodes.values()]
@@ -144,7 +144,7 @@ async def test_a_courier_brings_a_file_to_others_and_back(
         assert sender.synced_bytes == {"input": 0, "copy": 0, "result": 2 * len(data)}
         assert content(cluster.nodes["n1"], data) == content(cluster.nodes["n2"], data) == data
         assert not cluster.nodes["n3"].files.store.has(name)
-        # The first one asked does not have it: the next is.
+        # The first node lacks the file, so the next one is asked.
         fetcher = a_courier(other, session, *reversed(urls))
         await fetcher.fetch(name)
         await fetcher.fetch(name)
@@ -155,7 +155,7 @@ async def test_a_courier_brings_a_file_to_others_and_back(
 
 
 @pytest.mark.usefixtures("small_pieces")
-async def test_a_broken_transfer_goes_on_where_it_stopped(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+async def test_an_interrupted_transfer_resumes(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
     name = await kept(own, tmp_path)
     first = cluster.nodes["n1"]
     await first.files.append(name, 0, len(DATA), DATA[:5000])
@@ -170,7 +170,7 @@ async def test_a_broken_transfer_goes_on_where_it_stopped(cluster: FakeCluster, 
     half.close()
 
 
-async def test_one_that_lies_is_passed_over(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+async def test_a_peer_with_invalid_responses_is_skipped(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
     lies: list[str] = []
 
     async def lie(request: web.Request) -> web.Response:
@@ -202,7 +202,7 @@ async def test_one_that_lies_is_passed_over(cluster: FakeCluster, own: Files, tm
     assert own.store.has(name) and len(lies) >= 7
 
 
-async def test_what_a_liar_has_begun_is_not_blamed_on_who_goes_on_with_it(
+async def test_a_corrupt_partial_download_is_not_blamed_on_the_next_peer(
     cluster: FakeCluster, own: Files, tmp_path: Path
 ) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
@@ -214,7 +214,7 @@ async def test_what_a_liar_has_begun_is_not_blamed_on_who_goes_on_with_it(
 
 
 class Source:
-    """A node that serves ``data`` under any name, and what it was asked for."""
+    """A server that returns ``data`` for any hash, and records the requested offsets."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
@@ -257,7 +257,7 @@ async def test_a_large_file_comes_from_several_nodes_at_once(own: Files) -> None
 
 
 @pytest.mark.usefixtures("small_pieces")
-async def test_a_node_that_stops_answering_holds_up_no_file(own: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stalled_peer_does_not_block_a_download(own: Files, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download_module, "LATE_S", 0.05)
     async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
         first.is_stuck_from = 1000
@@ -267,7 +267,7 @@ async def test_a_node_that_stops_answering_holds_up_no_file(own: Files, monkeypa
 
 
 @pytest.mark.usefixtures("small_pieces")
-async def test_one_liar_among_several_is_found_and_asked_last_from_then_on(own: Files) -> None:
+async def test_a_peer_with_corrupt_data_is_identified_and_then_asked_last(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(DATA[::-1]) as liar, Source(DATA) as honest:
         transfers = a_courier(own, session, liar.url, honest.url)
         await transfers.fetch(sha256(DATA))
@@ -279,13 +279,13 @@ async def test_one_liar_among_several_is_found_and_asked_last_from_then_on(own: 
 
 
 @pytest.mark.usefixtures("small_pieces")
-async def test_one_that_tells_another_size_keeps_nobody_from_the_file(own: Files) -> None:
+async def test_a_peer_that_reports_a_wrong_size_does_not_block_a_download(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(b"y" * 3000) as liar, Source(DATA) as honest:
         await a_courier(own, session, liar.url, honest.url).fetch(sha256(DATA))
     assert own.store.has(sha256(DATA))
 
 
-async def test_games_are_brought_to_a_trainer_and_to_nodes_that_stay(
+async def test_training_data_is_copied_to_a_trainer_and_to_voters(
     cluster: FakeCluster, own: Files, tmp_path: Path
 ) -> None:
     trainer, *voters = cluster.nodes.values()
@@ -307,7 +307,7 @@ async def test_games_are_brought_to_a_trainer_and_to_nodes_that_stay(
         assert await transfers.deliver(model) == [voter.url for voter in voters]
 
 
-async def test_a_silent_node_holds_up_no_item_for_ever(
+async def test_an_unreachable_node_does_not_block_an_upload_forever(
     cluster: FakeCluster, own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transfer_module, "RETRY_S", 0.01)
@@ -318,7 +318,7 @@ async def test_a_silent_node_holds_up_no_item_for_ever(
 
 
 @pytest.mark.usefixtures("small_pieces")
-async def test_two_that_want_one_file_at_once_both_get_it(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+async def test_concurrent_fetches_of_one_file_all_succeed(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
     node = cluster.nodes["n1"]
     names = [await kept(node.files, tmp_path, DATA[first:]) for first in range(4)]
     async with aiohttp.ClientSession() as session:
@@ -328,7 +328,7 @@ async def test_two_that_want_one_file_at_once_both_get_it(cluster: FakeCluster, 
 
 
 @pytest.mark.parametrize(("sent", "size"), [(1, str(len(DATA))), (len(DATA), "9" * 5000)])
-async def test_one_that_sends_byte_by_byte_or_an_endless_size_is_left(own: Files, sent: int, size: str) -> None:
+async def test_a_peer_that_sends_single_bytes_or_an_absurd_size_is_dropped(own: Files, sent: int, size: str) -> None:
     asked = 0
 
     async def answer(request: web.Request) -> web.Response:
@@ -349,7 +349,7 @@ async def test_one_that_sends_byte_by_byte_or_an_endless_size_is_left(own: Files
     assert asked == 1
 
 
-async def test_a_disk_that_refuses_is_said(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_write_error_is_reported_as_disk_full(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(partial: Partial, chunk: bytes) -> None:
         raise OSError(28, "No space left on device")
 
@@ -360,7 +360,7 @@ async def test_a_disk_that_refuses_is_said(cluster: FakeCluster, monkeypatch: py
         assert "No space left" in body["detail"]
 
 
-async def test_nobody_there_is_said_and_a_safe_node_needs_nobody(
+async def test_an_upload_without_peers_fails_unless_the_node_is_a_voter(
     own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.0)
@@ -375,7 +375,7 @@ async def test_nobody_there_is_said_and_a_safe_node_needs_nobody(
             await a_courier(own, session).fetch(sha256(b"unknown"))
 
 
-async def test_a_full_disk_is_said(cluster: FakeCluster, tmp_path: Path) -> None:
+async def test_a_full_disk_is_reported(cluster: FakeCluster, tmp_path: Path) -> None:
     node = cluster.nodes["n1"]
     node.files.close()
     node.files = Files(Store(tmp_path / "full", free_bytes_min=os.statvfs(tmp_path).f_blocks * 1 << 20))
@@ -384,7 +384,7 @@ async def test_a_full_disk_is_said(cluster: FakeCluster, tmp_path: Path) -> None
         assert (status, body["code"]) == (503, "disk_full")
 
 
-async def test_a_piece_that_was_changed_on_its_way_is_not_taken_for_a_peers(cluster: FakeCluster) -> None:
+async def test_a_signed_upload_with_a_modified_body_is_refused(cluster: FakeCluster) -> None:
     node, path = cluster.nodes["n1"], f"/data/file/{sha256(DATA)}"
     signature = NodeSigner(SECRET).sign(
         Principal("w1", Role.PEER, "w1"), sender="w1", to="n1", request_id="r", method="PUT", target=path, body=DATA
@@ -396,7 +396,7 @@ async def test_a_piece_that_was_changed_on_its_way_is_not_taken_for_a_peers(clus
         assert (status, body["is_whole"]) == (200, True)
 
 
-async def test_the_newest_files_are_what_a_node_tells_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_publishes_its_newest_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files_module, "NEWEST_MAX", 3)
     files = Files(Store(tmp_path / "files", free_bytes_min=0))
     for number in range(5):

@@ -1,4 +1,4 @@
-"""Copies of files: what nodes tell the leader, what it plans, and what they do about it."""
+"""File replication: nodes announce their files, the leader plans copies and removals, and the nodes execute them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OLD_S = 31 * 86_400.0
 
 
 class Cluster(FakeCluster):
-    """Three voters that keep files as real ones do, when they are told to."""
+    """Voters with real file replication, which runs only when the test calls ``round``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -58,7 +58,7 @@ class Cluster(FakeCluster):
         return Peer(self.nodes[name].url, name)
 
     async def round(self) -> None:
-        """Everybody tells, the leader plans, everybody does it and tells of that."""
+        """Run one round: the nodes announce, the leader plans, and the nodes execute the plan and announce again."""
         for announcer in self.announcers.values():
             while await announcer.announce():
                 pass
@@ -92,7 +92,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 
 def age(cluster: Cluster, name: str, days_s: float = OLD_S) -> None:
-    """Have all copies of a file be as old as that, at nodes that have kept files for longer."""
+    """Make all copies of a file ``days_s`` seconds older, on nodes whose stores are older still."""
     for node_id in cluster.holders(name):
         since = cluster.nodes[node_id].files.store.root / SINCE
         since.touch()
@@ -118,7 +118,7 @@ async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster
         assert (await ask.get(f"/data/where/{sha256(b'no')}"))[0] == 404
 
 
-async def test_a_new_leader_is_told_everything_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_new_leader_gets_all_announcements_and_continues_replication(cluster: Cluster, tmp_path: Path) -> None:
     first = await kept(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     cluster.lead("n3")
@@ -129,7 +129,7 @@ async def test_a_new_leader_is_told_everything_and_goes_on(cluster: Cluster, tmp
     assert replicator is not None and len(replicator.catalog) == 2
 
 
-async def test_old_files_go_unless_an_item_or_a_pin_names_them(cluster: Cluster, tmp_path: Path) -> None:
+async def test_old_files_are_deleted_unless_an_item_or_a_pin_refers_to_them(cluster: Cluster, tmp_path: Path) -> None:
     names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named", b"new")]
     await cluster.round()
     for name in names[:3]:
@@ -145,7 +145,9 @@ async def test_old_files_go_unless_an_item_or_a_pin_names_them(cluster: Cluster,
                 pass
         _, plan, _ = await ask.get("/sync/plan")
         assert {(one["sha256"], one["why"]) for one in plan["removals"]} == {(names[0], "expired")}
-        assert plan["removals_count"] == 3 and cluster.holders(names[0]) == ["n1", "n2", "n3"], "nothing is done"
+        assert plan["removals_count"] == 3 and cluster.holders(names[0]) == ["n1", "n2", "n3"], (
+            "a preview removes nothing"
+        )
     await cluster.round()
     assert cluster.holders(names[0]) == []
     assert all(cluster.holders(name) == ["n1", "n2", "n3"] for name in names[1:])
@@ -161,7 +163,7 @@ async def test_a_copy_that_was_just_used_stays(cluster: Cluster, tmp_path: Path)
     assert cluster.holders(name) == ["n1", "n3"]
 
 
-async def test_an_old_file_that_is_brought_again_is_as_young_as_a_new_one(cluster: Cluster, tmp_path: Path) -> None:
+async def test_uploading_an_old_file_again_resets_its_age(cluster: Cluster, tmp_path: Path) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     age(cluster, name)
@@ -177,12 +179,12 @@ async def test_an_old_file_that_is_brought_again_is_as_young_as_a_new_one(cluste
         assert (await ask.get("/sync/plan"))[1]["removals_count"] == 3
         status, taken, _ = await ask.ask("PUT", f"/data/file/{name}", data=DATA)
         assert (status, taken["is_whole"]) == (200, True)
-        assert not await cluster.nodes["n3"].files.expire(name), "a removal that is on its way comes too late"
+        assert not await cluster.nodes["n3"].files.expire(name), "a removal that was already planned is ignored"
         await cluster.announcers["n3"].announce()
         assert (await ask.get("/sync/plan"))[1]["removals_count"] == 0
 
 
-async def test_what_is_pinned_or_named_after_the_plan_stays(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_file_that_is_pinned_or_referenced_after_planning_is_kept(cluster: Cluster, tmp_path: Path) -> None:
     names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named")]
     for name in names:
         age(cluster, name)
@@ -197,7 +199,7 @@ async def test_what_is_pinned_or_named_after_the_plan_stays(cluster: Cluster, tm
     assert [cluster.holders(name) for name in names] == [[], ["n1"], ["n1"]]
 
 
-async def test_a_full_node_forgets_what_an_item_names_only_while_enough_others_keep_it() -> None:
+async def test_a_full_node_drops_a_referenced_file_only_if_enough_copies_remain() -> None:
     cluster, name = FakeCluster(), sha256(b"named")
     for node_id in ("n1", "n2", "n3"):
         await cluster.add_node(node_id, **{"data.spare_bytes": 100, "data.copies": 2})
@@ -221,7 +223,7 @@ async def test_a_full_node_forgets_what_an_item_names_only_while_enough_others_k
         await cluster.close()
 
 
-async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
+async def test_no_earlier_removal_is_issued_while_a_new_plan_is_computed(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
@@ -241,7 +243,7 @@ async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
     await replicator.carry_out(collect_garbage=True)
 
 
-def test_what_an_earlier_release_has_left_is_as_old_as_the_first_inventory(tmp_path: Path) -> None:
+def test_files_of_an_earlier_release_count_as_new_at_the_first_inventory(tmp_path: Path) -> None:
     store = Store(tmp_path / "files", free_bytes_min=0)
     (tmp_path / "made").write_bytes(DATA)
     path = store.path(store.keep(tmp_path / "made").sha256)
@@ -254,8 +256,8 @@ def test_what_an_earlier_release_has_left_is_as_old_as_the_first_inventory(tmp_p
     assert later.used_wall_s == 2
 
 
-async def test_a_name_is_found_wherever_it_stands_in_a_text(cluster: Cluster) -> None:
-    # A text of 97 to 102 characters begins with a to f in the packed form.
+async def test_a_file_reference_is_found_anywhere_in_a_string(cluster: Cluster) -> None:
+    # In msgpack, the length byte of a string of 97 to 102 characters is one of the hex digits a to f.
     texts = [sha256(b"%d" % length) + "/" + "x" * (length - 65) for length in (65, 97, 102, 304)]
     joined = [sha256(b"%d" % number) for number in range(3)]
     config = msgpack.packb({"files": texts, "joined": "".join(joined), "model": sha256(b"model"), "games": 50})
@@ -264,7 +266,7 @@ async def test_a_name_is_found_wherever_it_stands_in_a_text(cluster: Cluster) ->
     assert found >= {*(text[:64] for text in texts), *joined, sha256(b"model")}
 
 
-async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
+async def test_a_worker_can_announce_only_its_own_files(cluster: Cluster) -> None:
     class Known(Credentials):
         def principal(self, header: str | None) -> Principal | None:
             return Principal("w", Role.WORKER, "w1")
@@ -282,7 +284,7 @@ async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
         assert status == 422 and {one["pointer"] for one in problem["errors"]} >= {"/files/0/sha256"}
 
 
-async def test_an_item_of_sync_waits_until_no_copy_lacks(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_sync_item_waits_until_all_copies_exist(cluster: Cluster, tmp_path: Path) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
     for announcer in cluster.announcers.values():
         await announcer.announce()
@@ -299,7 +301,7 @@ async def test_an_item_of_sync_waits_until_no_copy_lacks(cluster: Cluster, tmp_p
     assert await sync.run(cluster.clients[0], {"files": [name]}) == {"files": 1, "lacking": 0}
 
 
-async def test_a_pin_is_made_and_taken_away_through_any_node(cluster: Cluster) -> None:
+async def test_a_file_is_pinned_and_unpinned_through_any_node(cluster: Cluster) -> None:
     name = sha256(DATA)
     async with Asker(cluster.nodes["n1"]) as ask:
         status, body, _ = await ask.post("/data/pin", {"sha256": name, "note": "the best of May"})

@@ -95,7 +95,7 @@ async def test_a_download_finds_the_file_on_any_node_and_resumes(queue, nodes, f
     assert (await queue.get_file(empty.sha256, to)).name == "empty"
 
 
-async def test_a_damaged_copy_is_passed_over_and_never_delivered(queue, nodes, file, tmp_path):
+async def test_a_damaged_copy_is_skipped_and_never_delivered(queue, nodes, file, tmp_path):
     await nodes["n1"].files.keep(file)
     nodes["n1"].files.store.path(SHA256).chmod(0o600)
     nodes["n1"].files.store.path(SHA256).write_bytes(DATA[::-1])

@@ -1,4 +1,4 @@
-"""Denied by default: every route, with no, a wrong and a too low credential."""
+"""Access is denied by default: every route is tried with no credential, a wrong one and an insufficient role."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def test_every_registered_path_is_in_the_table(node: FakeNode) -> None:
     assert all(route.roles for route in routes(node))
 
 
-async def test_only_health_the_dashboard_and_the_peers_own_handshake_are_open(node: FakeNode) -> None:
+async def test_only_health_the_dashboard_and_the_raft_handshake_are_open(node: FakeNode) -> None:
     is_open = {route.path for route in routes(node) if route.is_open and not route.is_asset}
     assert is_open == {"/", "/health", "/livez", "/readyz", "/raft/connect"}
     assets = {route.path for route in routes(node) if route.is_asset}
@@ -52,7 +52,7 @@ async def test_only_health_the_dashboard_and_the_peers_own_handshake_are_open(no
 @pytest.mark.parametrize(
     "credential", [None, "Bearer wrong", "Bearer ", f"Basic {SECRET}", SECRET, "Bearer " + "x" * 5000]
 )
-async def test_no_route_answers_a_stranger(node: FakeNode, credential: str | None) -> None:
+async def test_protected_routes_reject_an_invalid_credential(node: FakeNode, credential: str | None) -> None:
     headers = {} if credential is None else {"Authorization": credential}
     before = node.cluster.index
     async with Asker(node, None) as asker:
@@ -69,7 +69,7 @@ async def test_no_route_answers_a_stranger(node: FakeNode, credential: str | Non
 
 
 @pytest.mark.parametrize("token", TOKENS)
-async def test_a_role_opens_what_it_includes_and_nothing_else(node: FakeNode, token: str) -> None:
+async def test_a_role_grants_exactly_the_routes_that_it_includes(node: FakeNode, token: str) -> None:
     async with Asker(node, token) as asker:
         for route in routes(node):
             status, body, _ = await asker.ask(route.method, path(route))
@@ -79,7 +79,7 @@ async def test_a_role_opens_what_it_includes_and_nothing_else(node: FakeNode, to
                 assert status not in (401, 403), (route.path, body)
 
 
-async def test_a_worker_speaks_for_its_own_node_only(node: FakeNode) -> None:
+async def test_a_worker_acts_only_for_its_own_node(node: FakeNode) -> None:
     async with Asker(node) as admin, Asker(node, "worker-token") as worker:
         for name in ("one", "two"):
             await admin.post("/work/add", {"work_type": "selfplay", "work_id": name})
@@ -98,15 +98,15 @@ async def test_a_worker_speaks_for_its_own_node_only(node: FakeNode) -> None:
         assert (await worker.post("/work/complete", lease))[0] == 200
 
 
-async def test_a_worker_registers_and_beats_for_itself_only(node: FakeNode) -> None:
+async def test_a_worker_registers_only_its_own_node(node: FakeNode) -> None:
     body = {"node_id": "b", "incarnation": 1, "roles": ["worker"]}
     async with Asker(node, "worker-token") as worker:
         assert (await worker.post("/nodes/register", body))[0] == 403
         assert (await worker.post("/nodes/register", {**body, "node_id": "a"}))[0] == 200
 
 
-async def test_a_workers_credential_makes_no_voter(node: FakeNode) -> None:
-    """Nodes show their own credential to whom they take for a voter: heartbeats, files, forwards."""
+async def test_a_worker_credential_cannot_pose_as_a_voter(node: FakeNode) -> None:
+    """Nodes send their own credentials to voters, so a worker must not be able to pose as one."""
     beat = {
         "node_id": "a", "data_id": "d", "incarnation": 1, "roles": ["voter"], "addresses": ["203.0.113.1:8770"],
         "version": "1", "resources": {}, "gpus": [], "heard": [], "view": None, "cluster_id": None,
@@ -118,7 +118,7 @@ async def test_a_workers_credential_makes_no_voter(node: FakeNode) -> None:
         assert (await worker.post("/nodes/heartbeat", {**beat, "roles": ["worker"]}))[0] == 200
 
 
-async def test_admin_refuses_what_a_browser_was_tricked_into(node: FakeNode) -> None:
+async def test_admin_routes_reject_cross_site_requests(node: FakeNode) -> None:
     async with Asker(node) as asker:
         for headers in ({"Origin": "http://evil.example"}, {"Host": "evil.example"}, {"Origin": "null"}):
             status, body, _ = await asker.post("/admin/shutdown", {}, headers=headers)
@@ -130,7 +130,7 @@ async def test_admin_refuses_what_a_browser_was_tricked_into(node: FakeNode) -> 
             assert (await asker.post("/admin/shutdown", {}, headers={"Host": host}))[0] == 200
 
 
-async def test_without_a_secret_everyone_may_everything() -> None:
+async def test_without_a_secret_every_request_is_allowed() -> None:
     async with one_node(secret=None) as node, Asker(node, None) as asker:
         assert (await asker.post("/work/add", {"work_type": "selfplay"}))[0] == 200
         assert (await asker.get("/status"))[0] == 200
@@ -149,8 +149,11 @@ async def test_without_a_secret_everyone_may_everything() -> None:
         {"Origin": "null"},
     ],
 )
-async def test_without_a_secret_no_page_of_another_site_gets_an_answer(headers: dict[str, str]) -> None:
-    """DNS rebinding reaches a loopback port under the page's own name, and simple requests need none."""
+async def test_without_a_secret_cross_site_requests_are_rejected(headers: dict[str, str]) -> None:
+    """DNS rebinding reaches a loopback port under the page's host name.
+
+    Simple cross-site requests need no rebinding.
+    """
     async with one_node(secret=None) as node, Asker(node, None) as asker:
         before = node.cluster.index
         for route in routes(node):
@@ -166,17 +169,17 @@ async def test_without_a_secret_no_page_of_another_site_gets_an_answer(headers: 
         assert node.cluster.index == before
 
 
-async def test_without_a_secret_an_image_of_another_site_claims_nothing() -> None:
+async def test_without_a_secret_a_cross_site_get_cannot_claim_work() -> None:
     async with one_node(secret=None) as node, Asker(node, None) as asker:
         await asker.post("/work/add", {"work_type": "selfplay"})
         for site, status in (("cross-site", 403), ("same-site", 403), ("same-origin", 200)):
             headers = {"Sec-Fetch-Site": site}
             assert (await asker.get("/work/claim?node_id=w1", headers=headers))[0] == status
-            assert (await asker.get("/status", headers=headers))[0] == 200, "a link from elsewhere shows what it shows"
+            assert (await asker.get("/status", headers=headers))[0] == 200, "links from other sites may read"
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:8770", "127.0.0.1:1", "[::1]:8770", socket.gethostname()])
-async def test_without_a_secret_our_own_names_are_answered(host: str) -> None:
+async def test_without_a_secret_the_nodes_own_host_names_are_accepted(host: str) -> None:
     async with one_node(secret=None) as node, Asker(node, None) as asker:
         headers = {"Host": host, "Origin": f"http://{host}"}
         assert (await asker.post("/work/add", {"work_type": "selfplay"}, headers=headers))[0] == 200
@@ -189,7 +192,7 @@ async def test_two_authorization_headers_are_refused(node: FakeNode) -> None:
             assert answer.status == 401
 
 
-async def test_an_authenticator_that_breaks_lets_nobody_in(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failing_credential_lookup_denies_access(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> Principal:
         raise RuntimeError("the key store is gone")
 
@@ -200,7 +203,7 @@ async def test_an_authenticator_that_breaks_lets_nobody_in(node: FakeNode, monke
     assert "key store" not in str(body)
 
 
-async def test_one_callers_flood_is_refused_and_nobody_elses_request() -> None:
+async def test_the_rate_limit_applies_only_to_the_flooding_caller() -> None:
     async with one_node(credentials=Credentials(SECRET, TOKENS), **{"http.requests_per_s": "2"}) as node:
         async with Asker(node, "reader-token") as busy, Asker(node, "submitter-token") as other, Asker(node) as admin:
             answers = [await busy.get("/whoami") for _ in range(8)]
@@ -214,7 +217,7 @@ async def test_one_callers_flood_is_refused_and_nobody_elses_request() -> None:
             assert {(await admin.get("/whoami"))[0] for _ in range(20)} == {200}
 
 
-def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
+def test_the_rate_limit_refills_and_tracks_a_bounded_number_of_callers() -> None:
     now_s = 0.0
     rate_limiter = RateLimiter(8, lambda: now_s)
 
@@ -239,7 +242,7 @@ def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
 
 
 class Broken(Credentials):
-    """Credentials that cannot be looked up."""
+    """Credentials whose lookup always raises an error."""
 
     def __init__(self, fault: Exception) -> None:
         super().__init__(SECRET, TOKENS)
@@ -253,7 +256,7 @@ FAULTS = [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisi
 
 
 @pytest.mark.parametrize("fault", sampled(FAULTS, usual=FAULTS[:1]))
-async def test_who_cannot_be_identified_may_nothing(fault: Exception) -> None:
+async def test_no_protected_route_runs_if_the_credential_lookup_fails(fault: Exception) -> None:
     async with one_node(credentials=Broken(fault)) as node, Asker(node) as admin:
         before = node.cluster.index
         for route in routes(node):
@@ -262,7 +265,7 @@ async def test_who_cannot_be_identified_may_nothing(fault: Exception) -> None:
         assert (node.cluster.index, node.shutdowns) == (before, [])
 
 
-async def test_a_token_is_good_for_nothing_while_the_clock_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_expiring_token_is_not_accepted_while_the_clock_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async with one_node() as node, Asker(node) as admin:
         made = (await admin.post("/admin/tokens", {"role": "reader", "expires_in_s": 3600}))[1]["token"]
         async with Asker(node, made) as reader:
@@ -275,10 +278,10 @@ async def test_a_token_is_good_for_nothing_while_the_clock_fails(monkeypatch: py
             assert (await reader.get("/whoami"))[0] == 500
 
 
-async def test_a_node_that_was_told_no_key_believes_no_other_node() -> None:
+async def test_a_node_without_its_node_key_accepts_no_signature() -> None:
     said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
     token_only = NodeSigner.without_secret()
     for signer in (NodeSigner(SECRET), NodeSigner(None), NodeSigner("")):
         with pytest.raises(Problem, match="has not registered yet") as refusal:
             token_only.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
-        assert refusal.value.kind.retryable, "nothing is wrong with who asks"
+        assert refusal.value.kind.retryable, "the caller is not at fault"

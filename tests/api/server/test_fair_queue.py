@@ -1,4 +1,4 @@
-"""Turns of submitters at one node, by a clock that is turned."""
+"""Fair queueing of submitters at one node, on a manual clock."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from ringraft.auth.problems import Problem
 
 
 class Crowd:
-    """Requests that hold their turn until they are let go."""
+    """Requests that hold their queue slots until the test releases them."""
 
     def __init__(self):
         self.now_s = 100.0
@@ -30,7 +30,7 @@ class Crowd:
         return task
 
     async def all_gone(self, *asked):
-        """Let everybody go: nothing is left of them."""
+        """Release all requests, and check that the queue is empty."""
         for one in asked:
             one.leave.set()
         await asyncio.gather(*asked, return_exceptions=True)
@@ -42,7 +42,7 @@ async def turn_over():
         await asyncio.sleep(0)
 
 
-async def test_one_submitter_alone_has_all_places():
+async def test_a_single_submitter_gets_all_slots():
     crowd = Crowd()
     asked = [crowd.ask("a") for _ in range(SHARED_SLOTS + 10)]
     await turn_over()
@@ -54,7 +54,7 @@ async def test_one_submitter_alone_has_all_places():
     assert len(crowd.served) == SHARED_SLOTS + 10
 
 
-async def test_beside_one_who_asks_for_little_a_flood_has_its_own_places_only():
+async def test_a_flood_gets_only_its_own_slots_while_a_light_submitter_is_active():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     await turn_over()
@@ -70,7 +70,7 @@ async def test_beside_one_who_asks_for_little_a_flood_has_its_own_places_only():
     await crowd.all_gone(quiet, *others, *flood)
 
 
-async def test_when_who_asked_for_little_is_gone_the_flood_has_all_places():
+async def test_a_flood_gets_all_slots_once_the_light_submitter_is_inactive():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     quiet.leave.set()
@@ -84,7 +84,7 @@ async def test_when_who_asked_for_little_is_gone_the_flood_has_all_places():
     await crowd.all_gone(quiet, *flood)
 
 
-async def test_two_floods_share_the_places():
+async def test_two_floods_share_the_slots_equally():
     crowd = Crowd()
     first = [crowd.ask("a") for _ in range(2 * SHARED_SLOTS)]
     await turn_over()
@@ -98,7 +98,7 @@ async def test_two_floods_share_the_places():
     await crowd.all_gone(*first, *second)
 
 
-async def test_a_large_body_waits_until_nothing_else_of_its_sender_is_under_way():
+async def test_a_large_body_waits_until_its_sender_has_nothing_else_in_flight():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     large = [crowd.ask("loud", 1000 * SLOT_BYTES) for _ in range(2)]
@@ -106,14 +106,14 @@ async def test_a_large_body_waits_until_nothing_else_of_its_sender_is_under_way(
     assert crowd.served == ["quiet", "loud"]
     more = [crowd.ask("quiet") for _ in range(2 * OWN_SLOTS)]
     await turn_over()
-    assert crowd.served == ["quiet", "loud", *2 * OWN_SLOTS * ["quiet"]], "it has less than the large one"
+    assert crowd.served == ["quiet", "loud", *2 * OWN_SLOTS * ["quiet"]], "its share grew"
     large[0].leave.set()
     await turn_over()
     assert crowd.served[-1] == "loud"
     await crowd.all_gone(quiet, *large, *more)
 
 
-async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
+async def test_a_timed_out_ticket_is_refused_and_a_cancelled_one_is_removed():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     held = [crowd.ask("loud") for _ in range(OWN_SLOTS)]
@@ -127,7 +127,7 @@ async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
     assert crowd.served.count("loud") == OWN_SLOTS
 
 
-async def test_a_place_that_comes_as_its_taker_gives_up_is_not_lost():
+async def test_a_slot_granted_to_a_cancelled_request_is_freed():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     held = [crowd.ask("loud") for _ in range(OWN_SLOTS - 1)]
@@ -136,6 +136,6 @@ async def test_a_place_that_comes_as_its_taker_gives_up_is_not_lost():
         waiting = crowd.ask("loud")
         await turn_over()
         assert not crowd.served[OWN_SLOTS:]
-    waiting.cancel()  # It was granted the place a moment ago, and has not run since.
+    waiting.cancel()  # It has just been granted a slot, and has not run since.
     await crowd.all_gone(quiet, *held, waiting)
     assert crowd.served.count("loud") == OWN_SLOTS - 1

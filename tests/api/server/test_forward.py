@@ -1,4 +1,4 @@
-"""Several nodes: forwarding in one hop, consistency, redirects, workers without a log."""
+"""Requests in a cluster: forwarding to the leader, read consistency, redirects, and workers without a Raft log."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_forwarded_write_has_a_key_and_its_principal(cluster: FakeCluste
     assert headers["Idempotency-Key"] == keyed[-1].key.key
 
 
-async def test_a_key_holds_through_any_node(cluster: FakeCluster, follower: Asker) -> None:
+async def test_an_idempotency_key_works_through_any_node(cluster: FakeCluster, follower: Asker) -> None:
     key = {"Idempotency-Key": "once"}
     _, first, _ = await follower.post("/work/add", SELFPLAY, headers=key)
     async with Asker(cluster.nodes["n1"]) as leader:
@@ -96,7 +96,7 @@ async def test_redirect_names_the_leader(cluster: FakeCluster, follower: Asker) 
         assert (await leader.post("/work/add?redirect=1", SELFPLAY))[0] == 200
 
 
-async def test_a_leader_that_is_gone_is_waited_out(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_write_waits_for_a_new_leader(cluster: FakeCluster, follower: Asker) -> None:
     server = cluster.nodes["n1"].server
     assert server is not None
     await server.close()
@@ -118,7 +118,7 @@ async def test_a_leader_that_dies_before_its_answer_leaves_one_effect(cluster: F
     await server.close()
 
 
-async def test_a_repeated_release_that_is_refused_may_have_been_done(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_rejected_retry_of_a_release_has_an_unknown_outcome(cluster: FakeCluster, follower: Asker) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "x1"})
     _, claimed, _ = await follower.post("/work/claim", {"node_id": "w1"})
     own = {"work_id": "x1", "token": claimed["work"]["lease"]["token"]}
@@ -138,7 +138,7 @@ async def test_a_repeated_release_that_is_refused_may_have_been_done(cluster: Fa
 
 
 async def deaf_front(cluster: FakeCluster, meanwhile: Callable[[], Awaitable[None]] | None = None) -> TestServer:
-    """Stand before n1: what is asked there is done, then n2 leads, and the connection breaks without an answer."""
+    """Put a proxy in front of n1 that applies a request, makes n2 the leader, and disconnects without a response."""
     n1 = cluster.nodes["n1"]
     real_url = n1.url
 
@@ -162,7 +162,7 @@ async def deaf_front(cluster: FakeCluster, meanwhile: Callable[[], Awaitable[Non
     return server
 
 
-async def test_a_leader_that_does_not_answer_leaves_it_unknown(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_leader_timeout_gives_an_unknown_outcome(cluster: FakeCluster, follower: Asker) -> None:
     async def hang(_: web.Request) -> web.Response:
         await asyncio.sleep(30)
         return web.Response()
@@ -186,10 +186,10 @@ async def test_two_nodes_that_each_take_the_other_for_leader_do_not_loop(cluster
     assert status in (403, 503) and body["outcome"] == "not_applied"
 
 
-# The hop header.
+# The node signature header.
 
 
-async def test_a_forged_hop_is_refused(cluster: FakeCluster) -> None:
+async def test_a_forged_node_signature_is_refused(cluster: FakeCluster) -> None:
     node = cluster.nodes["n1"]
     body = b'{"work_type":"x"}'
     kind = {"Content-Type": "application/json"}
@@ -207,7 +207,7 @@ async def test_a_forged_hop_is_refused(cluster: FakeCluster) -> None:
         "for another method": signed(method="GET"),
         "for another body": signed(body=b"{}"),
         "a changed claim": f"{version}.{text[:-2]}AA.{mac}.{guest_mac}",
-        "what a guest could sign": f"{version}.{text}.{guest_mac}.{guest_mac}",
+        "signed with a node key only": f"{version}.{text}.{guest_mac}.{guest_mac}",
         "no mac": f"{version}.{text}..",
         "one mac": f"{version}.{text}.{mac}",
         "nothing": "",
@@ -225,7 +225,7 @@ async def test_a_forged_hop_is_refused(cluster: FakeCluster) -> None:
         assert status == 200
 
 
-async def test_a_hop_holds_while_the_secret_is_changed_also_for_a_node_that_was_told_a_key() -> None:
+async def test_signatures_stay_valid_during_a_secret_rotation_also_with_a_node_key() -> None:
     said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
     checked = {"to": "w1", "method": "GET", "target": "/x"}
     for before, after in pairwise([("old",), ("old", "new"), ("new", "old"), ("new",)]):
@@ -239,8 +239,8 @@ async def test_a_hop_holds_while_the_secret_is_changed_also_for_a_node_that_was_
         NodeSigner("new").check(NodeSigner("old").sign(ADMIN, **said), **checked)
 
 
-async def test_a_recorded_request_of_an_administrator_is_taken_once(cluster: FakeCluster) -> None:
-    """Of others a repeat may be sent by who got no answer; theirs have keys and tokens."""
+async def test_a_signed_admin_request_cannot_be_replayed(cluster: FakeCluster) -> None:
+    """Other requests may be retried after a lost response. Idempotency keys and lease tokens protect those."""
     body = b'{"name":"x"}'
 
     def headers(target: str, raw: bytes) -> dict[str, str]:
@@ -260,7 +260,7 @@ async def test_a_recorded_request_of_an_administrator_is_taken_once(cluster: Fak
         assert taken == [200, 403]
 
 
-def test_a_hop_for_administrators_is_good_while_it_is_fresh() -> None:
+def test_an_admin_signature_is_accepted_only_while_it_is_recent() -> None:
     begun_s = now_s = 1_000_000.0
     fresh = ReplayGuard(lambda: now_s)
     signature = NodeSignature("n2", ADMIN, "r", "0" * 64, now_s, "first")
@@ -280,7 +280,7 @@ def test_a_hop_for_administrators_is_good_while_it_is_fresh() -> None:
         fresh.take(replace(signature, at_s=now_s))
 
 
-async def test_headers_of_the_client_do_not_travel(cluster: FakeCluster, follower: Asker) -> None:
+async def test_client_headers_are_not_forwarded(cluster: FakeCluster, follower: Asker) -> None:
     seen: list[web.Request] = []
 
     async def record(request: web.Request) -> web.Response:
@@ -359,7 +359,7 @@ async def test_digests_are_equal_and_awaited(cluster: FakeCluster, follower: Ask
         assert (await waiting)[1]["index"] == index + 1
 
 
-async def test_a_retired_item_is_asked_of_the_other_voters(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_retired_item_is_looked_up_at_the_other_voters(cluster: FakeCluster, follower: Asker) -> None:
     cluster.nodes["n1"].archive.rows["old"] = {"work_id": "old", "state": "COMPLETED"}
     status, body, headers = await follower.get("/work/item/old")
     assert (status, body["state"], headers["X-Ringraft-Served-By"]) == (200, "COMPLETED", "n1")
@@ -380,7 +380,7 @@ async def test_election_start_transfers_from_any_node(cluster: FakeCluster, foll
     assert cluster.nodes["n2"].consensus.campaigns == ["external_request"]
 
 
-async def test_election_transfer_hands_over_from_any_node(cluster: FakeCluster, follower: Asker) -> None:
+async def test_election_transfer_works_from_any_node(cluster: FakeCluster, follower: Asker) -> None:
     status, body, _ = await follower.post("/election/transfer", {"to": "n2"})
     assert (status, body, cluster.leader) == (200, {"leader_id": "n2", "term": 2}, "n2")
     assert (await follower.post("/election/transfer", {"to": "N2"}))[:2] == (200, {"leader_id": "n2", "term": 2})
@@ -400,13 +400,13 @@ async def test_election_status(cluster: FakeCluster, follower: Asker) -> None:
     cluster.lead("n2")
     _, body, _ = await follower.get("/election/status")
     assert (body["leader_id"], body["term"], body["quorum_size"], body["in_progress"]) == ("n2", 2, 2, False)
-    assert body["candidates"] == ["n2", "n1"], "of equal priorities the higher id comes first"
+    assert body["candidates"] == ["n2", "n1"], "with equal priorities the higher id comes first"
     assert [one["winner"] for one in body["last_elections"]] == ["n2", "n1"]
     _, body, _ = await follower.get("/lease/status?name=leader")
     assert (body["name"], body["holder"], body["epoch"]) == ("leader", "n2", 2)
 
 
-# A worker without a log.
+# A worker without a Raft log.
 
 
 @pytest.fixture
@@ -425,7 +425,7 @@ async def test_health_reports_gpus_that_differ_from_the_settings(worker: FakeNod
     assert body["status"] == "degraded" and {"name": "gpus", "ok": False, "detail": told} in body["checks"]
 
 
-async def test_a_worker_passes_everything_to_the_cluster(cluster: FakeCluster, worker: FakeNode) -> None:
+async def test_a_worker_forwards_requests_to_the_cluster(cluster: FakeCluster, worker: FakeNode) -> None:
     async with Asker(worker) as asker:
         status, added, headers = await asker.post("/work/add", {**SELFPLAY, "a": 1})
         assert (status, added["status"], headers["X-Ringraft-Node"]) == (200, "added", "w1")
@@ -456,7 +456,9 @@ async def test_a_node_that_dies_before_it_answers_a_worker_leaves_one_effect(
     await server.close()
 
 
-async def test_output_comes_from_where_it_ran(cluster: FakeCluster, worker: FakeNode, follower: Asker) -> None:
+async def test_output_is_fetched_from_the_worker_that_ran_the_item(
+    cluster: FakeCluster, worker: FakeNode, follower: Asker
+) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     assert (await follower.get("/work/item/job/log"))[0] == 404
     await follower.post("/work/claim", {"node_id": "w1"})
@@ -492,7 +494,9 @@ async def test_output_is_the_latest_attempts_whichever_node_is_asked(
             assert (await asker.get("/work/item/job/log"))[1] == "second"
 
 
-async def test_a_worker_passes_streams_on_as_they_come(cluster: FakeCluster, worker: FakeNode, follower: Asker) -> None:
+async def test_a_worker_proxies_streams_without_buffering(
+    cluster: FakeCluster, worker: FakeNode, follower: Asker
+) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     await follower.post("/work/claim", {"node_id": "w1"})
     path = worker.worker.directory / "job"
@@ -517,7 +521,7 @@ async def test_a_worker_passes_streams_on_as_they_come(cluster: FakeCluster, wor
             assert answer.status == 401
 
 
-async def test_a_worker_passes_on_the_write_of_who_takes_streams_too(worker: FakeNode) -> None:
+async def test_a_worker_forwards_a_write_that_also_accepts_an_event_stream(worker: FakeNode) -> None:
     async with Asker(worker) as asker:
         status, body, _ = await asker.post(
             "/work/add", SELFPLAY, headers={"Accept": "application/json, text/event-stream"}
@@ -527,7 +531,7 @@ async def test_a_worker_passes_on_the_write_of_who_takes_streams_too(worker: Fak
 
 @pytest.fixture
 async def liar(cluster: FakeCluster, worker: FakeNode) -> AsyncIterator[FakeNode]:
-    """Whom ``w1`` claims to be: it answers with what no node sends."""
+    """Replace the server of ``w1`` with one that returns redirects and oversized HTML."""
 
     async def answer(request: web.Request) -> web.StreamResponse:
         headers = {"X-Ringraft-Node": "w1", "Content-Type": "text/html", "Location": "http://127.0.0.1:1/"}
@@ -544,7 +548,7 @@ async def liar(cluster: FakeCluster, worker: FakeNode) -> AsyncIterator[FakeNode
         yield worker
 
 
-async def test_a_worker_that_lies_gives_text_of_the_agreed_length(liar: FakeNode, follower: Asker) -> None:
+async def test_a_malicious_workers_output_is_served_as_bounded_plain_text(liar: FakeNode, follower: Asker) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     await follower.post("/work/claim", {"node_id": "w1"})
     status, text, headers = await follower.get("/work/item/job/log")

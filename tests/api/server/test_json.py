@@ -1,4 +1,4 @@
-"""Strict JSON: a table of bodies that mean two things, or nothing."""
+"""Strict JSON and msgpack: ambiguous and malformed bodies are rejected."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_what_is_written_is_read_back(value: object) -> None:
+def test_canonical_json_round_trips(value: object) -> None:
     text = strictjson.canonical(value)
     if "\\u" not in text:
         assert strictjson.parse(text.encode(), depth_max=32) == value
@@ -130,12 +130,12 @@ def test_what_is_written_is_read_back(value: object) -> None:
         ("2026-01-01T00:00:00Z\n", None),
     ],
 )
-def test_times_are_read_as_the_rfc_has_them(text: str, ms: int | None) -> None:
+def test_timestamps_are_parsed_as_rfc_3339(text: str, ms: int | None) -> None:
     assert rfc3339.wall_ms(text) == ms
 
 
 @given(st.integers(-62_135_596_800_000, 253_402_300_799_999))
-def test_times_go_to_text_and_back(ms: int) -> None:
+def test_timestamps_round_trip(ms: int) -> None:
     assert rfc3339.wall_ms(view.rfc3339(ms)) == ms
 
 
@@ -153,7 +153,7 @@ ANY_MSGPACK = st.recursive(
 
 
 def outcome(function, *arguments, **options):
-    """The result as text, which tells 1 from 1.0 and True and shows the order of keys, or else the error."""
+    """The result's ``repr``, which distinguishes 1 from 1.0 and True and shows the key order, or else the error."""
     try:
         return repr(function(*arguments, **options))
     except strictjson.NotStrict as error:

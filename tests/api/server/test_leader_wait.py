@@ -1,4 +1,4 @@
-"""When requests that found no leader try again."""
+"""Requests that found no leader are woken when there is one."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from ringraft.state.model import Epoch
 
 @pytest.fixture
 async def told():
-    """A wait that hears of each leader put into the queue, and looks at nobody who leads."""
+    """A ``LeaderWait`` whose polling finds no leader, and the queue that feeds it leader changes."""
     news = asyncio.Queue()
 
     async def changes():
@@ -24,21 +24,21 @@ async def told():
     following.cancel()
 
 
-async def test_who_waits_is_woken_when_somebody_comes_to_lead(told):
+async def test_waiting_requests_wake_when_a_leader_is_elected(told):
     leaders, news = told
     heard = []
     leaders.subscribe(lambda: heard.append(leaders.changes))
     waiting = [asyncio.create_task(leaders.wait(60, since=0)) for _ in range(3)]
     news.put_nowait(None)
     await asyncio.sleep(0.05)
-    assert not any(task.done() for task in waiting), "nobody leads"
+    assert not any(task.done() for task in waiting), "there is no leader"
     news.put_nowait("n2")
     async with asyncio.timeout(10):
         await asyncio.gather(*waiting)
     assert (len(leaders), heard) == (0, [1])
 
 
-async def test_who_came_to_lead_during_the_last_try_is_tried_at_once(told):
+async def test_a_leader_elected_during_the_last_attempt_is_tried_at_once(told):
     leaders, news = told
     since = leaders.changes
     news.put_nowait("n2")
@@ -51,7 +51,7 @@ async def test_who_came_to_lead_during_the_last_try_is_tried_at_once(told):
                 await leaders.wait(60, since=leaders.changes)
 
 
-async def test_without_news_a_leader_is_found_by_looking():
+async def test_a_leader_is_also_found_by_polling():
     seen = []
     leaders = LeaderWait(lambda: seen.append(1) or len(seen) > 2)
     async with asyncio.timeout(10):

@@ -1,4 +1,4 @@
-"""What a node has acknowledged is in its next answer, also while its own copy of the log lags."""
+"""A node's reads include the writes that it has acknowledged, even while its replica lags."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def listed(asker, query="", **options):
 
 
 @ADDS
-async def test_a_follower_that_lags_answers_with_the_leader(follower, add):
+async def test_a_lagging_follower_forwards_reads_to_the_leader(follower, add):
     await add(follower)
     assert await listed(follower) == await listed(follower, "?consistency=stale") == ["mine"]
     assert (await follower.get("/work/why/mine"))[0] == 200

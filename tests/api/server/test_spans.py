@@ -1,4 +1,4 @@
-"""What is told of requests: whose trace they are in, what was done for them, and which ones are left out."""
+"""Tracing spans of requests: their parents and attributes, and the requests that start no trace."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def test_a_write_is_one_trace_from_its_caller_over_both_nodes_to_its_item(
     assert [one.name for one in recorder.chain("")] == ["GET /work/item/{id}"]
 
 
-async def test_what_strangers_and_machines_ask_begins_no_trace(cluster: FakeCluster, recorder: Recorder) -> None:
+async def test_unauthenticated_and_routine_requests_start_no_trace(cluster: FakeCluster, recorder: Recorder) -> None:
     async with Asker(cluster.nodes["n1"]) as asker, Asker(cluster.nodes["n1"], "wrong") as stranger:
         assert (await stranger.get("/work/items", headers=TRACED))[0] == 401
         assert (await asker.get("/nothing", headers=TRACED))[0] == 404
@@ -53,7 +53,7 @@ async def test_what_strangers_and_machines_ask_begins_no_trace(cluster: FakeClus
     assert [one.attributes["http.response.status_code"] for one in recorder.chain("")] == [422]
 
 
-async def test_a_stream_took_as_long_as_its_answer_took_to_begin(cluster: FakeCluster, recorder: Recorder) -> None:
+async def test_the_span_of_a_stream_ends_when_its_response_starts(cluster: FakeCluster, recorder: Recorder) -> None:
     async with Asker(cluster.nodes["n1"]) as asker:
         headers = {**asker.headers, "Accept": "text/event-stream"}
         async with asker.session.get(cluster.nodes["n1"].url + "/events", headers=headers) as answer:
@@ -62,8 +62,8 @@ async def test_a_stream_took_as_long_as_its_answer_took_to_begin(cluster: FakeCl
     assert len(recorder.told) == 1
 
 
-async def test_a_call_of_a_stream_is_told_where_it_belongs_to_a_trace(cluster: FakeCluster, recorder: Recorder) -> None:
-    """At a follower, which passes it on."""
+async def test_a_stream_call_gets_a_span_only_within_a_trace(cluster: FakeCluster, recorder: Recorder) -> None:
+    """The call goes to a follower, which forwards it."""
     add = {"work_type": "selfplay"}
     async with Asker(cluster.nodes["n2"]) as asker:
         url = cluster.nodes["n2"].url + "/work/stream"

@@ -1,4 +1,4 @@
-"""A request is found by the trace id of its caller, on every node that it came to."""
+"""The caller's trace id identifies a request on every node that handles it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TRACED = {TRACE_HEADER: f"00-{TRACE}-{CALLER}-01"}
 
 
 class Lines(logging.Handler):
-    """What a node's log file would have."""
+    """Collects log lines in the format of a node's log file."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> Iterator[list[str]]:
 
 @pytest.fixture
 async def worker(cluster: FakeCluster) -> FakeNode:
-    """One that knows only the follower of a cluster."""
+    """A worker that knows only the cluster's follower."""
     worker = await cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = [cluster.nodes["n2"].url]
     return worker
@@ -62,7 +62,7 @@ async def test_a_trace_is_in_the_lines_of_every_node_and_in_the_audit_log(worker
         logged.clear()
         await asker.post("/admin/undrain", {"node_id": "w1"})
         assert any("action=audit " in line for line in logged)
-        assert not any("trace=" in line for line in logged), "the next request on that connection is of none"
+        assert not any("trace=" in line for line in logged), "the connection's next request has no trace"
 
 
 @pytest.mark.parametrize(
@@ -80,17 +80,15 @@ async def test_a_trace_is_in_the_lines_of_every_node_and_in_the_audit_log(worker
         (None, False),
     ],
 )
-def test_a_header_of_no_known_form_is_left_aside(header: str | None, is_taken: bool) -> None:
+def test_a_malformed_traceparent_is_ignored(header: str | None, is_taken: bool) -> None:
     found = new_request_id(header)
     assert found.startswith(f"{TRACE}-") is is_taken
     assert len(found) == (52 if is_taken else 16)
     assert new_request_id(header) != found, "each request has an id of its own"
 
 
-async def test_a_traced_request_that_another_node_vouches_for_is_passed_on_too(
-    worker: FakeNode, logged: list[str]
-) -> None:
-    """It names its trace in what that node signed, and has no header of its own."""
+async def test_a_signed_request_keeps_its_trace_when_it_is_forwarded(worker: FakeNode, logged: list[str]) -> None:
+    """The trace id is in the node signature, and the request has no ``traceparent`` header."""
     body = strictjson.canonical({"scope": "queue", "confirm": worker.identity.cluster_id}).encode()
     signed = NodeSigner(SECRET).sign(
         Principal("admin", Role.ADMIN), sender="n2", to="w1", request_id=f"{TRACE}-{CALLER}-01", method="POST",
@@ -99,15 +97,15 @@ async def test_a_traced_request_that_another_node_vouches_for_is_passed_on_too(
     async with Asker(worker, None) as asker:
         headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
         status, _, _ = await asker.ask("POST", "/admin/reset", data=body, headers=headers)
-    assert status == 401, "the cluster wants a credential, which does not travel"
+    assert status == 401, "the voter needs a credential, and the signed request has none"
     answered = [line for line in logged if "action=request_answered method=POST path=/admin/reset" in line]
     assert [f" trace={TRACE}-" in line for line in answered] == [True, True]
 
 
-async def test_calls_of_a_stream_are_traced_each_by_itself_or_all_by_its_connection(
+async def test_stream_calls_use_their_own_trace_or_that_of_the_connection(
     cluster: FakeCluster, logged: list[str]
 ) -> None:
-    """At a follower, which passes them on to the leader."""
+    """The calls go to a follower, which forwards them to the leader."""
     other = "0af7651916cd43dd8448eb211c80319c"
     async with Asker(cluster.nodes["n2"]) as asker:
         for headers, own, expected in (
@@ -132,7 +130,7 @@ async def test_calls_of_a_stream_are_traced_each_by_itself_or_all_by_its_connect
             assert item.get(TRACE_HEADER, "00-None")[3:].partition("-")[0] == str(expected)
 
 
-async def test_what_an_item_leads_to_is_of_its_trace(cluster: FakeCluster) -> None:
+async def test_spawned_items_inherit_the_trace(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n2"]) as asker:
         _, added, _ = await asker.post("/work/add", {"work_type": "selfplay"}, headers=TRACED)
         _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1"})

@@ -1,4 +1,4 @@
-"""Ratings over REST: from items and from games played elsewhere, the same on every voter, never lost for good."""
+"""The rating routes: results from items and external games, and their sync between voters."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def log(node: FakeNode) -> Results:
 
 
 async def archive(*nodes: FakeNode) -> None:
-    """Archive all that is final, as the backlog does."""
+    """Store all finished items in the archive, as the archive backlog does."""
     for node in nodes:
         machine = node.replica.machine
         final = [item for item in machine.tables.items.values() if item.state in FINAL]
@@ -67,7 +67,7 @@ async def board(ask: Asker, config: str) -> list[dict[str, Any]]:
     return items
 
 
-async def test_a_judgement_is_on_every_voters_leaderboard(cluster: FakeCluster) -> None:
+async def test_an_evaluation_result_is_on_every_voters_leaderboard(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask, Asker(cluster.nodes["n3"]) as other:
         config = {"board_type": "hex5", "candidate": A, "opponent": "random", "simulations": 16}
         await done(ask, {"work_type": "evaluation", "config": config}, {"wins": 30, "draws": 0, "losses": 10})
@@ -85,7 +85,7 @@ async def test_a_judgement_is_on_every_voters_leaderboard(cluster: FakeCluster) 
         assert (by_agent["random"]["elo"], by_agent["random"]["is_pinned"]) == (400, True)
 
 
-async def test_games_of_elsewhere_are_entered_once(cluster: FakeCluster) -> None:
+async def test_external_games_are_recorded_once(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n2"]) as ask, Asker(cluster.nodes["n1"]) as leader:
         body = {**RESULT, "result_id": "match-7"}
         key = {"Idempotency-Key": "k"}
@@ -99,7 +99,7 @@ async def test_games_of_elsewhere_are_entered_once(cluster: FakeCluster) -> None
         assert (status, problem["code"]) == (409, "work_id_taken")
         status, problem, _ = await ask.post("/elo/result", {**RESULT, "wins": 8}, headers=key)
         assert (status, problem["code"]) == (422, "idempotency_mismatch")
-        # The node that entered it tells of it at once, the others when their archives have it.
+        # The leader has the result at once. The other voters have it once they archive the item.
         assert [row["games"] for row in await board(leader, "hex5_2p")] == [10, 10]
         await archive(*cluster.nodes.values())
         assert await board(ask, "hex5_2p") == await board(leader, "hex5_2p")
@@ -107,7 +107,7 @@ async def test_games_of_elsewhere_are_entered_once(cluster: FakeCluster) -> None
         assert (item["state"], item["work_type"]) == ("COMPLETED", "elo_result")
 
 
-async def test_a_name_counts_once_when_its_item_is_long_retired(cluster: FakeCluster) -> None:
+async def test_a_result_id_is_recognised_after_its_item_is_retired(cluster: FakeCluster) -> None:
     body = {**RESULT, "result_id": "match-7"}
     async with Asker(cluster.nodes["n1"]) as ask:
         _, first, _ = await ask.post("/elo/result", body)
@@ -122,7 +122,7 @@ async def test_a_name_counts_once_when_its_item_is_long_retired(cluster: FakeClu
         assert [row["games"] for row in await board(ask, "hex5_2p")] == [10, 10]
 
 
-async def test_three_players_are_rated_apart(cluster: FakeCluster) -> None:
+async def test_three_player_games_are_rated_separately(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         await ask.post("/elo/result", {**RESULT, "board_type": "go9"})
         for number in range(12):
@@ -158,7 +158,7 @@ async def test_history_pages_from_the_newest(cluster: FakeCluster) -> None:
         assert other["items"] == []
 
 
-async def test_who_plays_itself_is_in_the_log_and_unrated(cluster: FakeCluster) -> None:
+async def test_a_game_against_oneself_is_recorded_but_not_rated(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         status, _, _ = await ask.post("/elo/result", {**RESULT, "opponent": f"{A}@32"})
         assert status == 200
@@ -184,13 +184,13 @@ async def test_a_voter_that_lacks_results_pulls_them(cluster: FakeCluster) -> No
         _, theirs, _ = await ask.get("/elo/sync/status")
         assert theirs["digest"] == status["digest"]
         assert await board(behind, "hex5_2p") == await board(ask, "hex5_2p")
-        # What the archive brings later is known already.
+        # Archiving the same results later adds nothing.
         await archive(n3)
         _, later, _ = await behind.get("/elo/sync/status")
         assert later["digest"] == status["digest"]
 
 
-async def test_a_voter_that_does_not_answer_is_named(cluster: FakeCluster) -> None:
+async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) -> None:
     server = cluster.nodes["n2"].server
     assert server is not None
     await server.close()
@@ -210,7 +210,9 @@ async def test_a_voter_that_does_not_answer_is_named(cluster: FakeCluster) -> No
         ({"board_type": "hex 5"}, {"/board_type"}),
     ],
 )
-async def test_what_is_no_result_is_said(cluster: FakeCluster, change: dict[str, Any], pointers: set[str]) -> None:
+async def test_an_invalid_result_names_its_faulty_fields(
+    cluster: FakeCluster, change: dict[str, Any], pointers: set[str]
+) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         status, problem, _ = await ask.post("/elo/result", {**RESULT, **change})
         assert status == 422
@@ -222,7 +224,7 @@ async def test_what_is_no_result_is_said(cluster: FakeCluster, change: dict[str,
         assert rows["items"] == []
 
 
-async def test_who_may_do_what(cluster: FakeCluster) -> None:
+async def test_rating_routes_need_their_roles(cluster: FakeCluster) -> None:
     may = {
         ("GET", "/elo/leaderboard"): {"reader", "submitter", "worker", "peer"},
         ("GET", "/elo/sync/status"): {"reader", "submitter", "worker", "peer"},
@@ -237,7 +239,7 @@ async def test_who_may_do_what(cluster: FakeCluster) -> None:
                 assert status == (200 if role in roles else 403), (role, path)
 
 
-async def test_ratings_that_nobody_waited_for_to_the_end_are_kept(
+async def test_ratings_are_cached_even_if_the_request_timed_out(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, release, computed = threading.Event(), threading.Event(), 0
@@ -260,10 +262,10 @@ async def test_ratings_that_nobody_waited_for_to_the_end_are_kept(
         release.set()
         await until(lambda: "hex5_2p" in log(cluster.nodes["n1"])._known)
         assert len(await board(ask, "hex5_2p")) == 2
-        assert computed == 1, "who comes meanwhile waits for the one that is under way"
+        assert computed == 1, "concurrent requests share one computation"
 
 
-async def test_a_row_that_this_version_does_not_read_hides_none_behind_it(
+async def test_an_unreadable_row_does_not_hide_later_rows(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     n1, _, n3 = cluster.nodes.values()
@@ -274,7 +276,7 @@ async def test_a_row_that_this_version_does_not_read_hides_none_behind_it(
     await log(n1).add([strange, *same])
 
     class Older:
-        """Reads all rows but one."""
+        """Stands in for an older version that cannot parse one of the rows."""
 
         @staticmethod
         def of_map(said: dict[str, Any]) -> GameResult | None:
@@ -286,7 +288,7 @@ async def test_a_row_that_this_version_does_not_read_hides_none_behind_it(
     assert status["results"] == 3
 
 
-async def test_a_page_of_the_leaderboard_rates_what_it_shows_only(
+async def test_a_leaderboard_page_rates_only_its_own_configs(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(elo, "CONFIGS_AT_ONCE", 2)

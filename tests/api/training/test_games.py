@@ -1,4 +1,4 @@
-"""Games over REST: registering them, starting work on them, and the warnings for work that nobody would run."""
+"""The game routes: registering games, starting work on them, and warnings for items that no worker would run."""
 
 import pytest
 
@@ -29,7 +29,7 @@ async def upload(node, tmp_path, name="mine", players=2, text=None):
 
 @pytest.fixture
 async def ask(cluster):
-    """A caller of the follower, in a cluster with one stock worker."""
+    """A client of the follower, in a cluster with one worker that has only the built-in games."""
     async with Asker(cluster.nodes["n2"]) as asker:
         worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": [*STOCK, "plan"]}
         assert (await asker.post("/nodes/register", worker | {"games": STOCK}))[1]["knows_games"]
@@ -99,7 +99,7 @@ async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audi
     ]
 
 
-async def test_a_plan_is_told_its_game(cluster, ask, tmp_path):
+async def test_a_plan_gets_the_properties_of_its_game(cluster, ask, tmp_path):
     await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
     _, started, _ = await ask.post("/loop/start", {"board_type": "mine", "simulations": 7})
     assert "items will wait" in started["warnings"][0]
@@ -206,7 +206,7 @@ async def test_strict_accepts_any_game_for_a_worker_that_takes_every_type(ask):
         assert (status, added.get("warnings")) == (200, [])
 
 
-async def test_strict_does_not_ask_for_the_games_of_a_training_that_comes_later(ask):
+async def test_strict_accepts_a_later_training_without_games(ask):
     training = {"work_type": "training", "config": {"board_type": "hex8"}, "strict": True}
     assert (await ask.post("/schedules", {"item": training, "every_s": 3600}))[0] == 200
     await ask.post("/work/add", {"work_type": "selfplay", "board_type": "hex8", "work_id": "a"})
@@ -229,7 +229,7 @@ async def test_each_item_of_a_batch_gets_its_own_warnings(ask):
     assert [len(each["warnings"]) for each in batch["items"]] == [1, 0, 1, 1, 0]
 
 
-async def test_a_game_that_takes_over_the_files_of_another_says_so(cluster, ask, tmp_path):
+async def test_a_game_that_inherits_the_files_of_another_gets_a_warning(cluster, ask, tmp_path):
     await ask.post("/work/add", {"work_type": "selfplay", "board_type": "othello", "work_id": "a"})
     _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
     grant = {"work_id": "a", "token": claimed["work"]["lease"]["token"]}

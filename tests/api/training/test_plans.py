@@ -1,4 +1,4 @@
-"""Gauntlets and tournaments over REST: started once, read while they run and after they have ended."""
+"""Starting gauntlets and tournaments over REST, and reading their status while they run and afterwards."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ def won(item: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def work(ask: Asker, result: Callable[[Mapping[str, Any]], dict[str, Any]], *, items_max: int = 10_000) -> int:
-    """Do what waits, as a worker does: run plans, and give everything else ``result``. How many items it were."""
+    """Complete the pending items as a worker would, and return their number.
+
+    Plan steps run their real planner. All other items get the value of ``result``.
+    """
     done = 0
     while done < items_max:
         _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
@@ -74,7 +77,7 @@ async def test_a_tournament_from_start_to_table(cluster: FakeCluster) -> None:
         assert [each["points"] for each in report["standings"]] == [2, 2, 2]
 
 
-async def test_what_cannot_be_is_said_and_nothing_is_added(cluster: FakeCluster) -> None:
+async def test_an_invalid_plan_is_rejected_and_nothing_is_added(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         status, problem, _ = await ask.post("/gauntlet/start", {**GAUNTLET, "candidate": "random"})
         assert (status, problem["code"]) == (422, "invalid_field")
@@ -92,14 +95,14 @@ async def test_what_cannot_be_is_said_and_nothing_is_added(cluster: FakeCluster)
         assert items["items"] == []
 
 
-async def test_one_kind_is_not_read_as_the_other(cluster: FakeCluster) -> None:
+async def test_a_tournament_is_not_found_as_a_gauntlet(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         _, started, _ = await ask.post("/tournament/start", TOURNAMENT)
         status, _, _ = await ask.get(f"/gauntlet/status?id={started['id']}")
         assert status == 404
 
 
-async def test_a_cancelled_run_says_so(cluster: FakeCluster) -> None:
+async def test_a_cancelled_plan_is_reported_as_cancelled(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as ask:
         _, started, _ = await ask.post("/tournament/start", TOURNAMENT)
         await ask.post("/work/cancel", {"group": started["id"]})
@@ -107,7 +110,7 @@ async def test_a_cancelled_run_says_so(cluster: FakeCluster) -> None:
         assert report["state"] == "cancelled"
 
 
-async def test_odd_results_are_data_to_who_reads_how_far_it_is(cluster: FakeCluster) -> None:
+async def test_malformed_results_do_not_break_the_status(cluster: FakeCluster) -> None:
     odd: list[Any] = [[], "text", 7, {"next": 7}, {"next": "../../health"}, {"next": ["x"]}, {"next": "self"}]
     async with Asker(cluster.nodes["n1"]) as ask:
         for number, result in enumerate(odd):

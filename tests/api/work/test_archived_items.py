@@ -1,4 +1,4 @@
-"""A voter that began with a snapshot gets what had retired before it: from the others' archives."""
+"""A voter that started from a snapshot copies the earlier finished items from the other voters' archives."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def shelf(node: FakeNode) -> Archive:
 
 
 async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:
-    """Items that were cancelled, as rows."""
+    """Add and cancel ``count`` items, and return their archive rows."""
     async with Asker(cluster.nodes["n1"]) as ask:
         for n in range(count):
             await ask.post("/work/add", {"work_type": "selfplay", "work_id": f"i{n}"})
@@ -45,7 +45,7 @@ async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:
     return [to_row(item, machine.pack(item)) for item in machine.tables.items.values() if item.state in FINAL]
 
 
-async def test_a_new_voter_reads_what_had_retired_before_it(cluster: FakeCluster) -> None:
+async def test_a_new_voter_copies_previously_retired_items(cluster: FakeCluster) -> None:
     rows = await ended(cluster, 8)
     old, other, new = (shelf(cluster.nodes[name]) for name in ("n1", "n2", "n3"))
     await old.store(rows[:7], [], 7)
@@ -58,7 +58,7 @@ async def test_a_new_voter_reads_what_had_retired_before_it(cluster: FakeCluster
     assert (await new.item("i0") or {})["state"] == "CANCELLED"
 
 
-async def test_it_stays_lacking_until_somebody_has_told_all(cluster: FakeCluster) -> None:
+async def test_the_archive_stays_incomplete_while_a_voter_is_unreachable(cluster: FakeCluster) -> None:
     rows = await ended(cluster, 5)
     old, new = shelf(cluster.nodes["n1"]), shelf(cluster.nodes["n3"])
     old.is_lacking = new.is_lacking = True
@@ -70,7 +70,7 @@ async def test_it_stays_lacking_until_somebody_has_told_all(cluster: FakeCluster
     assert (await new.count(), new.is_lacking) == (5, True), "n2 may have more"
 
 
-async def test_the_later_end_of_an_item_stays(cluster: FakeCluster) -> None:
+async def test_the_archive_keeps_the_newer_row_of_an_item(cluster: FakeCluster) -> None:
     (row,) = await ended(cluster, 1)
     archive = shelf(cluster.nodes["n2"])
     await archive.add([row])
@@ -80,7 +80,7 @@ async def test_the_later_end_of_an_item_stays(cluster: FakeCluster) -> None:
     assert kept == row
 
 
-async def test_only_voters_read_archives_so(cluster: FakeCluster) -> None:
+async def test_only_peers_may_read_the_archive_route(cluster: FakeCluster) -> None:
     for role, expected in (("reader", 403), ("worker", 403), ("peer", 200)):
         async with Asker(cluster.nodes["n1"], f"token-of-{role}") as ask:
             assert (await ask.get("/work/archive"))[0] == expected

@@ -39,7 +39,7 @@ async def test_a_campaign_through_a_follower_is_made_once_claimed_and_done(clust
         assert (await leader.post("/campaigns/games/pause"))[1]["code"] == "already_final"
 
 
-async def test_a_campaigns_test_says_how_far_it_is(cluster: FakeCluster) -> None:
+async def test_a_campaign_reports_the_progress_of_its_sprt(cluster: FakeCluster) -> None:
     match = {"board_type": "hex8", "candidate": "mcts-64", "opponent": "mcts-16"}
     order = {"campaign_id": "better", "work_type": "evaluation", "config": match, "stop": {"sprt": {"elo1": 100}}}
     async with Asker(cluster.nodes["n1"]) as asker:
@@ -55,7 +55,7 @@ async def test_a_campaigns_test_says_how_far_it_is(cluster: FakeCluster) -> None
     assert after == {**asked, "llr": after["llr"], "decision": "better"} and after["llr"] > 2.9444
 
 
-async def test_a_campaign_is_steered(cluster: FakeCluster) -> None:
+async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: FakeCluster) -> None:
     claim = {"node_id": "w1", "unit_s": {"selfplay/hex8_2p": 300}}
     async with Asker(cluster.nodes["n2"]) as asker:
         await asker.post("/campaigns", GAMES)
@@ -63,7 +63,7 @@ async def test_a_campaign_is_steered(cluster: FakeCluster) -> None:
         assert (await asker.post("/work/claim", claim))[1]["items"] == []
         assert (await asker.post("/campaigns/games/resume"))[0] == 200
         _, body, _ = await asker.post("/work/claim", claim)
-        assert body["work"]["config"]["num_games"] == 2, "two of 300 s are ten minutes"
+        assert body["work"]["config"]["num_games"] == 2, "two games of 300 s take ten minutes"
         assert (await asker.post("/campaigns/games/target", {"target": None}))[1]["status"] == "set"
         assert (await asker.post("/campaigns/GAMES/cancel"))[1] == {
             "status": "cancelled", "campaign_id": "games", "count": 1
@@ -86,14 +86,14 @@ async def test_a_campaign_is_steered(cluster: FakeCluster) -> None:
         ({"config": {"board_type": "hex8", "seed": 5}}, "/config/seed"),
     ],
 )
-async def test_what_is_wrong_with_a_campaign_is_pointed_at(wrong: dict[str, Any], pointer: str) -> None:
+async def test_an_invalid_campaign_names_its_faulty_field(wrong: dict[str, Any], pointer: str) -> None:
     async with one_node() as node, Asker(node) as asker:
         status, body, _ = await asker.post("/campaigns", {**GAMES, **wrong})
         assert status == 422
         assert body["errors"][0]["pointer"] == pointer
 
 
-async def test_a_campaign_is_as_its_executor_takes_it_and_says_what_that_would_refuse() -> None:
+async def test_campaign_items_fit_their_executor_and_invalid_configs_get_warnings() -> None:
     async with one_node() as node, Asker(node) as asker:
         seats = {"board_type": "hex8", "seats": ["random", "mcts-8"]}
         _, made, _ = await asker.post("/campaigns", {"work_type": "tournament", "config": seats, "campaign_id": "t"})
@@ -109,7 +109,7 @@ async def test_a_campaign_is_as_its_executor_takes_it_and_says_what_that_would_r
         assert claimed["work"]["config"]["num_games"] == GAMES_MAX
 
 
-async def test_trainings_have_the_rule_of_the_settings(cluster: FakeCluster) -> None:
+async def test_a_training_campaign_takes_its_defaults_from_the_settings(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as asker:
         body = {"campaign_id": "t", "work_type": "training", "config": {"board_type": "hex8"}}
         assert (await asker.post("/campaigns", {**body, "training": {"window": 3}}))[0] == 200
@@ -118,7 +118,7 @@ async def test_trainings_have_the_rule_of_the_settings(cluster: FakeCluster) -> 
         assert (found["training"], found["unit"], found["target"]) == (rule, "training", None)
 
 
-async def test_a_schedule_is_made_run_and_forgotten(cluster: FakeCluster) -> None:
+async def test_a_schedule_is_created_run_and_deleted(cluster: FakeCluster) -> None:
     nightly = {"schedule_id": "nightly", "cron": "0 3 * * *", "time_zone": "Europe/Berlin",
                "item": {"work_type": "data_sync", "config": {"all": True}}}  # fmt: skip
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
@@ -148,7 +148,7 @@ async def test_a_schedule_is_made_run_and_forgotten(cluster: FakeCluster) -> Non
         ({"every_s": 60, "item": {"work_type": "sync", "work_id": "fixed"}}, "/item/work_id"),
     ],
 )
-async def test_what_is_wrong_with_a_schedule_is_pointed_at(wrong: dict[str, Any], pointer: str) -> None:
+async def test_an_invalid_schedule_names_its_faulty_field(wrong: dict[str, Any], pointer: str) -> None:
     async with one_node() as node, Asker(node) as asker:
         status, body, _ = await asker.post("/schedules", {"item": {"work_type": "sync"}, **wrong})
         assert status == 422

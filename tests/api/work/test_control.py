@@ -1,4 +1,4 @@
-"""What a user says about waiting work, over REST."""
+"""The routes that control scheduling: paused types, priorities, weights, node limits and quarantine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.api.fake_node import Asker, FakeCluster, one_node
 ITEM = {"work_type": "selfplay", "work_id": "a"}
 
 
-async def test_a_paused_type_is_granted_to_nobody_and_says_so(cluster: FakeCluster) -> None:
+async def test_a_paused_type_is_not_leased_and_is_reported(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         await leader.post("/work/add", ITEM)
         for asker in (follower, leader):
@@ -32,7 +32,7 @@ async def test_a_paused_type_is_granted_to_nobody_and_says_so(cluster: FakeClust
         assert events.count("WORK_TYPE_PAUSED") == events.count("WORK_TYPE_RESUMED") == 1
 
 
-async def test_another_name_of_a_type_is_that_type() -> None:
+async def test_pausing_an_alias_pauses_its_work_type() -> None:
     async with one_node() as node, Asker(node) as asker:
         assert (await asker.post("/work/types/gauntlet/pause"))[1]["work_type"] == "evaluation"
         assert (await asker.get("/work/status"))[1]["paused_types"] == ["evaluation"]
@@ -40,7 +40,7 @@ async def test_another_name_of_a_type_is_that_type() -> None:
         assert (status, body["code"]) == (422, "invalid_field")
 
 
-async def test_a_late_repeat_of_a_pause_does_not_undo_a_resume(cluster: FakeCluster) -> None:
+async def test_a_late_retry_of_a_pause_does_not_undo_a_resume(cluster: FakeCluster) -> None:
     key = {"Idempotency-Key": "k"}
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         first = (await follower.post("/work/types/sync/pause", headers=key))[1]
@@ -52,7 +52,7 @@ async def test_a_late_repeat_of_a_pause_does_not_undo_a_resume(cluster: FakeClus
             assert (status, body["code"]) == (422, "idempotency_mismatch")
 
 
-async def test_a_claim_that_waits_gets_what_is_resumed() -> None:
+async def test_a_waiting_claim_gets_an_item_when_its_type_is_resumed() -> None:
     async with one_node() as node, Asker(node) as asker:
         await asker.post("/work/types/selfplay/pause")
         await asker.post("/work/add", ITEM)
@@ -60,7 +60,7 @@ async def test_a_claim_that_waits_gets_what_is_resumed() -> None:
             asyncio.create_task(asker.post("/work/claim", {"node_id": name, "work_types": types, "wait_s": 20}))
             for name, types in (("w1", ["training"]), ("w2", ["selfplay"]))
         ]
-        while len(node.replica._waiting_claims) < 2:  # noqa: ASYNC110 - what is waited for has no event
+        while len(node.replica._waiting_claims) < 2:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
         await asker.post("/work/types/selfplay/resume")
         _, body, _ = await asyncio.wait_for(waiting[1], 10)
@@ -68,7 +68,7 @@ async def test_a_claim_that_waits_gets_what_is_resumed() -> None:
         waiting[0].cancel()
 
 
-async def test_a_worker_or_reader_may_not() -> None:
+async def test_workers_and_readers_cannot_pause_a_type() -> None:
     known = {
         "w": Principal("w1", Role.WORKER, "w1"),
         "r": Principal("r", Role.READER),
@@ -82,7 +82,7 @@ async def test_a_worker_or_reader_may_not() -> None:
             assert (await submitter.post("/work/types/sync/pause"))[0] == 200
 
 
-async def test_another_priority_changes_the_order_of_what_waits(cluster: FakeCluster) -> None:
+async def test_a_new_priority_reorders_pending_items(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         for work_id, group in (("a", "g"), ("b", "h"), ("c", "g")):
             await leader.post("/work/add", {**ITEM, "work_id": work_id, "group": group})
@@ -92,7 +92,7 @@ async def test_another_priority_changes_the_order_of_what_waits(cluster: FakeClu
         _, body, _ = await leader.post("/work/claim", {"node_id": "w1"})
         assert (body["work"]["work_id"], body["work"]["priority"]) == ("c", 90)
         status, body, _ = await leader.post("/work/priority", {"group": "g", "priority": 10})
-        assert (status, body["count"]) == (200, 1), "c is leased, it stays as it is"
+        assert (status, body["count"]) == (200, 1), "c is leased, so it keeps its priority"
         _, body, _ = await leader.post("/work/claim", {"node_id": "w1", "max_items": 5})
         assert [item["work_id"] for item in body["items"]] == ["b", "a"]
         assert (await leader.get("/work/item/c"))[1]["priority"] == 90
@@ -111,7 +111,7 @@ async def test_another_priority_changes_the_order_of_what_waits(cluster: FakeClu
         ({"work_id": "leased", "priority": 1, "prio": 1}, 422, "unknown_field"),
     ],
 )
-async def test_a_priority_that_cannot_be_is_refused(body: dict[str, object], status: int, code: str) -> None:
+async def test_an_invalid_priority_change_is_refused(body: dict[str, object], status: int, code: str) -> None:
     async with one_node() as node, Asker(node) as asker:
         await asker.post("/work/add", {**ITEM, "work_id": "leased"})
         await asker.post("/work/claim", {"node_id": "w1"})
@@ -121,7 +121,7 @@ async def test_a_priority_that_cannot_be_is_refused(body: dict[str, object], sta
         assert (found, answer["code"]) == (status, code)
 
 
-async def test_weights_are_the_cluster_s_and_share_the_grants(cluster: FakeCluster) -> None:
+async def test_weights_are_cluster_wide_and_divide_the_leases(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         said = {"types": {"gauntlet": 20, "sync": None}, "configs": {"hex8_2p": 5}}
         status, body, _ = await follower.post("/work/weights", said)
@@ -141,7 +141,7 @@ async def test_weights_are_the_cluster_s_and_share_the_grants(cluster: FakeClust
             assert (status, body["code"]) == (422, "invalid_field"), bad
 
 
-async def test_what_a_node_may_hold_at_once_is_counted_in_the_log(cluster: FakeCluster) -> None:
+async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
         said = {"limits": [{"work_type": "gauntlet", "limit": 1}, {"node_id": "W2", "work_type": "sync", "limit": 0}]}
         status, body, _ = await follower.post("/work/limits", said)

@@ -40,7 +40,7 @@ async def test_waiting_claims_fill_a_gang() -> None:
         assert (await asker.get("/work/status"))[1]["leases_by_node"] == {"W3": 1, "w1": 1, "w2": 1}
 
 
-async def test_a_gang_that_waits_says_who_is_missing() -> None:
+async def test_a_waiting_gang_reports_its_reserved_workers() -> None:
     async with one_node() as node, Asker(node) as asker:
         status, added, _ = await asker.post("/work/add", {**GANG, "strict": True})
         assert (status, added["code"]) == (422, "unsatisfiable")

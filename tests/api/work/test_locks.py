@@ -1,4 +1,4 @@
-"""Named locks over REST: who holds one, with which token, until when."""
+"""Named locks over REST: holders, fencing tokens and expiry."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ async def test_a_lock_has_one_holder_and_its_tokens_rise(cluster: FakeCluster) -
         assert (status, body["code"]) == (409, "stale_token")
 
 
-async def test_log_time_ends_a_lock(cluster: FakeCluster) -> None:
+async def test_a_lock_expires_by_log_time(cluster: FakeCluster) -> None:
     async with Asker(cluster.nodes["n1"]) as leader:
         await leader.post("/lease/request", LOCK)
         cluster.clock.advance_ms(10_000)
         _, body, _ = await leader.get("/lease/status?name=train")
-        assert (body["holder"], body["expires_in_s"]) == ("a", 0.0), "the log has not ended it yet"
+        assert (body["holder"], body["expires_in_s"]) == ("a", 0.0), "no log entry has expired the lock yet"
         cluster.append(Command(Tick()))
         _, body, _ = await leader.get("/lease/status?name=train")
         assert body["holder"] is None
@@ -72,7 +72,7 @@ async def test_locks_are_listed_by_name(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("verb", ["request", "renew", "release"])
-async def test_the_leaders_lease_is_none_of_the_log_s_locks(cluster: FakeCluster, verb: str) -> None:
+async def test_the_name_leader_is_not_available_as_a_lock(cluster: FakeCluster, verb: str) -> None:
     bodies = {"request": {"holder": "n2", "ttl_s": 10}, "renew": {"token": 1}, "release": {"token": 1}}
     async with Asker(cluster.nodes["n1"]) as leader:
         for name in ({}, {"name": "leader"}, {"name": "Leader"}):

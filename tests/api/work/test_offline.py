@@ -1,4 +1,4 @@
-"""Adds on a side without a majority: kept, shown, handed in once, never too late."""
+"""Offline adds: items are stored on a node without a quorum, and submitted once when the quorum returns."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LOCAL = "/work/add?local=1"
 
 
 class Side:
-    """Two voters; ``n1`` is asked, and hands in while ``handing_in`` runs."""
+    """Two voters that can be partitioned. Requests go to ``n1``, which submits its stored adds in a task."""
 
     def __init__(self, cluster: FakeCluster, node: FakeNode, asker: Asker) -> None:
         self.cluster = cluster
@@ -42,7 +42,7 @@ class Side:
         self.cluster.leader, self.cluster.is_connected = None, False
 
     def hand_in(self, leader: str = "n1") -> None:
-        """The majority is back."""
+        """Restore the quorum and start submitting the stored adds."""
         self.cluster.is_connected = True
         self.cluster.lead(leader)
         self.begin()
@@ -85,7 +85,7 @@ async def side(tmp_path: Path) -> AsyncIterator[Side]:
     await cluster.close()
 
 
-async def test_a_side_without_a_majority_names_who_stands_first_and_takes_no_write(side: Side) -> None:
+async def test_a_minority_side_reports_a_local_leader_and_refuses_writes(side: Side) -> None:
     _, body, _ = await side.asker.get("/health")
     assert (body["leader_id"], body["local_leader_id"], body["role"], body["has_quorum"]) == (
         None, "n1", "follower", False,
@@ -95,7 +95,7 @@ async def test_a_side_without_a_majority_names_who_stands_first_and_takes_no_wri
     assert (await side.asker.get("/work/items"))[0] == 200
 
 
-async def test_an_add_is_kept_and_handed_in_with_its_key(side: Side) -> None:
+async def test_an_add_is_stored_and_later_submitted_with_its_key(side: Side) -> None:
     headers = {"Idempotency-Key": "k"}
     status, body, _ = await side.asker.post(LOCAL, {"work_type": "selfplay"}, headers=headers)
     assert (status, body["status"], body["outcome"], body["key"]) == (202, "queued_locally", "unknown", "k")
@@ -105,11 +105,11 @@ async def test_an_add_is_kept_and_handed_in_with_its_key(side: Side) -> None:
     await until(lambda: not side.kept.listed())
     [item] = side.items()
     status, body, _ = await side.asker.post("/work/add", {"work_type": "selfplay"}, headers=headers)
-    assert (status, body["work_id"]) == (200, item), "the caller's own repeat finds the same outcome"
+    assert (status, body["work_id"]) == (200, item), "the caller's retry gets the same item"
     assert side.items() == [item]
 
 
-async def test_a_batch_is_handed_in_at_whoever_leads(side: Side) -> None:
+async def test_a_stored_batch_is_submitted_to_any_leader(side: Side) -> None:
     body = {"items": [{**ADD, "work_id": name} for name in "abc"]}
     status, kept, _ = await side.asker.post("/work/add_batch?local=1", body)
     assert (status, kept["work_ids"]) == (202, ["a", "b", "c"])
@@ -118,9 +118,9 @@ async def test_a_batch_is_handed_in_at_whoever_leads(side: Side) -> None:
     assert side.items() == ["a", "b", "c"]
 
 
-async def test_the_same_call_is_kept_once(side: Side) -> None:
+async def test_a_repeated_add_is_stored_once(side: Side) -> None:
     first = (await side.asker.post(LOCAL, ADD))[1]
-    assert (await side.asker.post(LOCAL, ADD))[1] == first, "an item's id makes the key"
+    assert (await side.asker.post(LOCAL, ADD))[1] == first, "the key is derived from the item's id"
     headers = {"Idempotency-Key": "k"}
     assert (await side.asker.post(LOCAL, {**ADD, "work_id": "b"}, headers=headers))[0] == 202
     status, body, _ = await side.asker.post(LOCAL, {**ADD, "work_id": "c"}, headers=headers)
@@ -128,19 +128,19 @@ async def test_the_same_call_is_kept_once(side: Side) -> None:
     assert len(side.kept) == 2
 
 
-async def test_without_a_key_or_ids_nothing_is_kept(side: Side) -> None:
+async def test_an_add_without_a_key_or_ids_is_not_stored(side: Side) -> None:
     for path, body in (
         (LOCAL, {"work_type": "selfplay"}),
         ("/work/add_batch?local=1", {"items": [ADD, {"work_type": "selfplay"}]}),
     ):
         status, refused, _ = await side.asker.post(path, body)
         assert (status, refused["code"]) == (422, "invalid_field")
-    assert (await side.asker.post("/work/cancel?local=1", {"work_id": "a"}))[0] == 422, "only adds are kept"
+    assert (await side.asker.post("/work/cancel?local=1", {"work_id": "a"}))[0] == 422, "only adds are stored"
     assert (await side.asker.post(LOCAL, {**ADD, "priority": 101}))[1]["code"] == "invalid_field"
     assert len(side.kept) == 0
 
 
-async def test_a_worker_passes_it_to_a_voter_with_the_callers_key_only(side: Side) -> None:
+async def test_a_worker_forwards_an_offline_add_without_generating_a_key(side: Side) -> None:
     worker = await side.cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = [side.node.url]
     async with Asker(worker) as asker:
@@ -152,7 +152,7 @@ async def test_a_worker_passes_it_to_a_voter_with_the_callers_key_only(side: Sid
     assert len(side.kept) == 1
 
 
-async def test_with_a_majority_an_add_is_an_add(side: Side) -> None:
+async def test_with_a_quorum_an_offline_add_is_applied_at_once(side: Side) -> None:
     side.cluster.is_connected = True
     side.cluster.lead("n1")
     status, body, _ = await side.asker.post(LOCAL, ADD)
@@ -161,20 +161,20 @@ async def test_with_a_majority_an_add_is_an_add(side: Side) -> None:
     assert len(side.kept) == 0
 
 
-async def test_an_add_of_unknown_end_is_kept_and_has_one_effect(side: Side) -> None:
+async def test_an_add_with_an_unknown_outcome_is_stored_and_has_one_effect(side: Side) -> None:
     side.cluster.is_connected = True
     side.cluster.lead("n1")
     side.node.consensus.fails = Indeterminate("cut off")
     headers = {"Idempotency-Key": "k"}
     assert (await side.asker.post(LOCAL, {"work_type": "selfplay"}, headers=headers))[0] == 202
-    assert len(side.items()) == 1, "it was done after all"
+    assert len(side.items()) == 1, "the add was applied"
     side.node.consensus.fails = None
     side.begin()
     await until(lambda: not side.kept.listed())
     assert len(side.items()) == 1
 
 
-async def test_a_refusal_stays_and_is_told(side: Side) -> None:
+async def test_a_rejected_add_stays_listed_and_emits_an_event(side: Side) -> None:
     await side.asker.post(LOCAL, {**ADD, "depends_on": ["nowhere"]}, headers={"Idempotency-Key": "k"})
     await side.asker.post(LOCAL, {**ADD, "work_id": "b"})
     side.hand_in()
@@ -185,9 +185,7 @@ async def test_a_refusal_stays_and_is_told(side: Side) -> None:
     assert side.items() == ["b"]
 
 
-async def test_a_disk_that_refuses_for_a_while_does_not_end_the_handing_in(
-    side: Side, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_temporary_disk_error_does_not_stop_the_submission(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
     await side.asker.post(LOCAL, {**ADD, "depends_on": ["nowhere"]}, headers={"Idempotency-Key": "k"})
     await side.asker.post(LOCAL, {**ADD, "work_id": "b"})
     refused = 0
@@ -209,7 +207,7 @@ async def test_a_disk_that_refuses_for_a_while_does_not_end_the_handing_in(
     assert side.items() == ["b"]
 
 
-async def test_what_is_too_old_is_never_handed_in(side: Side) -> None:
+async def test_an_expired_add_is_never_submitted(side: Side) -> None:
     await side.asker.post(LOCAL, ADD, headers={"Idempotency-Key": "old"})
     side.cluster.clock.advance_ms(400_000)
     await side.asker.post(LOCAL, {**ADD, "work_id": "b"}, headers={"Idempotency-Key": "young"})
@@ -222,7 +220,7 @@ async def test_what_is_too_old_is_never_handed_in(side: Side) -> None:
 
 
 @pytest.mark.parametrize("path", ["/work/add", "/work/add_batch"])
-async def test_a_death_before_the_file_goes_hands_in_again_and_counts_once(side: Side, path: str) -> None:
+async def test_an_add_that_is_resubmitted_after_a_crash_has_one_effect(side: Side, path: str) -> None:
     body: dict[str, Any] = (
         {"work_type": "selfplay"} if path == "/work/add" else {"items": [{"work_type": "selfplay"}] * 3}
     )
@@ -232,17 +230,17 @@ async def test_a_death_before_the_file_goes_hands_in_again_and_counts_once(side:
     await until(lambda: not side.kept.listed())
     before = side.items()
     assert len(before) == len(kept.body.get("items", [kept.body]))
-    await side.kept.take(kept)  # what the next life finds on the disk
+    await side.kept.take(kept)  # As if the node had restarted and found the file on its disk.
     await until(lambda: not side.kept.listed())
     assert side.items() == before
 
 
-async def test_what_cannot_be_taken_yet_is_handed_in_later(side: Side) -> None:
+async def test_an_add_is_submitted_again_after_an_unknown_outcome(side: Side) -> None:
     await side.asker.post(LOCAL, ADD)
     side.node.consensus.fails = Indeterminate("cut off")
     side.hand_in()
     await until(lambda: side.items() == ["a"])
-    assert len(side.kept) == 1, "it may have been done: it is asked again"
+    assert len(side.kept) == 1, "the outcome is unknown, so the add stays stored"
     side.node.consensus.fails = None
     await until(lambda: not side.kept.listed())
     assert side.items() == ["a"]

@@ -1,4 +1,4 @@
-"""The work queue over HTTP: bodies, answers, keys, refusals, the seed's lines."""
+"""The work queue over HTTP: bodies, responses, idempotency keys, errors and legacy curl commands."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def asker(node: FakeNode) -> AsyncIterator[Asker]:
 
 
 async def held(asker: Asker, **item: Any) -> dict[str, Any]:
-    """A claimed item's ``work_id`` and ``token``."""
+    """Add and claim an item, and return its ``work_id`` and ``token``."""
     await asker.post("/work/add", {**SELFPLAY, **item})
     _, body, _ = await asker.post("/work/claim", {"node_id": "w1"})
     return {"work_id": body["work"]["work_id"], "token": body["work"]["lease"]["token"]}
@@ -52,7 +52,7 @@ async def refused(asker: Asker, path: str, body: Any, **options: Any) -> str:
     return code
 
 
-async def test_top_level_members_go_into_the_config(asker: Asker) -> None:
+async def test_unknown_top_level_fields_go_into_the_config(asker: Asker) -> None:
     body = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "config": {"depth": 3}, "priority": 7}
     status, added, _ = await asker.post("/work/add", body)
     assert (status, added["status"], added["state"]) == (200, "added", "PENDING")
@@ -61,12 +61,12 @@ async def test_top_level_members_go_into_the_config(asker: Asker) -> None:
     assert item["priority"] == 7
 
 
-async def test_a_slip_of_the_pen_is_warned_of(asker: Asker) -> None:
+async def test_a_misspelt_field_gets_a_warning(asker: Asker) -> None:
     _, added, _ = await asker.post("/work/add", {**SELFPLAY, "priorty": 99})
     assert any("priority" in warning for warning in added["warnings"])
 
 
-async def test_config_wins_over_the_top_level_and_says_so(asker: Asker) -> None:
+async def test_config_overrides_a_top_level_field_with_a_warning(asker: Asker) -> None:
     _, added, _ = await asker.post("/work/add", {**SELFPLAY, "games": 1, "config": {"games": 2}})
     assert any("'games'" in warning for warning in added["warnings"])
     assert (await asker.get(f"/work/item/{added['work_id']}"))[1]["config"] == {"games": 2}
@@ -79,7 +79,7 @@ async def test_a_whole_number_may_be_written_as_a_float(asker: Asker) -> None:
     assert status == 200
 
 
-async def test_aliases_mean_the_same(asker: Asker) -> None:
+async def test_work_type_aliases_are_resolved(asker: Asker) -> None:
     for alias, name in {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}.items():
         _, added, _ = await asker.post("/work/add", {"work_type": alias})
         _, item, _ = await asker.get(f"/work/item/{added['work_id']}")
@@ -90,7 +90,7 @@ async def test_aliases_mean_the_same(asker: Asker) -> None:
     assert len(found["items"]) == 1
 
 
-async def test_all_faults_of_a_body_are_told_at_once(asker: Asker) -> None:
+async def test_all_faults_of_a_body_are_reported_together(asker: Asker) -> None:
     status, body, _ = await asker.post(
         "/work/add_batch", {"items": [{"work_type": 1, "priority": 101}, {"wrok_type": "x"}], "extra": 1}
     )
@@ -105,7 +105,7 @@ async def test_all_faults_of_a_body_are_told_at_once(asker: Asker) -> None:
     assert any("'work_type'" in e["message"] for e in body["errors"])
 
 
-async def test_a_life(asker: Asker) -> None:
+async def test_an_item_goes_from_claim_to_completion(asker: Asker) -> None:
     lease = await held(asker, timeout_s=60)
     assert (await asker.post("/work/start", lease))[1] == {"status": "running"}
     _, renewed, _ = await asker.post(
@@ -125,7 +125,7 @@ async def test_a_life(asker: Asker) -> None:
     assert then["state"] == "BLOCKED" and sorted(then["depends_on"]) == sorted(done["spawned"])
 
 
-async def test_fail_tells_when_it_is_tried_again(asker: Asker) -> None:
+async def test_fail_returns_the_time_of_the_next_attempt(asker: Asker) -> None:
     lease = await held(asker)
     _, body, _ = await asker.post("/work/fail", {**lease, "error": "boom"})
     assert body["status"] == "retry" and body["state"] == "PENDING" and body["not_before"].endswith("Z")
@@ -134,7 +134,7 @@ async def test_fail_tells_when_it_is_tried_again(asker: Asker) -> None:
     assert body == {"status": "failed", "state": "FAILED", "not_before": None}
 
 
-async def test_complete_batch_is_each_by_itself(asker: Asker) -> None:
+async def test_complete_batch_handles_each_item_independently(asker: Asker) -> None:
     lease = await held(asker)
     _, body, _ = await asker.post("/work/complete_batch", {"items": [{**lease, "token": 1}, {**lease, "result": 1}]})
     assert [row["status"] for row in body["items"]] == ["refused", "completed"]
@@ -180,7 +180,7 @@ async def test_an_empty_claim_says_why(asker: Asker) -> None:
 
 
 @pytest.mark.parametrize("then", ["cancelled", "granted to another"])
-async def test_what_was_taken_back_before_the_answer_is_not_handed_out(
+async def test_a_claim_omits_items_that_were_revoked_before_its_response(
     node: FakeNode, asker: Asker, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
     await asker.post("/work/add", {**SELFPLAY, "work_id": "taken"})
@@ -188,7 +188,7 @@ async def test_what_was_taken_back_before_the_answer_is_not_handed_out(
     propose = node.consensus.propose
 
     def propose_and_more(command: Command, **options: Any) -> asyncio.Future[Any]:
-        """Entries that are applied before the one who asked gets to run."""
+        """Apply further entries before the claim's handler resumes."""
         future = propose(command, **options)
         token = node.cluster.index * TOKENS_PER_ENTRY
         if then == "cancelled":
@@ -222,7 +222,7 @@ async def test_an_item_can_be_waited_for(asker: Asker) -> None:
 
 
 async def test_a_claim_names_no_lease_that_another_claim_was_granted(node: FakeNode) -> None:
-    """Entries applied before the answer is made may have granted the item again, to the same node too."""
+    """Entries applied before the response is built may have leased the item again, even to the same node."""
 
     def claim() -> dict[str, Any]:
         outcome = node.cluster.append(Command(Claim("w1", None, 1, None, None)))
@@ -256,7 +256,7 @@ async def test_work_of_a_node_on_both_paths(asker: Asker) -> None:
         assert body["work_items"][0]["work_id"] == lease["work_id"]
 
 
-async def test_why(asker: Asker) -> None:
+async def test_why_explains_a_waiting_item(asker: Asker) -> None:
     await asker.post("/work/add", {**SELFPLAY, "work_id": "big", "requirements": {"gpu": {"min_vram_gb": 80}}})
     status, body, _ = await asker.get("/work/why/BIG")
     assert status == 200 and body["work_id"] == "big" and body["reasons"][0]["code"]
@@ -279,7 +279,7 @@ async def test_lists_are_paged(asker: Asker) -> None:
     assert (await asker.get("/work/items?stat=PENDING"))[1]["code"] == "unknown_field"
 
 
-# Keys.
+# Idempotency keys.
 
 
 async def test_a_repeat_with_its_key_has_no_second_effect(asker: Asker) -> None:
@@ -299,7 +299,7 @@ async def test_a_key_with_another_body_or_verb_is_refused(asker: Asker) -> None:
 
 
 @pytest.mark.parametrize("key", ["", "x" * 129, "ä", "a\tb"])
-async def test_a_key_has_its_form(asker: Asker, key: str) -> None:
+async def test_a_malformed_idempotency_key_is_refused(asker: Asker, key: str) -> None:
     assert await refused(asker, "/work/add", SELFPLAY, headers={"Idempotency-Key": key}) == "invalid_field"
 
 
@@ -313,7 +313,7 @@ async def test_a_claim_repeated_gets_the_same_lease_however_long_it_waits(asker:
     assert other["work"]["work_id"] != first["work"]["work_id"]
 
 
-async def test_the_same_submission_under_a_taken_id_exists(asker: Asker) -> None:
+async def test_adding_the_same_item_again_returns_exists(asker: Asker) -> None:
     body = {**SELFPLAY, "work_id": "mine", "config": {"a": 1, "b": {"x": 1, "y": 2}}}
     await asker.post("/work/add", body)
     reordered = {**SELFPLAY, "work_id": "mine", "config": {"b": {"y": 2, "x": 1}, "a": 1}}
@@ -321,7 +321,7 @@ async def test_the_same_submission_under_a_taken_id_exists(asker: Asker) -> None
     assert await refused(asker, "/work/add", {**body, "priority": 1}) == "work_id_taken"
 
 
-# Refusals.
+# Errors.
 
 
 async def test_every_refusal_of_the_queue_can_be_reached(node: FakeNode, asker: Asker) -> None:
@@ -372,7 +372,7 @@ async def test_too_many_waiters_are_429() -> None:
         (Unavailable("no_quorum", "alone"), 503, "no_quorum", "not_applied"),
     ],
 )
-async def test_the_log_s_refusals(
+async def test_consensus_errors_map_to_their_status_and_outcome(
     node: FakeNode, asker: Asker, fails: Exception, status: int, code: str, outcome: str
 ) -> None:
     node.consensus.fails = fails
@@ -402,7 +402,7 @@ async def test_no_leader_is_waited_for_and_then_503(node: FakeNode, asker: Asker
         assert (await waiting)[0] == 200
 
 
-async def test_timeouts_have_their_bounds(asker: Asker) -> None:
+async def test_timeouts_are_validated(asker: Asker) -> None:
     for too_long in ("31", "400"):
         status, body, _ = await asker.get(f"/work/status?timeout_s={too_long}")
         assert (status, body["errors"][0]["pointer"]) == (422, "?timeout_s")
@@ -415,7 +415,7 @@ async def test_timeouts_have_their_bounds(asker: Asker) -> None:
     assert (await asker.get("/work/status", headers={"X-Ringraft-Timeout": "30"}))[0] == 200
 
 
-async def test_times_fire_over_http_too(node: FakeNode, asker: Asker) -> None:
+async def test_an_expired_lease_requeues_its_item(node: FakeNode, asker: Asker) -> None:
     lease = await held(asker)
     node.cluster.clock.advance_ms(31_000)
     node.cluster.append(Command(Tick()))
@@ -423,7 +423,7 @@ async def test_times_fire_over_http_too(node: FakeNode, asker: Asker) -> None:
     assert (await asker.post("/work/complete", lease))[0] == 200
 
 
-# The seed's lines.
+# The curl commands of the earlier orchestrator.
 
 
 @pytest.mark.parametrize(
@@ -442,7 +442,7 @@ async def test_times_fire_over_http_too(node: FakeNode, asker: Asker) -> None:
         "curl -s {url}/work/local",
     ],
 )
-async def test_the_seeds_lines_work_as_they_stand(line: str) -> None:
+async def test_legacy_curl_commands_work_unchanged(line: str) -> None:
     if shutil.which("curl") is None:
         pytest.skip("curl is not installed")
     async with one_node(secret=None) as node:
@@ -465,7 +465,7 @@ async def test_a_request_that_newer_limits_allow_is_not_refused_by_the_older(nod
         assert (await asker.post("/work/claim", claim))[0] == 200
 
 
-async def test_before_the_log_names_its_limits_nobody_is_refused_by_the_nodes_own() -> None:
+async def test_the_nodes_own_limits_reject_nothing_before_the_log_has_limits() -> None:
     cluster = FakeCluster()
     node = await cluster.add_node("n1")
     cluster.lead("n1")
@@ -482,7 +482,7 @@ async def test_before_the_log_names_its_limits_nobody_is_refused_by_the_nodes_ow
         await cluster.close()
 
 
-async def test_the_limits_that_the_log_comes_to_say_hold_without_a_restart(node: FakeNode) -> None:
+async def test_changed_limits_apply_without_a_restart(node: FakeNode) -> None:
     async with Asker(node) as asker:
         claim = {"node_id": "w1", "max_items": 20}
         assert (await asker.post("/work/claim", claim))[0] == 200

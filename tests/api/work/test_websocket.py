@@ -1,4 +1,4 @@
-"""``/work/stream``: batching, the window, refusals, and followers that share one stream to the leader."""
+"""``/work/stream``: batching, the window, errors, and followers that share one stream to the leader."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SELFPLAY = {"work_type": "selfplay"}
 
 
 class Caller:
-    """A bare client of the stream."""
+    """A minimal client of ``/work/stream``."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self.socket = socket
@@ -47,7 +47,7 @@ class Caller:
 
 
 class Dial:
-    """Opens callers to nodes and closes them."""
+    """Opens stream connections to nodes, and closes them at the end."""
 
     def __init__(self) -> None:
         self.session = aiohttp.ClientSession()
@@ -85,7 +85,7 @@ def _nested(levels: int) -> list[Any]:
     return [_nested(levels - 1)] if levels else []
 
 
-async def test_a_life_over_the_stream(node: FakeNode, dial: Dial) -> None:
+async def test_an_item_goes_from_add_to_completion_over_the_stream(node: FakeNode, dial: Dial) -> None:
     caller = await dial.to(node)
     assert caller.socket.protocol == "ringraft.v1"
     status, added = await caller.call("add", {**SELFPLAY, "board_type": "hex8"})
@@ -146,7 +146,7 @@ async def test_a_claim_that_waits_ends_with_its_client(node: FakeNode, dial: Dia
     assert claimed["work"]["work_id"] == added["work_id"]
 
 
-async def test_keys_hold_on_the_stream_and_over_http_alike(node: FakeNode, dial: Dial) -> None:
+async def test_idempotency_keys_are_shared_by_the_stream_and_http(node: FakeNode, dial: Dial) -> None:
     caller = await dial.to(node)
     body = {**SELFPLAY, "idempotency_key": "once"}
     _, first = await caller.call("add", body)
@@ -155,7 +155,7 @@ async def test_keys_hold_on_the_stream_and_over_http_alike(node: FakeNode, dial:
     headers = {"Authorization": f"Bearer {SECRET}", "Idempotency-Key": "once"}
     async with dial.session.post(node.url + "/work/add", json=SELFPLAY, headers=headers) as answer:
         assert (await answer.json())["work_id"] == first["work_id"]
-    # Names in another order are the same body, however deep; so they are through a float and the slower check.
+    # The order of keys does not matter at any depth, even in a body with a float.
     nested = {"work_type": "x", "config": {"a": [{"b": 0.5, "c": 1}], "d": 2}, "priority": 3}
     turned = {"priority": 3, "config": {"d": 2, "a": [{"c": 1, "b": 0.5}]}, "work_type": "x"}
     _, first = await caller.call("add", {**nested, "idempotency_key": "twice"})
@@ -167,7 +167,7 @@ async def test_keys_hold_on_the_stream_and_over_http_alike(node: FakeNode, dial:
 
 
 class SlowLog:
-    """Takes what ``node`` proposes from now on, and says what became of it when it is asked to."""
+    """Holds back the proposals of ``node`` until the test calls ``decide``."""
 
     def __init__(self, node: FakeNode) -> None:
         self.taken: list[str] = []
@@ -182,7 +182,7 @@ class SlowLog:
         return self._waiting[-1][1]
 
     def decide(self, count: int) -> None:
-        """Apply the first ``count`` that have no outcome."""
+        """Apply the first ``count`` proposals that are held back."""
         some, self._waiting = self._waiting[:count], self._waiting[count:]
         for command, outcome in some:
             outcome.set_result(self._node.cluster.append(command))
@@ -195,7 +195,7 @@ def adds(prefix: str, count: int) -> list[list[Any]]:
     return [[i, "add", {**SELFPLAY, "work_id": f"{prefix}{i}"}] for i in range(count)]
 
 
-async def test_beside_one_who_asks_for_little_a_flood_on_the_stream_waits_its_turn_and_keeps_its_order() -> None:
+async def test_a_flood_on_the_stream_is_queued_fairly_and_keeps_its_order() -> None:
     async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Dial() as dial:
         loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
         assert (await quiet.call("add", SELFPLAY))[0] == 200
@@ -203,7 +203,7 @@ async def test_beside_one_who_asks_for_little_a_flood_on_the_stream_waits_its_tu
         for one in adds("a", 5):
             await loud.send(one)
         await loud.send([9, "nothing", None])
-        assert (await loud.answers(1))[9][0] == 422, "it has read them all"
+        assert (await loud.answers(1))[9][0] == 422, "the node has read all calls"
         assert log.taken == ["a0", "a1"]
         await quiet.send([1, "add", {**SELFPLAY, "work_id": "b"}])
         await until(lambda: "b" in log.taken)
@@ -216,7 +216,7 @@ async def test_beside_one_who_asks_for_little_a_flood_on_the_stream_waits_its_tu
         assert {status for status, _ in (await loud.answers(5)).values()} == {200}
 
 
-async def test_a_call_whose_turn_does_not_come_in_time_is_refused() -> None:
+async def test_a_call_that_gets_no_slot_in_time_is_refused() -> None:
     options = {"http.request_timeout_s": "0.2"}
     async with one_node(credentials=Credentials(SECRET, SUBMITTERS), **options) as node, Dial() as dial:
         loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
@@ -231,7 +231,7 @@ async def test_a_call_whose_turn_does_not_come_in_time_is_refused() -> None:
         assert log.taken == ["a0", "a1"]
 
 
-async def test_calls_that_wait_for_a_turn_end_with_their_client() -> None:
+async def test_queued_calls_are_dropped_when_their_client_disconnects() -> None:
     async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Dial() as dial:
         loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
         await quiet.call("add", SELFPLAY)
@@ -247,7 +247,7 @@ async def test_calls_that_wait_for_a_turn_end_with_their_client() -> None:
         assert log.taken == ["a0", "a1"]
 
 
-async def test_a_flood_through_another_node_takes_turns_at_the_leader_too() -> None:
+async def test_a_forwarded_flood_is_also_queued_fairly_at_the_leader() -> None:
     cluster = FakeCluster()
     for node_id in ("n1", "n2"):
         await cluster.add_node(node_id, credentials=Credentials(SECRET, SUBMITTERS))
@@ -323,7 +323,7 @@ async def test_a_bad_call_is_refused_and_the_next_one_works(
         b"\x81\xa1a\x01\x02",
     ],
 )
-async def test_a_frame_that_is_none_ends_the_stream(node: FakeNode, dial: Dial, frame: bytes) -> None:
+async def test_a_malformed_frame_closes_the_stream(node: FakeNode, dial: Dial, frame: bytes) -> None:
     caller = await dial.to(node)
     await caller.socket.send_bytes(frame)
     message = await caller.socket.receive(5)
@@ -332,7 +332,7 @@ async def test_a_frame_that_is_none_ends_the_stream(node: FakeNode, dial: Dial, 
     assert node.cluster.index == before
 
 
-async def test_who_may_do_what_holds_on_the_stream_too() -> None:
+async def test_roles_are_enforced_on_the_stream() -> None:
     tokens = {
         "w": Principal("worker-a", Role.WORKER, "a"),
         "s": Principal("sub", Role.SUBMITTER),
@@ -349,7 +349,7 @@ async def test_who_may_do_what_holds_on_the_stream_too() -> None:
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
                 await dial.to(node, token)
             assert refused.value.status == status
-        # Only a node says for whom it asks.
+        # Only a node may call on behalf of another principal.
         await worker.send([1, "add", SELFPLAY, ["admin", "admin", None], 5])
         assert (await worker.answers(1))[1][1]["code"] == "forbidden"
 
@@ -381,7 +381,7 @@ async def cluster() -> AsyncIterator[FakeCluster]:
     await cluster.close()
 
 
-async def test_a_follower_carries_calls_to_the_leader(cluster: FakeCluster, dial: Dial) -> None:
+async def test_a_follower_forwards_calls_to_the_leader(cluster: FakeCluster, dial: Dial) -> None:
     first, second = await dial.to(cluster.nodes["n2"]), await dial.to(cluster.nodes["n2"])
     await first.send(*[[i, "add", SELFPLAY] for i in range(100)])
     await second.send(*[[i, "add", SELFPLAY] for i in range(100)])
@@ -406,7 +406,7 @@ async def test_a_claim_that_waits_at_the_leader_ends_with_its_client(cluster: Fa
     assert answers[1][1]["work"]["work_id"] == answers[2][1]["work_id"]
 
 
-async def test_a_claim_whose_client_goes_before_it_waits_never_does(node: FakeNode, dial: Dial) -> None:
+async def test_a_claim_does_not_start_waiting_after_its_client_disconnected(node: FakeNode, dial: Dial) -> None:
     gone = await dial.to(node)
     propose, tried = node.consensus.propose, []
 
@@ -425,7 +425,7 @@ async def test_a_claim_whose_client_goes_before_it_waits_never_does(node: FakeNo
     assert node.replica.waiting == 0
 
 
-async def test_principals_travel_with_their_calls() -> None:
+async def test_forwarded_calls_keep_their_principal() -> None:
     cluster = FakeCluster()
     tokens = {"w": Principal("worker-a", Role.WORKER, "a")}
     for node_id in ("n1", "n2"):
@@ -454,11 +454,11 @@ async def test_a_change_of_leader_loses_no_call_and_doubles_none(cluster: FakeCl
     assert len(set(added)) == 250 == machine.work_status()["total_items"]
 
 
-async def test_a_leader_that_dies_unanswered_is_asked_again_with_the_same_key(cluster: FakeCluster, dial: Dial) -> None:
+async def test_a_call_is_resent_with_the_same_key_after_the_leader_dies(cluster: FakeCluster, dial: Dial) -> None:
     caller = await dial.to(cluster.nodes["n2"])
     await caller.call("add", SELFPLAY)
     leader = cluster.nodes["n1"]
-    # It takes the call and answers nothing.
+    # The leader applies the call and never responds.
     waiting: list[asyncio.Future[Any]] = []
 
     def mute(command: Any, *, deadline_s: float) -> asyncio.Future[Any]:
@@ -490,7 +490,7 @@ async def test_without_a_leader_a_call_waits_and_then_is_503(cluster: FakeCluste
     assert (status, problem["code"], problem["outcome"]) == (503, "no_leader", "not_applied")
 
 
-async def test_a_worker_pipes_its_stream_to_the_cluster(cluster: FakeCluster, dial: Dial) -> None:
+async def test_a_worker_proxies_its_stream_to_the_cluster(cluster: FakeCluster, dial: Dial) -> None:
     worker = await cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = ["http://127.0.0.1:1", cluster.nodes["n2"].url]
     caller = await dial.to(worker)
@@ -498,7 +498,7 @@ async def test_a_worker_pipes_its_stream_to_the_cluster(cluster: FakeCluster, di
     assert {status for status, _ in (await caller.answers(20)).values()} == {200}
 
 
-async def test_a_pipe_leaves_nothing_behind_when_its_client_goes(cluster: FakeCluster, dial: Dial) -> None:
+async def test_the_proxy_tasks_end_when_the_client_disconnects(cluster: FakeCluster, dial: Dial) -> None:
     worker = await cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = [cluster.nodes["n2"].url]
     caller = await dial.to(worker)
@@ -510,7 +510,7 @@ async def test_a_pipe_leaves_nothing_behind_when_its_client_goes(cluster: FakeCl
 
     assert piping() == 3
     caller.socket.get_extra_info("socket").shutdown(SHUT_RDWR)
-    await caller.socket.receive(5)  # its own end has noticed, too
+    await caller.socket.receive(5)  # The client's socket has noticed the shutdown too.
     await until(lambda: piping() == 0)
 
 
