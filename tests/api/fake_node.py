@@ -163,7 +163,10 @@ class FakeMembership:
 
     def members(self) -> dict[str, Member]:
         cluster = self._cluster
-        known = [*((node, "voter") for node in cluster.nodes.values()), *((one, "worker") for one in cluster.heard)]
+        known = [
+            *((node, "voter") for node in cluster.nodes.values()),
+            *((one, "worker") for one in cluster.listed_workers),
+        ]
         return {
             node.service.node_id: Member(
                 node.service.node_id, MemberState.ALIVE, 1, (node.url.removeprefix("http://"),), (role,), 0.1
@@ -280,7 +283,7 @@ class FakeNode:
     results: Results | None = None
     replicator: FileReplicator | None = None
     usage: Usage | None = None
-    shelf: Archive | None = None
+    real_archive: Archive | None = None
     """The real SQLite archive behind ``results`` and ``usage``. Tests store finished items in it."""
     worker: Any = None
     outgoing: Any = None
@@ -324,7 +327,7 @@ class FakeNode:
         return Leader(self.cluster.leader, self.leader_url(), term)
 
     def peer_url(self, node_id: str) -> str | None:
-        node = self.cluster.nodes.get(node_id) or self.cluster.guests.get(node_id)
+        node = self.cluster.nodes.get(node_id) or self.cluster.workers.get(node_id)
         return node.url if node is not None else None
 
     def voter_addresses(self) -> dict[str, str]:
@@ -368,8 +371,8 @@ class FakeCluster:
     def __init__(self, clock: ManualClock | None = None) -> None:
         self.clock = clock or ManualClock()
         self.nodes: dict[str, FakeNode] = {}
-        self.guests: dict[str, FakeNode] = {}
-        self.heard: list[FakeNode] = []
+        self.workers: dict[str, FakeNode] = {}
+        self.listed_workers: list[FakeNode] = []
         """The workers that appear in the member list."""
         self.leader: str | None = None
         self.term = 0
@@ -455,17 +458,17 @@ class FakeCluster:
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
             )
-            node.shelf = Archive(
+            node.real_archive = Archive(
                 Path(self.folder.name) / f"{node_id}.db", render_body=render_body, derived=derived.TABLES
             )
-            await node.shelf.open()
-            node.archive.read = node.shelf.read
+            await node.real_archive.open()
+            node.archive.read = node.real_archive.read
             node.usage = Usage(
-                node.shelf,
+                node.real_archive,
                 lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),
                 self.clock,
             )
-            node.results = Results(node.shelf)
+            node.results = Results(node.real_archive)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()
         node.transfers = Transfers(
@@ -478,7 +481,7 @@ class FakeCluster:
         )
         node.metrics = Metrics(node, version="test", node_id=node_id)
         node.history = History(Path("/nonexistent/metrics.json"), node.metrics_snapshot, node.rates, self.clock)
-        (self.guests if is_worker else self.nodes)[node_id] = node
+        (self.workers if is_worker else self.nodes)[node_id] = node
         app = build_app(node, credentials)
         node.server = TestServer(app)
         await node.server.start_server()
@@ -486,10 +489,10 @@ class FakeCluster:
         return node
 
     async def close(self) -> None:
-        for node in [*self.guests.values(), *self.nodes.values()]:
-            if node.results is not None and node.shelf is not None:
+        for node in [*self.workers.values(), *self.nodes.values()]:
+            if node.results is not None and node.real_archive is not None:
                 node.results.close()
-                await node.shelf.close()
+                await node.real_archive.close()
             await node.client.close()
             node.files.close()
             assert node.server is not None
@@ -518,7 +521,7 @@ async def one_node(**options: Any) -> AsyncIterator[FakeNode]:
         await cluster.close()
 
 
-class Asker:
+class ApiClient:
     """Sends HTTP requests to one node with a credential. Each method returns (status, body, headers)."""
 
     def __init__(self, node: FakeNode, token: str | None = SECRET) -> None:
@@ -526,13 +529,13 @@ class Asker:
         self.session = aiohttp.ClientSession()
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
 
-    async def __aenter__(self) -> Asker:
+    async def __aenter__(self) -> ApiClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.session.close()
 
-    async def ask(self, method: str, path: str, **options: Any) -> tuple[int, Any, Mapping[str, str]]:
+    async def request(self, method: str, path: str, **options: Any) -> tuple[int, Any, Mapping[str, str]]:
         headers = {**self.headers, **options.pop("headers", {})}
         async with self.session.request(
             method, self.node.url + path, headers=headers, allow_redirects=False, **options
@@ -541,7 +544,7 @@ class Asker:
             return answer.status, body, answer.headers
 
     async def get(self, path: str, **options: Any) -> tuple[int, Any, Mapping[str, str]]:
-        return await self.ask("GET", path, **options)
+        return await self.request("GET", path, **options)
 
     async def post(self, path: str, body: Any = None, **options: Any) -> tuple[int, Any, Mapping[str, str]]:
-        return await self.ask("POST", path, json=body, **options)
+        return await self.request("POST", path, json=body, **options)

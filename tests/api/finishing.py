@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.archive.row import to_row
-from tests.api.fake_node import Asker, FakeNode
+from tests.api.fake_node import ApiClient, FakeNode
 
 
 async def ok(request: Any) -> Any:
@@ -14,17 +14,17 @@ async def ok(request: Any) -> Any:
     return body
 
 
-async def finish(ask: Asker, item: dict[str, Any], *, node_id: str = "w1", **ending: Any) -> None:
+async def finish(api: ApiClient, item: dict[str, Any], *, node_id: str = "w1", **ending: Any) -> None:
     """Add an item and end it a second later: ``error`` fails it, ``result`` and ``artifacts`` complete it."""
-    work_id = (await ok(ask.post("/work/add", {"priority": 100, **item})))["work_id"]
-    claimed = (await ok(ask.post("/work/claim", {"node_id": node_id, "work_types": [item["work_type"]]})))["work"]
+    work_id = (await ok(api.post("/work/add", {"priority": 100, **item})))["work_id"]
+    claimed = (await ok(api.post("/work/claim", {"node_id": node_id, "work_types": [item["work_type"]]})))["work"]
     assert claimed["work_id"] == work_id
-    ask.node.clock.advance_ms(1000)
+    api.node.clock.advance_ms(1000)
     body = {"work_id": work_id, "token": claimed["lease"]["token"], **ending}
     await ok(
-        ask.post("/work/fail", body | {"retryable": False}) if "error" in ending else ask.post("/work/complete", body)
+        api.post("/work/fail", body | {"retryable": False}) if "error" in ending else api.post("/work/complete", body)
     )
-    await archive(ask.node)
+    await archive(api.node)
 
 
 async def archive(node: FakeNode) -> None:
@@ -32,4 +32,4 @@ async def archive(node: FakeNode) -> None:
     machine = node.replica.machine
     items = list(machine.tables.items.values())
     final = [to_row(item, machine.pack(item)) for item in items if item.is_final]
-    await node.shelf.store(final, [item.spec.work_id for item in items if not item.is_final], machine.index)
+    await node.real_archive.store(final, [item.spec.work_id for item in items if not item.is_final], machine.index)

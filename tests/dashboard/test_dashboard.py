@@ -12,7 +12,7 @@ import pytest_asyncio
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import Tick
 from ringraft.state.model import Command
-from tests.api.fake_node import Asker, one_node
+from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.breadth import by_tier
 from tests.dashboard import scene
@@ -273,7 +273,7 @@ async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
 async def test_long_lists_are_paged_and_a_retired_failure_is_added_again(page):
     gpus = ({"name": HOSTILE, "percent": 50},) * 8
     members = {f"w{n}": Member(f"w{n}", MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=gpus) for n in range(200)}
-    async with one_node(secret=None) as node, Asker(node, None) as ask:
+    async with one_node(secret=None) as node, ApiClient(node, None) as ask:
         await finish(ask, {"work_type": "night", "work_id": "old", "lr": 0.1}, error="exit code 1")
         node.archive.rows["old"] = node.replica.machine.item("old")
         node.clock.advance_ms(2 * 3_600_000)

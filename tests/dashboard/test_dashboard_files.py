@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
-from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.api.fake_node import SECRET, ApiClient, FakeNode, one_node
 
 WEB = Path(__file__).resolve().parents[2] / "ringraft" / "web"
 TOKENS = {"reader-token": Principal("reader", Role.READER)}
@@ -22,7 +22,7 @@ async def node() -> AsyncIterator[FakeNode]:
 
 
 async def test_every_file_is_served_to_a_stranger_as_it_is(node: FakeNode) -> None:
-    async with Asker(node, None) as asker:
+    async with ApiClient(node, None) as asker:
         for file in WEB.rglob("*.*"):
             path = "/" if file.name == "index.html" else f"/web/{file.relative_to(WEB)}"
             async with asker.session.get(node.url + path) as answer:
@@ -63,18 +63,18 @@ def test_every_type_of_event_has_a_sentence() -> None:
 
 
 async def test_whoami_says_the_role(node: FakeNode) -> None:
-    async with Asker(node, None) as asker:
+    async with ApiClient(node, None) as asker:
         assert (await asker.get("/whoami"))[0] == 401
-    async with Asker(node, "reader-token") as asker:
+    async with ApiClient(node, "reader-token") as asker:
         _, said, _ = await asker.get("/whoami")
         assert said == {"name": "reader", "role": "reader", "node_id": None, "includes": ["reader"]}
-    async with Asker(node) as asker:
+    async with ApiClient(node) as asker:
         assert {"admin", "submitter", "worker"} <= set((await asker.get("/whoami"))[1]["includes"])
 
 
 async def test_an_administrator_may_ask_from_this_hosts_page_only(node: FakeNode) -> None:
     own = node.url.lower()
-    async with Asker(node) as asker:
+    async with ApiClient(node) as asker:
         assert (await asker.post("/election/transfer", {"to": "n1"}, headers={"Origin": own}))[0] == 200
         for headers in (
             {"Origin": "http://evil.example"},

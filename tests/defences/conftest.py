@@ -9,14 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.defences.fort import SECRET, Fort
+from tests.defences.secured_cluster import SECRET, SecuredCluster
 from tests.integration.cluster import Cluster
 
 
 @pytest.fixture(scope="module")
-def fort(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fort]:
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredCluster]:
     """Three voters with a secret and SWIM, a worker with a token of its own, and a token of each role."""
-    directory = tmp_path_factory.mktemp("fort")
+    directory = tmp_path_factory.mktemp("secured")
     secret = directory / "secret"
     secret.write_text(SECRET)
     secret.chmod(0o600)
@@ -24,7 +24,7 @@ def fort(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fort]:
     cluster = Cluster(directory, "--set", f"auth.secret_file={secret}", "--set", "membership.mode=hybrid", *logs)
     cluster.headers = {"Authorization": f"Bearer {SECRET}"}
     try:
-        made = Fort(cluster.start())
+        made = SecuredCluster(cluster.start())
         token = directory / "w1.token"
         token.touch(0o600)
         token.write_text(made.tokens["worker"])

@@ -12,7 +12,7 @@ import pytest
 
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
-from tests.defences.fort import SECRET, Fort
+from tests.defences.secured_cluster import SECRET, SecuredCluster
 from tests.integration.cluster import call, eventually
 from tests.membership.conformance.sniffer import sniffed
 
@@ -22,10 +22,10 @@ MADE_UP = 2**40
 
 def signed(to: str, raw: bytes, secret: str = SECRET) -> dict[str, str]:
     """The headers of a gossip request to node ``to``, signed with ``secret``."""
-    said = NodeSigner(secret).sign(
+    signature = NodeSigner(secret).sign(
         Principal("n2", Role.PEER, "n2"), sender="n2", to=to, request_id="r", method="POST", target="/gossip", body=raw
     )
-    return {SIGNATURE_HEADER: said, "Content-Type": "application/json"}
+    return {SIGNATURE_HEADER: signature, "Content-Type": "application/json"}
 
 
 def poison(**more: Any) -> bytes:
@@ -36,7 +36,7 @@ def poison(**more: Any) -> bytes:
 
 
 @pytest.mark.parametrize("fault", ["no key", "key", "body", "node", "bit"])
-def test_forged_gossip_is_rejected(fort: Fort, fault: str) -> None:
+def test_forged_gossip_is_rejected(secured: SecuredCluster, fault: str) -> None:
     raw = poison()
     headers = signed(
         "n3" if fault == "node" else "n1", raw, "another secret of some length" if fault == "key" else SECRET
@@ -44,53 +44,53 @@ def test_forged_gossip_is_rejected(fort: Fort, fault: str) -> None:
     if fault == "no key":
         del headers[SIGNATURE_HEADER]
     if fault == "bit":
-        version, text, mac, *rest = headers[SIGNATURE_HEADER].split(".")
-        headers[SIGNATURE_HEADER] = ".".join((version, text, mac[:-1] + ("1" if mac[-1] == "0" else "0"), *rest))
+        version, encoded, mac, *rest = headers[SIGNATURE_HEADER].split(".")
+        headers[SIGNATURE_HEADER] = ".".join((version, encoded, mac[:-1] + ("1" if mac[-1] == "0" else "0"), *rest))
     sent = raw.replace(b"203.0.113.9", b"203.0.113.8") if fault == "body" else raw
-    answer = call(fort.cluster.nodes["n1"].url, "POST", "/gossip", raw=sent, headers=headers)
+    answer = call(secured.cluster.nodes["n1"].url, "POST", "/gossip", raw=sent, headers=headers)
     assert answer.status == (401 if fault == "no key" else 403)
-    rows = fort.cluster.get("n1", "/gossip/peers").ok()["items"]
+    rows = secured.cluster.get("n1", "/gossip/peers").ok()["items"]
     assert all(row["sequence"] < MADE_UP for row in rows)
 
 
-def test_false_gossip_from_an_authenticated_node_changes_no_voter_and_no_leader(fort: Fort) -> None:
+def test_false_gossip_from_an_authenticated_node_changes_no_voter_and_no_leader(secured: SecuredCluster) -> None:
     """A compromised node repeatedly sends false gossip with valid signatures."""
-    before = fort.standing()
+    before = secured.protected_state()
     for words in ({"voters": {"evil": "203.0.113.9:1"}}, {"leader_id": "evil"}, {"term": 99}):
         raw = poison(**words)
         for node in ("n1", "n2", "n3"):
-            call(fort.cluster.nodes[node].url, "POST", "/gossip", raw=raw, headers=signed(node, raw)).refused(
+            call(secured.cluster.nodes[node].url, "POST", "/gossip", raw=raw, headers=signed(node, raw)).refused(
                 422, "unknown_field"
             )
     raw = poison()
     for node in ("n1", "n2", "n3"):
         for _ in range(5):
-            call(fort.cluster.nodes[node].url, "POST", "/gossip", raw=raw, headers=signed(node, raw)).ok()
-    assert fort.standing() == before
+            call(secured.cluster.nodes[node].url, "POST", "/gossip", raw=raw, headers=signed(node, raw)).ok()
+    assert secured.protected_state() == before
     for node in ("n1", "n2", "n3"):
-        seen = fort.cluster.get(node, "/status").ok()
+        seen = secured.cluster.get(node, "/status").ok()
         assert "evil" not in seen["peers"]
         assert {row["node_id"]: row["url"] for row in seen["voters"]} == {
-            name: fort.cluster.nodes[name].url for name in ("n1", "n2", "n3")
+            name: secured.cluster.nodes[name].url for name in ("n1", "n2", "n3")
         }
-        assert fort.cluster.post(node, "/work/add", {"work_type": "a"}).status == 200
+        assert secured.cluster.post(node, "/work/add", {"work_type": "a"}).status == 200
 
 
-def test_a_datagram_is_never_amplified(fort: Fort) -> None:
+def test_a_datagram_is_never_amplified(secured: SecuredCluster) -> None:
     """A datagram with a spoofed source address must not cause a flood at that address.
 
     The test sends random bytes and replays recorded datagrams from another address.
     """
-    address = fort.swim("n1")
+    address = secured.swim("n1")
     recorded = sniffed(address[1], enough=40)
-    before = fort.standing()
+    before = secured.protected_state()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.bind(("127.0.0.9", 0))
         for datagram in [*(os.urandom(size) for size in (1, 16, 200, 1400)), b"", *recorded, *recorded]:
             sender.sendto(datagram, address)
-            heard = 0
+            received = 0
             while select.select([sender], [], [], 0.05)[0]:
-                heard += len(sender.recv(65_535))
-            assert heard <= len(datagram), f"{len(datagram)} bytes caused a response of {heard}"
-    assert fort.standing() == before
-    eventually(lambda: fort.cluster.get("n1", "/status").ok()["voters_alive"] == 3)
+                received += len(sender.recv(65_535))
+            assert received <= len(datagram), f"{len(datagram)} bytes caused a response of {received}"
+    assert secured.protected_state() == before
+    eventually(lambda: secured.cluster.get("n1", "/status").ok()["voters_alive"] == 3)

@@ -21,7 +21,7 @@ from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
 from ringraft.node.gossip import PEERS_FILE, PeersFile, bootstrap_addresses
 from ringraft.reach.address_book import AddressBook
-from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.api.fake_node import SECRET, ApiClient, FakeNode, one_node
 
 OWN = {"sender": "n2", "incarnation": 1}
 ENTRY = {"node_id": "n2", "incarnation": 1, "sequence": 1, "age_s": 0}
@@ -39,7 +39,7 @@ def set_members(node: FakeNode, *others: str) -> None:
 
 
 async def test_what_is_said_is_kept_and_listed() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         models = {"hex8": f"2 {'ab' * 32}", "hex7": "of another form"}
         status, body, _ = await asker.post("/gossip", {**OWN, "entries": [{**ENTRY, "models": models}]})
@@ -56,7 +56,7 @@ async def test_what_is_said_is_kept_and_listed() -> None:
 
 
 async def test_peers_show_the_load_that_the_membership_lacks() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         node.gossip._core.publish({"resources": {"cpu_percent": 42.0}}, 0.0)
         _, peers, _ = await asker.get("/peers")
         assert peers[0]["resources"] == {"cpu_percent": 42.0}
@@ -67,13 +67,13 @@ async def test_peers_show_the_load_that_the_membership_lacks() -> None:
     [(None, 401), ("wrong", 401), ("reader-token", 403), ("submitter-token", 403), ("peer-token", 200), (SECRET, 200)],
 )
 async def test_only_nodes_may_gossip(token: str | None, expected: int) -> None:
-    async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, Asker(node, token) as asker:
+    async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, ApiClient(node, token) as asker:
         status, _, _ = await asker.post("/gossip", OWN)
         assert status == expected
 
 
 async def test_a_worker_speaks_for_itself_only() -> None:
-    async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, Asker(node, "worker-token") as asker:
+    async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, ApiClient(node, "worker-token") as asker:
         set_members(node, "n2", "n3")
         status, _, _ = await asker.post("/gossip", {**OWN, "sender": "n3"})
         assert status == 403
@@ -101,10 +101,10 @@ async def test_a_worker_speaks_for_itself_only() -> None:
     ],
 )
 async def test_a_bad_body_is_refused_and_changes_nothing(raw: bytes, expected: set[int]) -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         before = node.gossip._core.summary()
-        status, _, _ = await asker.ask(
+        status, _, _ = await asker.request(
             "POST", "/gossip", data=io.BytesIO(raw), headers={"Content-Type": "application/json"}
         )
         assert status in expected
@@ -112,7 +112,7 @@ async def test_a_bad_body_is_refused_and_changes_nothing(raw: bytes, expected: s
 
 
 async def test_another_cluster_is_not_heard() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         status, body, _ = await asker.post("/gossip", {**OWN, "cluster_id": "c-other", "entries": [ENTRY]})
         assert (status, body["code"]) == (409, "conflict")
@@ -129,17 +129,17 @@ async def test_a_forged_message_changes_nothing(fault: str) -> None:
     if fault == "bit":
         version, said, mac, guests = signed.split(".")
         signed = ".".join((version, said, mac[:-1] + ("0" if mac[-1] != "0" else "1"), guests))
-    async with one_node() as node, Asker(node, None) as asker:
+    async with one_node() as node, ApiClient(node, None) as asker:
         set_members(node, "n2")
         sent = raw.replace(b"evil", b"EVIL") if fault == "body" else raw
         headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
-        status, _, _ = await asker.ask("POST", "/gossip", data=sent, headers=headers)
+        status, _, _ = await asker.request("POST", "/gossip", data=sent, headers=headers)
         assert status == 403
         assert node.gossip.content("n2") == {}
 
 
 async def test_a_replayed_message_changes_nothing() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         first = {**OWN, "entries": [{**ENTRY, "models": {"m": "1"}}]}
         second = {**OWN, "entries": [{**ENTRY, "sequence": 2, "models": {"m": "2"}}]}
@@ -157,7 +157,7 @@ async def test_poisoned_gossip_changes_neither_voters_nor_leader_nor_members_nor
         table = dict(node.replica.machine.tables.voters)
         return status, table, node.replica.machine.digest(), node.membership.members(), node.leader()
 
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         before = seen(node)
         entries = [

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from tests.node.processes import Cluster, eventually_some
+from tests.node.processes import Cluster, wait_for_result
 
 
 async def agree(cluster: Cluster) -> None:
     async def same() -> bool:
         return len(await cluster.digests()) == 1
 
-    await eventually_some(same)
+    await wait_for_result(same)

@@ -132,7 +132,7 @@ class Cluster:
         try:
             self.start()
             # A voter that starts late follows the leader before it may vote.
-            await eventually_some(self._are_ready)
+            await wait_for_result(self._are_ready)
         except BaseException:
             await self.__aexit__()
             raise
@@ -173,7 +173,7 @@ class Cluster:
             seen = {(await self.get(name, "/health"))["leader_id"] for name in names}
             return seen.pop() if len(seen) == 1 else None
 
-        return str(await eventually_some(agreed))
+        return str(await wait_for_result(agreed))
 
     async def digests(self) -> set[tuple[int, str]]:
         """The set of the nodes' (index, state digest) pairs. It has one element if they agree."""
@@ -184,7 +184,7 @@ class Cluster:
         return found
 
 
-async def eventually_some(look: Any, timeout_s: float = 40.0) -> Any:
+async def wait_for_result(look: Any, timeout_s: float = 40.0) -> Any:
     """Poll ``look()`` and return its first truthy result. Fails after ``timeout_s``."""
     until_s = time.monotonic() + timeout_s
     while True:

@@ -21,32 +21,32 @@ class Collector:
     """Replaces the ``gc`` module and records the calls to it."""
 
     def __init__(self) -> None:
-        self.portions = 0
-        self.did: list[str] = []
+        self.young_collections = 0
+        self.calls: list[str] = []
 
     def get_count(self) -> tuple[int, int, int]:
-        return 0, 0, self.portions
+        return 0, 0, self.young_collections
 
     def set_threshold(self, *thresholds: int) -> None:
-        self.did.append(f"thresholds {thresholds}")
+        self.calls.append(f"thresholds {thresholds}")
 
     def collect(self) -> int:
-        self.did.append("collect")
-        self.portions = 0
+        self.calls.append("collect")
+        self.young_collections = 0
         return 0
 
     def freeze(self) -> None:
-        self.did.append("freeze")
-        self.portions = 0
+        self.calls.append("freeze")
+        self.young_collections = 0
 
     def disable(self) -> None:
-        self.did.append("disable")
+        self.calls.append("disable")
 
     def enable(self) -> None:
-        self.did.append("enable")
+        self.calls.append("enable")
 
     def unfreeze(self) -> None:
-        self.did.append("unfreeze")
+        self.calls.append("unfreeze")
 
 
 @pytest.fixture
@@ -56,20 +56,20 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Collector:
     return stand_in
 
 
-async def look(policy: GcPolicy, collector: Collector, portions: int = 0) -> list[str]:
-    collector.did, collector.portions = [], portions
+async def look(policy: GcPolicy, collector: Collector, young_collections: int = 0) -> list[str]:
+    collector.calls, collector.young_collections = [], young_collections
     await policy.look()
-    return collector.did
+    return collector.calls
 
 
 def test_nothing_is_collected_while_a_state_is_restored(collector: Collector) -> None:
     policy = GcPolicy(clock=ManualClock(), items=lambda: 0)
     with policy.restoring():
-        assert collector.did[-1] == "disable"
-    assert collector.did[-2:] == ["enable", "freeze"]
+        assert collector.calls[-1] == "disable"
+    assert collector.calls[-2:] == ["enable", "freeze"]
     with pytest.raises(ValueError, match="damaged"), policy.restoring():
         raise ValueError("damaged")
-    assert collector.did[-1] == "enable", "collection is enabled again after an error"
+    assert collector.calls[-1] == "enable", "collection is enabled again after an error"
 
 
 async def test_a_small_old_generation_is_collected_and_a_large_one_is_frozen(collector: Collector) -> None:
@@ -110,7 +110,7 @@ def garbage() -> list[str]:
     return found
 
 
-def live(rounds: int) -> StateMachine:
+def run_lifecycles(rounds: int) -> StateMachine:
     """Run items to every kind of end, with snapshots in between, and return the state machine."""
     machine = StateMachine(strict=True)
 
@@ -140,9 +140,9 @@ def live(rounds: int) -> StateMachine:
 
 @pytest.mark.usefixtures("no_collections")
 def test_the_state_creates_no_reference_cycles() -> None:
-    live(1)
+    run_lifecycles(1)
     gc.collect()  # The first run creates caches and classes.
-    machine = live(20)
+    machine = run_lifecycles(20)
     assert garbage() == []
     restoring = SnapshotRestore(strict=True)
     for chunk in machine.snapshot():

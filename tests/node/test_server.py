@@ -1,7 +1,8 @@
-"""Shutdown of a node's HTTP server."""
+"""A node's HTTP server: binding its port, and shutdown."""
 
 import asyncio
 import logging
+import socket
 import time
 
 import aiohttp
@@ -9,9 +10,10 @@ import pytest
 from aiohttp import web
 
 from ringraft.api.app import SERVICE
+from ringraft.base.datadir import StartRefused
 from ringraft.config import load_settings
 from ringraft.node import server
-from ringraft.node.server import HttpServer, bind
+from ringraft.node.server import HttpServer, address_of, bind
 from tests.api.fake_node import until
 
 CLOSE_S = 0.2
@@ -72,3 +74,18 @@ async def test_close_waits_for_handlers_that_outlive_their_connection(closing_so
         await until(lambda: not len(port.limiter))
         await port.close()
     assert ended.is_set()
+
+
+def test_port_0_binds_a_free_port_and_reports_it():
+    with bind("127.0.0.1", 0) as bound:
+        port = bound.getsockname()[1]
+        assert address_of(bound, "127.0.0.1") == f"127.0.0.1:{port}"
+        assert address_of(bound, "0.0.0.0") == f"{socket.gethostname()}:{port}"
+        with pytest.raises(StartRefused, match=f"port {port} on 127.0.0.1 is in use"):
+            bind("127.0.0.1", port)
+
+
+@pytest.mark.parametrize("host", ["203.0.113.7", "no.such.host.invalid"])
+def test_an_address_of_another_machine_is_refused(host):
+    with pytest.raises(StartRefused, match=host):
+        bind(host, 0)

@@ -10,7 +10,7 @@ from tests import forking
 from tests.integration.cluster import FAST
 from tests.node.agreement import agree
 from tests.node.items import add, held
-from tests.node.processes import Cluster, VoterProcess, eventually_some, free_ports
+from tests.node.processes import Cluster, VoterProcess, free_ports, wait_for_result
 
 
 async def cli(*words: str) -> tuple[int, str, str]:
@@ -25,7 +25,7 @@ async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up
         assert await add(cluster, "n1", "a")
         await agree(cluster)
         cluster.voters["n3"].kill()
-        assert await eventually_some(lambda: add(cluster, "n1", "kept-by-two"))
+        assert await wait_for_result(lambda: add(cluster, "n1", "kept-by-two"))
         cluster.voters["n1"].kill()
         shutil.rmtree(cluster.voters["n3"].data_dir)
         cluster.voters["n3"].start()
@@ -43,15 +43,15 @@ async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up
         async def is_member() -> bool:
             return bool((await cluster.get("n3", "/status"))["standing"] == "member")
 
-        await eventually_some(is_member)
+        await wait_for_result(is_member)
         await agree(cluster)
         cluster.voters["n1"].kill()
-        assert await eventually_some(lambda: add(cluster, "n2", "with-the-new-directory"))
+        assert await wait_for_result(lambda: add(cluster, "n2", "with-the-new-directory"))
 
         async def has_all() -> bool:
             return bool(await held(cluster, "n3") == {"a", "kept-by-two", "with-the-new-directory"})
 
-        await eventually_some(has_all)
+        await wait_for_result(has_all)
 
 
 async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_emptied(tmp_path: Path) -> None:
@@ -66,9 +66,9 @@ async def test_a_voter_with_a_damaged_wal_refuses_to_start_and_rejoins_when_empt
         data = bytearray(segment.read_bytes())
         data[len(data) // 3] ^= 0x10
         segment.write_bytes(bytes(data))
-        code, _, said = broken.run()
+        code, _, stderr = broken.run()
         assert code == 2
-        assert "damaged at offset" in said
+        assert "damaged at offset" in stderr
         shutil.rmtree(broken.data_dir)
         broken.start()
         broken.wait_ready()
@@ -86,25 +86,25 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         cluster.voters["n4"] = joining
         joining.start()
         joining.wait_ready()
-        code, _, said = await cli("node", "members", "add", "n4", address, "--addr", known)
-        assert (code, said) == (0, "n4 is a voter\n")
+        code, _, stderr = await cli("node", "members", "add", "n4", address, "--addr", known)
+        assert (code, stderr) == (0, "n4 is a voter\n")
         await agree(cluster)
         status = await cluster.get("n4", "/status")
         assert status["cluster_id"] == (await cluster.get("n1", "/status"))["cluster_id"]
         assert [voter["node_id"] for voter in status["voters"]] == ["n1", "n2", "n3", "n4"]
         assert status["quorum_size"] == 3
 
-        code, _, said = await cli("node", "members", "remove", leader, "--addr", known)
-        assert (code, said) == (0, f"{leader} was removed\n")
+        code, _, stderr = await cli("node", "members", "remove", leader, "--addr", known)
+        assert (code, stderr) == (0, f"{leader} was removed\n")
         left = cluster.voters.pop(leader)
         assert left.process is not None
         assert await asyncio.to_thread(left.process.wait, 20) == 0
         left.kill()
         assert "was removed from the cluster" in left.errors()
-        code, _, said = left.run()
+        code, _, stderr = left.run()
         assert code == 2
-        assert f"{leader} was removed from its cluster" in said
-        assert await eventually_some(lambda: add(cluster, "n4", "b"))
+        assert f"{leader} was removed from its cluster" in stderr
+        assert await wait_for_result(lambda: add(cluster, "n4", "b"))
         await agree(cluster)
 
         # n4's settings name no voters, so it must find them in its log.
@@ -151,7 +151,7 @@ async def test_a_voter_is_found_at_its_new_address(tmp_path: Path) -> None:
             rows = (await cluster.get("n1", "/raft/members"))["items"]
             return any(row["node_id"] == "n3" and row["address"] == address and row["connected"] for row in rows)
 
-        await eventually_some(is_known)
+        await wait_for_result(is_known)
         assert await add(cluster, "n2", "b")
         await agree(cluster)
 
@@ -174,7 +174,7 @@ async def test_a_voter_is_connected_at_whichever_of_its_addresses_works(tmp_path
             rows = [(await cluster.get(name, "/raft/members"))["items"] for name in ("n1", "n2")]
             return all((row["address"], row["connected"]) == (dead, True) for _, _, row in rows)
 
-        await eventually_some(is_linked)
+        await wait_for_result(is_linked)
         assert await add(cluster, "n1", "a")
         await agree(cluster)
 
@@ -194,7 +194,7 @@ async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> Non
             cluster.voters[name].start()
         for voter in cluster.voters.values():
             voter.wait_ready()
-        assert await eventually_some(lambda: add(cluster, "n1", "b"))
+        assert await wait_for_result(lambda: add(cluster, "n1", "b"))
         await agree(cluster)
         assert await held(cluster, "n3") == {"a", "b"}
 
@@ -213,13 +213,13 @@ async def test_of_two_removals_at_once_the_one_that_would_leave_no_majority_is_r
             async with cluster.session.delete(f"{cluster.voters[leader].url}/raft/members/{name}") as answer:
                 return answer.status
 
-        await eventually_some(all_vote)
-        assert await eventually_some(lambda: add(cluster, "n1", "a"))
+        await wait_for_result(all_vote)
+        assert await wait_for_result(lambda: add(cluster, "n1", "a"))
         leader = await cluster.leader()
         dead, *leaving = (name for name in cluster.voters if name != leader)
         cluster.voters[dead].kill()
-        await eventually_some(is_missed)
+        await wait_for_result(is_missed)
         # Open two connections first, so that neither removal is ahead of the other.
         await asyncio.gather(*(cluster.get(leader, "/health") for _ in leaving))
         assert sorted(await asyncio.gather(*map(remove, leaving))) == [200, 409]
-        assert await eventually_some(lambda: add(cluster, leader, "b"))
+        assert await wait_for_result(lambda: add(cluster, leader, "b"))

@@ -24,7 +24,7 @@ from ringraft.relay.link import Link, Serve, Stream
 from ringraft.relay.registry import Refused, TunnelRegistry
 from ringraft.relay.responder import Responder
 from ringraft.relay.tunnel import RelayVoter, Tunnel, Via
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode, until
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode, until
 
 READER = Principal("r", Role.READER)
 TOKENS = {"reader-token-of-some-length": READER, "worker-token-of-some-length": Principal("w", Role.WORKER, "w1")}
@@ -98,7 +98,11 @@ def dialler(node: FakeNode, voters: Callable[[], list[RelayVoter]], serve: Serve
 
 @pytest.mark.parametrize("target", ["w1", "n2"])
 async def test_the_callers_role_is_the_one_that_counts(target: str) -> None:
-    async with pair() as (n1, n2, w1, _), Asker(n1, "reader-token-of-some-length") as reader, Asker(n1) as admin:
+    async with (
+        pair() as (n1, n2, w1, _),
+        ApiClient(n1, "reader-token-of-some-length") as reader,
+        ApiClient(n1) as admin,
+    ):
         assert (await reader.get(f"/relay/to/{target}/whoami"))[1]["role"] == "reader"
         assert (await admin.get(f"/relay/to/{target}/whoami"))[1]["role"] == "admin"
         status, body, _ = await reader.post(f"/relay/to/{target}/admin/shutdown", {})
@@ -111,7 +115,7 @@ async def test_the_callers_role_is_the_one_that_counts(target: str) -> None:
 
 
 async def test_what_administrators_ask_through_a_relay_is_in_the_audit_log() -> None:
-    async with pair() as (_, n2, w1, _), Asker(n2) as admin:
+    async with pair() as (_, n2, w1, _), ApiClient(n2) as admin:
         for target, body in (("w1", {"level": "INFO"}), ("n1", {"level": "INFO"}), ("w1", {"token": "s3cr3t"})):
             await admin.post(f"/relay/to/{target}/admin/loglevel", body)
         await admin.get("/relay/to/w1/admin/loglevel")
@@ -130,7 +134,7 @@ async def test_what_administrators_ask_through_a_relay_is_in_the_audit_log() -> 
 
 async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> None:
     """The node checks again: here the voter lets everybody through."""
-    async with pair() as (n1, _, w1, _), Asker(n1, "reader-token-of-some-length") as reader:
+    async with pair() as (n1, _, w1, _), ApiClient(n1, "reader-token-of-some-length") as reader:
         link = n1.app[RELAY].holder.link("w1")
         assert link is not None
         for who in (READER, ADMIN):
@@ -148,11 +152,11 @@ async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> 
 
 
 async def test_only_a_nodes_own_credential_connects_in_its_name() -> None:
-    async with pair() as (n1, _, _, _), Asker(n1, "worker-token-of-some-length") as asker:
+    async with pair() as (n1, _, _, _), ApiClient(n1, "worker-token-of-some-length") as asker:
         n1.membership.others["w2"] = worker("w2", "203.0.113.8:1")
         status, body, _ = await asker.get("/relay/connect?node_id=w2&incarnation=1")
         assert (status, body["code"]) == (403, "forbidden")
-    async with pair() as (n1, _, _, _), Asker(n1, "reader-token-of-some-length") as asker:
+    async with pair() as (n1, _, _, _), ApiClient(n1, "reader-token-of-some-length") as asker:
         assert (await asker.get("/relay/connect?node_id=w1&incarnation=1"))[0] == 403
 
 
@@ -160,7 +164,7 @@ async def test_only_a_nodes_own_credential_connects_in_its_name() -> None:
 
 
 async def test_a_voter_holds_no_more_connections_than_it_may() -> None:
-    async with pair(**{"relay.connections_max": "1"}) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(**{"relay.connections_max": "1"}) as (n1, _, _, _), ApiClient(n1) as asker:
         n1.membership.others["w2"] = worker("w2", "203.0.113.8:1")
         status, body, headers = await asker.get("/relay/connect?node_id=w2&incarnation=1&always=true")
         assert (status, body["code"]) == (429, "rate_limited")
@@ -168,7 +172,7 @@ async def test_a_voter_holds_no_more_connections_than_it_may() -> None:
 
 
 async def test_more_requests_at_once_than_may_be_are_refused_and_the_rest_goes_on() -> None:
-    async with pair(**{"relay.streams_max": "2"}) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(**{"relay.streams_max": "2"}) as (n1, _, _, _), ApiClient(n1) as asker:
         link = n1.app[RELAY].holder.link("w1")
         assert link is not None
         head = {"method": "PUT", "target": "/data/file/x", "headers": {}, "principal": ["a", "admin", None]}
@@ -185,7 +189,7 @@ async def test_a_node_that_says_nothing_does_not_hold_its_caller_for_ever() -> N
     async def hangs(stream: Stream) -> None:
         await asyncio.Event().wait()
 
-    async with pair(hangs, **{"relay.idle_s": "0.2"}) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(hangs, **{"relay.idle_s": "0.2"}) as (n1, _, _, _), ApiClient(n1) as asker:
         status, body, _ = await asker.get("/relay/to/w1/status")
         assert (status, body["code"], body["outcome"]) == (503, "unreachable", "not_applied")
         status, body, _ = await asker.post("/relay/to/w1/admin/shutdown", {})
@@ -201,7 +205,7 @@ async def test_an_answer_that_breaks_off_is_no_whole_answer() -> None:
         await is_seen.wait()
         raise ValueError("the disk is gone")
 
-    async with pair(breaks) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(breaks) as (n1, _, _, _), ApiClient(n1) as asker:
         async with asker.session.get(n1.url + "/relay/to/w1/status", headers=asker.headers) as answer:
             assert await answer.content.read(6) == b"a part"
             is_seen.set()
@@ -219,7 +223,7 @@ async def test_a_caller_that_goes_away_ends_the_request_at_the_node() -> None:
         finally:
             ended.set()
 
-    async with pair(waits) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(waits) as (n1, _, _, _), ApiClient(n1) as asker:
         asking = asyncio.create_task(asker.get("/relay/to/w1/status"))
         await begun.wait()
         asking.cancel()
@@ -243,7 +247,7 @@ async def test_a_slow_caller_holds_up_its_own_answer_only() -> None:
             await stream.write(b"x" * 65_536, within_s=30)
             written += 65_536
 
-    async with pair(floods) as (n1, _, _, _), Asker(n1) as asker:
+    async with pair(floods) as (n1, _, _, _), ApiClient(n1) as asker:
         async with asker.session.get(n1.url + "/relay/to/w1/health", headers=asker.headers) as slow:
             assert slow.status == 200
             before = -1
@@ -374,7 +378,7 @@ async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:
 
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", other)
-    async with pair() as (n1, _, _, _), Asker(n1) as asker, TestServer(app) as server:
+    async with pair() as (n1, _, _, _), ApiClient(n1) as asker, TestServer(app) as server:
         n1.membership.others["w2"] = worker("w2", f"127.0.0.1:{server.port}")
         status, body, _ = await asker.get("/relay/to/w2/status")
         assert (status, body["code"]) == (503, "unreachable")
@@ -387,7 +391,7 @@ async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:
 
 
 async def test_no_chain_is_longer_than_the_holder() -> None:
-    async with pair() as (n1, n2, _, _), Asker(n2) as asker:
+    async with pair() as (n1, n2, _, _), ApiClient(n2) as asker:
         status, body, headers = await asker.get("/relay/to/w1/whoami")
         assert (status, headers["X-Ringraft-Served-By"], body["role"]) == (200, "w1", "admin")
         n1.membership.others["w1"] = worker("w1", "203.0.113.7:1", relay="n2")

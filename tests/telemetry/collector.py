@@ -19,7 +19,7 @@ WAIT_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class ReceivedSpan:
     """A span that the collector received."""
 
     node: str
@@ -36,10 +36,10 @@ class Collector:
     """Receives and stores spans while its ``async with`` block runs."""
 
     def __init__(self) -> None:
-        self.spans: list[Taken] = []
-        self._news = asyncio.Condition()
+        self.spans: list[ReceivedSpan] = []
+        self._changed = asyncio.Condition()
         application = web.Application()
-        application.router.add_post("/v1/traces", self._take)
+        application.router.add_post("/v1/traces", self._receive)
         self._server = TestServer(application)
 
     async def __aenter__(self) -> Collector:
@@ -53,26 +53,26 @@ class Collector:
     def url(self) -> str:
         return str(self._server.make_url("/"))
 
-    async def until(self, is_enough: Callable[[list[Taken]], Any]) -> list[Taken]:
+    async def until(self, is_enough: Callable[[list[ReceivedSpan]], Any]) -> list[ReceivedSpan]:
         """Wait until the received spans satisfy ``is_enough``, and return them."""
-        async with asyncio.timeout(WAIT_S), self._news:
-            await self._news.wait_for(lambda: is_enough(self.spans))
+        async with asyncio.timeout(WAIT_S), self._changed:
+            await self._changed.wait_for(lambda: is_enough(self.spans))
         return list(self.spans)
 
-    async def _take(self, request: web.Request) -> web.Response:
+    async def _receive(self, request: web.Request) -> web.Response:
         sent = protocol.ExportTraceServiceRequest.FromString(await request.read())
-        async with self._news:
+        async with self._changed:
             for resource in sent.resource_spans:
-                node = _facts(resource.resource)["service.instance.id"]
-                self.spans += [_taken(node, span) for scope in resource.scope_spans for span in scope.spans]
-            self._news.notify_all()
+                node = _attributes(resource.resource)["service.instance.id"]
+                self.spans += [_decode_span(node, span) for scope in resource.scope_spans for span in scope.spans]
+            self._changed.notify_all()
         return web.Response(body=protocol.ExportTraceServiceResponse().SerializeToString())
 
 
-def _taken(node: str, span: Any) -> Taken:
+def _decode_span(node: str, span: Any) -> ReceivedSpan:
     ids = (span.trace_id.hex(), span.span_id.hex(), span.parent_span_id.hex())
-    return Taken(node, span.name, *ids, span.kind, span.status.code == 2, _facts(span))
+    return ReceivedSpan(node, span.name, *ids, span.kind, span.status.code == 2, _attributes(span))
 
 
-def _facts(told: Any) -> dict[str, Any]:
-    return {one.key: getattr(one.value, one.value.WhichOneof("value")) for one in told.attributes}
+def _attributes(message: Any) -> dict[str, Any]:
+    return {one.key: getattr(one.value, one.value.WhichOneof("value")) for one in message.attributes}

@@ -13,17 +13,17 @@ from ringraft.telemetry.history import FIELDS, ROWS_MAX, WRITE_EVERY, History, v
 from ringraft.telemetry.metrics import Snapshot
 
 
-def look() -> Snapshot:
+def snapshot() -> Snapshot:
     return Snapshot(None, StateMachine().work_status(), {}, {"alive": 2}, gauges={"loop_lag_seconds": 0.25})
 
 
 async def test_the_history_continues_after_a_restart(tmp_path: Path) -> None:
     clock, path = ManualClock(), tmp_path / "metrics.json"
-    first = History(path, look, lambda: {"completed_per_minute": 5.0}, clock)
+    first = History(path, snapshot, lambda: {"completed_per_minute": 5.0}, clock)
     for _ in range(WRITE_EVERY):
         await first.sample()
         clock.advance_ms(10_000)
-    second = History(path, look, dict, clock)
+    second = History(path, snapshot, dict, clock)
     await second.sample()
     rows = [dict(zip(FIELDS, row, strict=True)) for row in second.since(0)["rows"]]
     assert len(rows) == WRITE_EVERY + 1
@@ -36,7 +36,7 @@ async def test_the_history_continues_after_a_restart(tmp_path: Path) -> None:
 @pytest.mark.parametrize("kept", [b"{", b"[]", b'{"fields":[],"rows":[[1]]}', b'{"rows":{"a":1},"fields":1}'])
 async def test_a_file_in_another_format_is_ignored(tmp_path: Path, kept: bytes) -> None:
     (tmp_path / "metrics.json").write_bytes(kept)
-    history = History(tmp_path / "metrics.json", look, dict, ManualClock())
+    history = History(tmp_path / "metrics.json", snapshot, dict, ManualClock())
     await history.sample()
     assert len(history.since(0)["rows"]) == 1
 
@@ -44,6 +44,6 @@ async def test_a_file_in_another_format_is_ignored(tmp_path: Path, kept: bytes) 
 async def test_the_number_of_rows_is_bounded(tmp_path: Path) -> None:
     rows = [[float(at), *[None] * (len(FIELDS) - 1)] for at in range(ROWS_MAX + 5)]
     (tmp_path / "metrics.json").write_text(json.dumps(view(rows)))
-    history = History(tmp_path / "metrics.json", look, dict, ManualClock())
+    history = History(tmp_path / "metrics.json", snapshot, dict, ManualClock())
     await history.sample()
     assert len(history.since(0)["rows"]) == ROWS_MAX

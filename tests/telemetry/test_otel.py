@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestServer
 
 from ringraft.telemetry import otel
 from tests.node.processes import free_ports
-from tests.telemetry.collector import Collector, Taken
+from tests.telemetry.collector import Collector, ReceivedSpan
 
 Handler = Callable[[web.Request], Awaitable[web.Response]]
 TRACE, CALLER = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -56,7 +56,7 @@ async def test_a_span_is_exported_with_its_parent_and_attributes() -> None:
     trace_id, own, flags = span.context.split("-")
     assert (trace_id, flags) == (TRACE, "01")
     attributes = {"http.route": "/work/add", "http.response.status_code": 503}
-    assert answered == Taken("n1", "POST /work/add", TRACE, own, CALLER, 2, True, attributes)
+    assert answered == ReceivedSpan("n1", "POST /work/add", TRACE, own, CALLER, 2, True, attributes)
     assert (proposed.parent, proposed.attributes) == (own, {"ringraft.outcome": "TimeoutError"})
 
 
@@ -107,8 +107,8 @@ async def test_export_failure_and_recovery_are_each_logged_once(
             tracer.begin("one", "INTERNAL", {}, within="", context="").end({})
             await asked.get()
         await asyncio.to_thread(tracer.close)
-    told = [record.getMessage().partition("action=")[2] for record in caplog.records]
-    assert told == ["spans_lost", "spans_arrive", "spans_lost"]
+    actions = [record.getMessage().partition("action=")[2] for record in caplog.records]
+    assert actions == ["spans_lost", "spans_arrive", "spans_lost"]
     assert "code: 403, reason: Forbidden" in caplog.text
 
 

@@ -17,7 +17,7 @@ from ringraft.data.store import Store, StoreError
 from ringraft.worker.artifacts import Sources
 from ringraft.worker.staging import Staging
 from ringraft.worker.user import NoSuchUser, User
-from tests.defences.fort import SECRET
+from tests.defences.secured_cluster import SECRET
 from tests.integration.cluster import Cluster, eventually, refused_start
 
 NOBODY = "nobody"

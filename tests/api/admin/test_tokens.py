@@ -9,26 +9,26 @@ import pytest
 
 from ringraft.auth.principals import INCLUDES, Role
 from ringraft.client.tokens import digest_of, make_token
-from tests.api.fake_node import Asker, FakeCluster, one_node
+from tests.api.fake_node import ApiClient, FakeCluster, one_node
 from tests.api.route_table import path, routes
 
 ITEM = {"work_type": "selfplay"}
 
 
-async def made(asker: Asker, role: str, **more: object) -> tuple[str, str]:
+async def create_token(api: ApiClient, role: str, **more: object) -> tuple[str, str]:
     """Create a token and return (id, token)."""
-    status, body, _ = await asker.post("/admin/tokens", {"role": role, **more})
+    status, body, _ = await api.post("/admin/tokens", {"role": role, **more})
     assert status == 200, body
     return body["token_id"], body["token"]
 
 
 async def test_a_token_grants_its_role_on_every_node_until_it_is_revoked(cluster: FakeCluster) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
-    async with Asker(n1) as admin, Asker(n2) as admin_2:
-        for asker in (admin, admin_2):  # Created at the leader, and through a follower.
-            token_id, token = await made(asker, "submitter", name="ci")
+    async with ApiClient(n1) as admin, ApiClient(n2) as admin_2:
+        for api in (admin, admin_2):  # Created at the leader, and through a follower.
+            token_id, token = await create_token(api, "submitter", name="ci")
             assert token.startswith(f"rrt_{token_id}_")
-            async with Asker(n1, token) as first, Asker(n2, token) as second:
+            async with ApiClient(n1, token) as first, ApiClient(n2, token) as second:
                 for one in (first, second):
                     assert (await one.get("/whoami"))[1]["name"] == "submitter:ci"
                     assert (await one.post("/work/add", ITEM))[0] == 200
@@ -42,34 +42,34 @@ async def test_a_token_grants_its_role_on_every_node_until_it_is_revoked(cluster
 
 @pytest.mark.parametrize("role", ["admin", "submitter", "worker", "reader", "peer"])
 async def test_every_route_with_every_kind_of_token(role: str) -> None:
-    async with one_node() as node, Asker(node) as admin:
+    async with one_node() as node, ApiClient(node) as admin:
         bound = {"node_id": "a"} if role == "worker" else {}
-        _, token = await made(admin, role, **bound)
-        gone_id, gone = await made(admin, role, **bound)
-        await admin.post("/admin/tokens/revoke", {"token_id": gone_id})
-        _, over = await made(admin, role, expires_in_s=1, **bound)
+        _, token = await create_token(admin, role, **bound)
+        revoked_id, revoked = await create_token(admin, role, **bound)
+        await admin.post("/admin/tokens/revoke", {"token_id": revoked_id})
+        _, expired = await create_token(admin, role, expires_in_s=1, **bound)
         node.clock.advance_ms(2000)
-        bad = {"revoked": gone, "expired": over, "changed": token[:-1] + ("A" if token[-1] != "A" else "B"),
+        bad = {"revoked": revoked, "expired": expired, "changed": token[:-1] + ("A" if token[-1] != "A" else "B"),
                "of another": token.replace("rrt_", "rrt_x"), "bare id": "_".join(token.split("_")[:2])}  # fmt: skip
         for what, text in bad.items():
-            async with Asker(node, text) as asker:
+            async with ApiClient(node, text) as api:
                 for route in routes(node):
-                    status, _, _ = await asker.ask(route.method, path(route))
+                    status, _, _ = await api.request(route.method, path(route))
                     assert (status == 401) is not route.is_open, (what, path(route))
-        async with Asker(node, token) as asker:
+        async with ApiClient(node, token) as api:
             for route in routes(node):
                 if INCLUDES[Role(role)].isdisjoint(route.roles):
-                    status, body, _ = await asker.ask(route.method, path(route))
+                    status, body, _ = await api.request(route.method, path(route))
                     assert (status, body["code"]) == (403, "forbidden"), path(route)
 
 
 async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as admin:
+    async with ApiClient(cluster.nodes["n1"]) as admin:
         for work_id in ("theirs", "own"):
             await admin.post("/work/add", {**ITEM, "work_id": work_id})
         theirs = (await admin.post("/work/claim", {"node_id": "b"}))[1]["work"]["lease"]["token"]
-        _, token = await made(admin, "worker", node_id="a")
-        async with Asker(cluster.nodes["n2"], token) as worker:
+        _, token = await create_token(admin, "worker", node_id="a")
+        async with ApiClient(cluster.nodes["n2"], token) as worker:
             # Everything that a compromised worker can try with its own token.
             lease = {"work_id": "theirs", "token": theirs}
             tries = [
@@ -96,25 +96,25 @@ async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster)
 
 
 async def test_neither_the_log_nor_a_snapshot_contains_the_token(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n2"]) as admin:
-        token_id, token = await made(admin, "worker", node_id="w1", expires_in_s=3600)
+    async with ApiClient(cluster.nodes["n2"]) as admin:
+        token_id, token = await create_token(admin, "worker", node_id="w1", expires_in_s=3600)
         (row,) = (await admin.get("/admin/tokens?consistency=leader"))[1]["items"]
         assert (row["token_id"], row["role"], row["node_id"]) == (token_id, "worker", "w1")
         assert (row["is_expired"], row["by"]) == (False, "admin")
-        lives = datetime.fromisoformat(row["expires_at"]) - datetime.fromisoformat(row["created_at"])
-        assert lives.total_seconds() == 3600
+        lifetime = datetime.fromisoformat(row["expires_at"]) - datetime.fromisoformat(row["created_at"])
+        assert lifetime.total_seconds() == 3600
         secret = token.split("_", 2)[2]
-        image = b"".join(cluster.nodes["n1"].replica.machine.snapshot())
-        assert secret.encode() not in image + repr(cluster.entries).encode()
-        assert token_id.encode() in image
+        snapshot_bytes = b"".join(cluster.nodes["n1"].replica.machine.snapshot())
+        assert secret.encode() not in snapshot_bytes + repr(cluster.entries).encode()
+        assert token_id.encode() in snapshot_bytes
 
 
 async def test_a_client_generated_token_is_registered_by_its_hash(cluster: FakeCluster) -> None:
     token = make_token("mine-1")
     body = {"role": "reader", "token_id": "mine-1", "sha256": digest_of(token).hex()}
-    async with Asker(cluster.nodes["n2"]) as admin, Asker(cluster.nodes["n1"], token) as reader:
-        status, told, _ = await admin.post("/admin/tokens", body)
-        assert (status, told["token"]) == (200, None)
+    async with ApiClient(cluster.nodes["n2"]) as admin, ApiClient(cluster.nodes["n1"], token) as reader:
+        status, response, _ = await admin.post("/admin/tokens", body)
+        assert (status, response["token"]) == (200, None)
         assert (await admin.post("/admin/tokens", body))[0] == 200, "a retry has no second effect"
         assert (await reader.get("/status"))[0] == 200
         status, problem, _ = await admin.post("/admin/tokens", {**body, "sha256": "0" * 64})
@@ -126,10 +126,10 @@ async def test_a_client_generated_token_is_registered_by_its_hash(cluster: FakeC
 
 async def test_a_retry_does_not_return_the_token_again(cluster: FakeCluster) -> None:
     key = {"Idempotency-Key": "k"}
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         _, first, _ = await follower.post("/admin/tokens", {"role": "reader"}, headers=key)
-        for asker in (follower, leader):
-            status, again, _ = await asker.post("/admin/tokens", {"role": "reader"}, headers=key)
+        for api in (follower, leader):
+            status, again, _ = await api.post("/admin/tokens", {"role": "reader"}, headers=key)
             assert (status, again["token_id"], again["token"]) == (200, first["token_id"], None)
         status, body, _ = await leader.post("/admin/tokens", {"role": "admin"}, headers=key)
         assert (status, body["code"]) == (422, "idempotency_mismatch")
@@ -137,9 +137,9 @@ async def test_a_retry_does_not_return_the_token_again(cluster: FakeCluster) -> 
 
 
 async def test_an_event_stream_ends_when_its_token_is_revoked(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as admin:
-        token_id, token = await made(admin, "reader")
-        async with Asker(cluster.nodes["n1"], token) as reader:
+    async with ApiClient(cluster.nodes["n1"]) as admin:
+        token_id, token = await create_token(admin, "reader")
+        async with ApiClient(cluster.nodes["n1"], token) as reader:
             headers = {"Accept": "text/event-stream", "Authorization": f"Bearer {token}"}
             async with reader.session.get(cluster.nodes["n1"].url + "/events", headers=headers) as stream:
                 await admin.post("/admin/tokens/revoke", {"token_id": token_id})
@@ -148,23 +148,23 @@ async def test_an_event_stream_ends_when_its_token_is_revoked(cluster: FakeClust
 
 
 async def test_tokens_cannot_be_created_without_a_cluster_secret() -> None:
-    async with one_node(secret=None) as node, Asker(node, None) as asker:
-        status, body, _ = await asker.post("/admin/tokens", {"role": "reader"})
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        status, body, _ = await api.post("/admin/tokens", {"role": "reader"})
         assert (status, body["code"]) == (409, "conflict")
         assert "auth.secret_file" in body["detail"]
 
 
 async def test_shares_and_quotas_apply_by_token_name(cluster: FakeCluster) -> None:
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
-    async with Asker(n1) as admin:
-        _, alice = await made(admin, "submitter", name="alice")
-        said = {"submitter": "submitter:alice", "weight": 20, "items": 3, "leases": 1}
-        assert (await admin.post("/work/shares", {"shares": [said]}))[1] == {"status": "set", "count": 1}
-        async with Asker(n2, alice) as asker:
-            assert (await asker.post("/work/add_batch", {"items": [ITEM] * 3}))[0] == 200
-            status, body, _ = await asker.post("/work/add", ITEM)
+    async with ApiClient(n1) as admin:
+        _, alice = await create_token(admin, "submitter", name="alice")
+        share = {"submitter": "submitter:alice", "weight": 20, "items": 3, "leases": 1}
+        assert (await admin.post("/work/shares", {"shares": [share]}))[1] == {"status": "set", "count": 1}
+        async with ApiClient(n2, alice) as api:
+            assert (await api.post("/work/add_batch", {"items": [ITEM] * 3}))[0] == 200
+            status, body, _ = await api.post("/work/add", ITEM)
             assert (status, body["code"]) == (429, "queue_full")
-            assert (await asker.post("/work/shares", {"shares": [said]}))[0] == 403
+            assert (await api.post("/work/shares", {"shares": [share]}))[0] == 403
         await admin.post("/work/add", ITEM)
         _, body, _ = await admin.post("/work/claim", {"node_id": "w1", "max_items": 9})
         assert len(body["items"]) == 2

@@ -10,7 +10,7 @@ from ringraft.config import ConfigError, load_settings
 from ringraft.membership.base import Member, MemberState
 from ringraft.node import load as load_module
 from ringraft.node.load import Load
-from tests.api.fake_node import Asker, one_node
+from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.worker.fake_nvml import H100, T4, Nvml
 
@@ -20,47 +20,47 @@ def member(node_id, *gpus, cost=None, role="worker", state=MemberState.ALIVE):
 
 
 @pytest.fixture
-async def ask():
-    async with one_node() as node, Asker(node) as ask:
+async def api():
+    async with one_node() as node, ApiClient(node) as api:
         await node.usage.sample()
-        yield ask
+        yield api
 
 
-async def run_for(ask, minutes, *members):
-    ask.node.membership = SimpleNamespace(members=lambda: {one.node_id: one for one in members})
+async def run_for(api, minutes, *members):
+    api.node.membership = SimpleNamespace(members=lambda: {one.node_id: one for one in members})
     for _ in range(minutes):
-        ask.node.clock.advance_ms(60_000)
-        await ask.node.usage.sample()
-    return await ok(ask.get("/machines"))
+        api.node.clock.advance_ms(60_000)
+        await api.node.usage.sample()
+    return await ok(api.get("/machines"))
 
 
-async def test_spend_and_idle_spend_are_summed_and_outlive_a_machine(ask):
+async def test_spend_and_idle_spend_are_summed_and_outlive_a_machine(api):
     busy, hung = {"name": "H100", "percent": 90}, {"name": "H100", "percent": 0, "work_ids": ["hung"]}
     voter = member("n1", cost=0.6, role="voter")
-    await run_for(ask, 30, member("w1", busy, hung, cost=4), member("cpu", cost=1.2), voter)
-    await finish(ask, {"work_type": "selfplay", "board_type": "hex5"}, result={"games": 500}, node_id="w1")
-    found = await run_for(ask, 30, member("w1", busy, hung, cost=4, state=MemberState.DEAD), voter)
+    await run_for(api, 30, member("w1", busy, hung, cost=4), member("cpu", cost=1.2), voter)
+    await finish(api, {"work_type": "selfplay", "board_type": "hex5"}, result={"games": 500}, node_id="w1")
+    found = await run_for(api, 30, member("w1", busy, hung, cost=4, state=MemberState.DEAD), voter)
     assert found["totals"] == {
         "gpus": 0, "busy_gpus": 0, "gpu_s": 3600, "idle_gpu_s": 1800, "games": 500, "cost_per_hour": 0.6,
         "spend": 2 + 0.6 + 0.6, "idle_spend": 1 + 0.6, "cost_per_thousand_games": 6.4,
     }  # fmt: skip
     assert [gpu["usage"]["idle_s"] for gpu in found["items"][1]["gpus"]] == [0, 1800]
     assert [(point["gpus"], point["busy"]) for point in found["series"][29:31]] == [(2, 1), (0, 0)]
-    ask.node.clock.advance_ms(3 * 3_600_000)
-    assert (await ok(ask.get("/machines?span_s=3600")))["totals"]["spend"] == 0
+    api.node.clock.advance_ms(3 * 3_600_000)
+    assert (await ok(api.get("/machines?span_s=3600")))["totals"]["spend"] == 0
 
 
-async def test_a_gpu_that_several_nodes_report_counts_once(ask):
+async def test_a_gpu_that_several_nodes_report_counts_once(api):
     card = {"name": "T4", "uuid": "GPU-a", "percent": None}
     shared = member("w1", card), member("w2", card | {"work_ids": ["x"]}), member("a", card, role="voter")
-    found = await run_for(ask, 1, *shared)
+    found = await run_for(api, 1, *shared)
     assert [[gpu["work_ids"] for gpu in one["gpus"]] for one in found["items"]] == [[["x"]], [], []]
     assert (found["totals"]["gpus"], found["totals"]["busy_gpus"], found["totals"]["spend"]) == (1, 1, None)
 
 
-async def test_invalid_heartbeat_values_are_shown_as_unknown(ask):
+async def test_invalid_heartbeat_values_are_shown_as_unknown(api):
     odd = {"name": 7, "uuid": [], "percent": "high", "vram_gb": -1, "idle_s": 1e300, "work_ids": [None, "x"]}
-    [machine] = (await run_for(ask, 1, member("w1", "RTX 4090", odd, cost="free")))["items"]
+    [machine] = (await run_for(api, 1, member("w1", "RTX 4090", odd, cost="free")))["items"]
     assert machine["cost_per_hour"] is None
     shown = [(gpu["name"], gpu["percent"], gpu["vram_gb"], gpu["idle_s"], gpu["work_ids"]) for gpu in machine["gpus"]]
     assert shown == [("RTX 4090", None, None, None, []), ("GPU", None, None, None, ["x"])]

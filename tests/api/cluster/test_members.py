@@ -11,31 +11,31 @@ from ringraft.consensus.base import VoterStatus
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import AdmitVoter, founding_id
 from ringraft.state.model import Command
-from tests.api.fake_node import Asker, FakeCluster, FakeNode, one_node
+from tests.api.fake_node import ApiClient, FakeCluster, FakeNode, one_node
 
 
-async def members(asker: Asker) -> dict[str, str]:
-    status, body, _ = await asker.get("/raft/members")
+async def members(api: ApiClient) -> dict[str, str]:
+    status, body, _ = await api.get("/raft/members")
     assert status == 200
     return {row["node_id"]: row["role"] for row in body["items"]}
 
 
 async def test_a_voter_is_added_as_a_learner_and_removed_again() -> None:
-    async with one_node() as node, Asker(node) as asker:
-        assert await members(asker) == {"n1": "voter"}
-        status, body, _ = await asker.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
+    async with one_node() as node, ApiClient(node) as api:
+        assert await members(api) == {"n1": "voter"}
+        status, body, _ = await api.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
         assert (status, body["role"], body["address"]) == (202, "learner", "127.0.0.1:8771")
-        status, body, _ = await asker.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
+        status, body, _ = await api.post("/raft/members/n2", {"address": "127.0.0.1:8771"})
         assert status == 202, "a retry reports the learner's progress"
-        status, body, _ = await asker.ask("DELETE", "/raft/members/n2?confirm=c-another")
+        status, body, _ = await api.request("DELETE", "/raft/members/n2?confirm=c-another")
         assert (status, body["code"]) == (409, "conflict"), "the request names another cluster"
-        assert await members(asker) == {"n1": "voter", "n2": "learner"}
-        cluster_id = (await asker.get("/status"))[1]["cluster_id"]
-        status, body, _ = await asker.ask("DELETE", f"/raft/members/n2?confirm={cluster_id}")
+        assert await members(api) == {"n1": "voter", "n2": "learner"}
+        cluster_id = (await api.get("/status"))[1]["cluster_id"]
+        status, body, _ = await api.request("DELETE", f"/raft/members/n2?confirm={cluster_id}")
         assert (status, body["status"], body["node_id"]) == (200, "removed", "n2")
-        status, body, _ = await asker.ask("DELETE", "/raft/members/n2")
+        status, body, _ = await api.request("DELETE", "/raft/members/n2")
         assert (status, body["code"]) == (404, "not_found")
-        status, body, _ = await asker.ask("DELETE", "/raft/members/n1")
+        status, body, _ = await api.request("DELETE", "/raft/members/n1")
         assert (status, body["code"]) == (409, "conflict")
         assert "last voter" in body["detail"]
 
@@ -52,14 +52,14 @@ def test_the_last_contact_is_the_newer_of_raft_message_and_heartbeat(
 
 
 async def test_adding_a_voter_can_wait_for_its_promotion() -> None:
-    async with one_node() as node, Asker(node) as asker:
-        introspector = asyncio.create_task(asker.post("/raft/members/n2?wait_s=30", {"address": "127.0.0.1:8771"}))
+    async with one_node() as node, ApiClient(node) as api:
+        adding = asyncio.create_task(api.post("/raft/members/n2?wait_s=30", {"address": "127.0.0.1:8771"}))
         table = node.replica.machine.tables
         while "n2" not in table.voters:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
         admission = AdmitVoter("n2", "d2", 1, 2, "127.0.0.1:8771", table.voters_index)
         node.cluster.append(Command(admission))
-        status, body, _ = await introspector
+        status, body, _ = await adding
         assert (status, body["role"], body["data_id"]) == (200, "voter", "d2")
 
 
@@ -68,17 +68,17 @@ async def test_a_request_for_another_cluster_of_the_same_id_is_refused() -> None
     node = await cluster.add_node("n1")
     cluster.lead("n1")
     try:
-        async with Asker(node) as asker:
+        async with ApiClient(node) as api:
 
             async def add(founding: str) -> tuple[int, str]:
                 headers = {"X-Ringraft-Founding": founding}
-                status, body, _ = await asker.post("/work/add", {"work_type": "t"}, headers=headers)
+                status, body, _ = await api.post("/work/add", {"work_type": "t"}, headers=headers)
                 return status, str(body.get("detail"))
 
             assert (await add("another"))[0] == 503, "the founding id is unknown before the bootstrap"
             cluster.form()
-            status, told = await add("another")
-            assert status == 403 and "foreign_cluster" in told
+            status, detail = await add("another")
+            assert status == 403 and "foreign_cluster" in detail
             assert (await add(founding_id(node.replica.voter_table.formation_id)))[0] == 200
     finally:
         await cluster.close()
@@ -86,14 +86,14 @@ async def test_a_request_for_another_cluster_of_the_same_id_is_refused() -> None
 
 @pytest.mark.parametrize("address", ["", "n2", "n2:0", "http://n2:1", "n2:99999", "n 2:1", 5, None])
 async def test_an_invalid_address_is_refused(address: object) -> None:
-    async with one_node() as node, Asker(node) as asker:
-        status, body, _ = await asker.post("/raft/members/n2", {"address": address})
+    async with one_node() as node, ApiClient(node) as api:
+        status, body, _ = await api.post("/raft/members/n2", {"address": address})
         assert (status, body["code"]) == (422, "invalid_field")
 
 
 async def test_the_error_for_an_invalid_address_states_the_format() -> None:
-    async with one_node() as node, Asker(node) as asker:
-        _, body, _ = await asker.post("/raft/members/n2", {"address": "n2:99999"})
+    async with one_node() as node, ApiClient(node) as api:
+        _, body, _ = await api.post("/raft/members/n2", {"address": "n2:99999"})
         assert body["detail"] == "/address 'n2:99999' is not host:port, with a port from 1 to 65535"
 
 
@@ -103,8 +103,8 @@ async def test_a_leader_transfers_leadership_before_it_is_removed() -> None:
     try:
         cluster.lead("n1")
         cluster.form()
-        async with Asker(nodes[0]) as asker:
-            status, body, _ = await asker.ask("DELETE", "/raft/members/n1")
+        async with ApiClient(nodes[0]) as api:
+            status, body, _ = await api.request("DELETE", "/raft/members/n1")
         assert status == 200, body
         assert cluster.leader == "n2"
         assert list(nodes[1].replica.machine.tables.voters) == ["n2"]

@@ -12,6 +12,6 @@ def sha256(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-async def kept(files: Files, folder: Path, data: bytes = DATA) -> str:
+async def store_file(files: Files, folder: Path, data: bytes = DATA) -> str:
     (folder / "made").write_bytes(data)
     return (await files.keep(folder / "made")).sha256

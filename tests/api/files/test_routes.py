@@ -22,8 +22,8 @@ from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import Partial, Store
 from ringraft.data.transfer import TransferFailed, Transfers
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
-from tests.api.files.content import DATA, kept, sha256
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
+from tests.api.files.content import DATA, sha256, store_file
 
 
 @pytest.fixture
@@ -48,14 +48,14 @@ async def own(tmp_path: Path) -> AsyncIterator[Files]:
     files.close()
 
 
-def a_courier(
+def make_transfers(
     files: Files, session: aiohttp.ClientSession, *urls: str, copies: int = 2, is_durable: bool = False
 ) -> Any:
     return Transfers(
         files,
         session,
         nodes=lambda: [Peer(url) for url in urls],
-        credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+        credential=lambda peer, method, path, body: {"Authorization": f"Bearer {SECRET}"},
         copies=copies,
         is_durable=is_durable,
     )
@@ -68,44 +68,48 @@ def content(node: FakeNode, data: bytes = DATA) -> bytes:
 
 
 async def test_a_file_is_written_in_pieces_and_read_in_ranges(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         path = f"/data/file/{sha256(DATA)}"
         size = len(DATA)
-        status, body, _ = await ask.ask("PUT", path, data=DATA[:1000], headers={"Content-Range": f"bytes 0-999/{size}"})
+        status, body, _ = await api.request(
+            "PUT", path, data=DATA[:1000], headers={"Content-Range": f"bytes 0-999/{size}"}
+        )
         assert (status, body["offset"], body["is_whole"]) == (200, 1000, False)
-        assert (await ask.get(path))[0] == 404
+        assert (await api.get(path))[0] == 404
         gap = {"Content-Range": f"bytes 2000-2999/{size}"}
-        status, body, _ = await ask.ask("PUT", path, data=DATA[2000:3000], headers=gap)
+        status, body, _ = await api.request("PUT", path, data=DATA[2000:3000], headers=gap)
         assert (status, body["code"], body["offset"]) == (409, "conflict", 1000)
         rest = {"Content-Range": f"bytes 1000-{size - 1}/{size}"}
-        status, body, _ = await ask.ask("PUT", path, data=DATA[1000:], headers=rest)
+        status, body, _ = await api.request("PUT", path, data=DATA[1000:], headers=rest)
         assert (status, body["is_whole"], body["size_bytes"]) == (200, True, size)
-        status, body, _ = await ask.ask("PUT", path, data=DATA)
+        status, body, _ = await api.request("PUT", path, data=DATA)
         assert (status, body["is_whole"]) == (200, True)
         url = cluster.nodes["n1"].url + path
-        async with ask.session.get(url, headers={**ask.headers, "Range": "bytes=10-19"}) as answer:
+        async with api.session.get(url, headers={**api.headers, "Range": "bytes=10-19"}) as answer:
             assert (answer.status, await answer.read()) == (206, DATA[10:20])
             assert answer.headers["Content-Range"] == f"bytes 10-19/{size}"
-        async with ask.session.get(url, headers=ask.headers) as answer:
+        async with api.session.get(url, headers=api.headers) as answer:
             assert await answer.read() == DATA
-        _, body, _ = await ask.get("/data/catalog")
+        _, body, _ = await api.get("/data/catalog")
         assert body == {"items": [{"sha256": sha256(DATA), "size_bytes": size}], "next_cursor": None}
 
 
 async def test_content_that_does_not_match_its_hash_is_not_stored(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         path = f"/data/file/{sha256(DATA)}"
-        status, body, _ = await ask.ask("PUT", path, data=b"something else")
+        status, body, _ = await api.request("PUT", path, data=b"something else")
         assert (status, body["code"]) == (409, "conflict")
-        for said in ("bytes 0-5/3", "bytes 0-2/9", "bytes x", "items 0-13/14", f"bytes 0-13/{10**40}"):
-            status, body, _ = await ask.ask("PUT", path, data=b"something else", headers={"Content-Range": said})
-            assert (status, body["code"]) == (409, "conflict"), said
+        for content_range in ("bytes 0-5/3", "bytes 0-2/9", "bytes x", "items 0-13/14", f"bytes 0-13/{10**40}"):
+            status, body, _ = await api.request(
+                "PUT", path, data=b"something else", headers={"Content-Range": content_range}
+            )
+            assert (status, body["code"]) == (409, "conflict"), content_range
         for name in ("..%2f..%2fetc%2fpasswd", "a" * 63, "A" * 64, "%00" * 64, "." * 64):
-            status, _, _ = await ask.ask("PUT", f"/data/file/{name}", data=b"x")
+            status, _, _ = await api.request("PUT", f"/data/file/{name}", data=b"x")
             assert status in (404, 422), name
-            assert (await ask.get(f"/data/file/{name}"))[0] in (404, 422), name
-        assert (await ask.get(path))[0] == 404
-        _, body, _ = await ask.get("/data/catalog")
+            assert (await api.get(f"/data/file/{name}"))[0] in (404, 422), name
+        assert (await api.get(path))[0] == 404
+        _, body, _ = await api.get("/data/catalog")
         assert body["items"] == []
 
 
@@ -119,14 +123,14 @@ async def test_uploads_and_downloads_need_their_roles(cluster: FakeCluster) -> N
     node = await cluster.add_node("n9", credentials=Known(None))
     path = f"/data/file/{sha256(DATA)}"
     async with (
-        Asker(node, "reader-token") as reader,
-        Asker(node, "worker-token") as worker,
-        Asker(node, None) as nobody,
+        ApiClient(node, "reader-token") as reader,
+        ApiClient(node, "worker-token") as worker,
+        ApiClient(node, None) as nobody,
     ):
-        assert (await reader.ask("PUT", path, data=DATA))[0] == 403
-        assert (await nobody.ask("PUT", path, data=DATA))[0] == 401
-        assert (await worker.ask("PUT", path, data=DATA))[0] == 200
-        assert (await reader.ask("GET", path, headers={"Range": "bytes=0-3"}))[0] == 206
+        assert (await reader.request("PUT", path, data=DATA))[0] == 403
+        assert (await nobody.request("PUT", path, data=DATA))[0] == 401
+        assert (await worker.request("PUT", path, data=DATA))[0] == 200
+        assert (await reader.request("GET", path, headers={"Range": "bytes=0-3"}))[0] == 206
         assert (await nobody.get(path))[0] == 401
 
 
@@ -136,16 +140,16 @@ async def test_a_file_is_uploaded_to_other_nodes_and_fetched_back(
     cluster: FakeCluster, own: Files, tmp_path: Path, data: bytes
 ) -> None:
     urls = [node.url for node in cluster.nodes.values()]
-    name = await kept(own, tmp_path, data)
+    name = await store_file(own, tmp_path, data)
     other = Files(Store(tmp_path / "other", free_bytes_min=0))
     async with aiohttp.ClientSession() as session:
-        sender = a_courier(own, session, *urls)
+        sender = make_transfers(own, session, *urls)
         assert await sender.deliver(name) == urls[:2]
         assert sender.synced_bytes == {"input": 0, "copy": 0, "result": 2 * len(data)}
         assert content(cluster.nodes["n1"], data) == content(cluster.nodes["n2"], data) == data
         assert not cluster.nodes["n3"].files.store.has(name)
         # The first node lacks the file, so the next one is asked.
-        fetcher = a_courier(other, session, *reversed(urls))
+        fetcher = make_transfers(other, session, *reversed(urls))
         await fetcher.fetch(name)
         await fetcher.fetch(name)
         assert fetcher.synced_bytes == {"input": len(data), "copy": 0, "result": 0}
@@ -156,15 +160,15 @@ async def test_a_file_is_uploaded_to_other_nodes_and_fetched_back(
 
 @pytest.mark.usefixtures("small_pieces")
 async def test_an_interrupted_transfer_resumes(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
-    name = await kept(own, tmp_path)
+    name = await store_file(own, tmp_path)
     first = cluster.nodes["n1"]
     await first.files.append(name, 0, len(DATA), DATA[:5000])
     half = Files(Store(tmp_path / "half", free_bytes_min=0))
     await half.append(name, 0, len(DATA), DATA[:7000])
     async with aiohttp.ClientSession() as session:
-        await a_courier(own, session, first.url).deliver(name)
+        await make_transfers(own, session, first.url).deliver(name)
         assert content(first) == DATA
-        await a_courier(half, session, first.url).fetch(name)
+        await make_transfers(half, session, first.url).fetch(name)
     with half.store.open(name) as file:
         assert file.read() == DATA
     half.close()
@@ -189,14 +193,14 @@ async def test_a_peer_with_invalid_responses_is_skipped(cluster: FakeCluster, ow
     app.router.add_route("*", "/{path:.*}", lie)
     liar = TestServer(app)
     await liar.start_server()
-    name = await kept(cluster.nodes["n2"].files, tmp_path)
+    name = await store_file(cluster.nodes["n2"].files, tmp_path)
     url = f"http://127.0.0.1:{liar.port}"
     try:
         async with aiohttp.ClientSession() as session:
             for _ in range(6):
                 with pytest.raises(TransferFailed, match="cannot be fetched"):
-                    await a_courier(own, session, url).fetch(name)
-            await a_courier(own, session, url, cluster.nodes["n2"].url).fetch(name)
+                    await make_transfers(own, session, url).fetch(name)
+            await make_transfers(own, session, url, cluster.nodes["n2"].url).fetch(name)
     finally:
         await liar.close()
     assert own.store.has(name) and len(lies) >= 7
@@ -205,10 +209,10 @@ async def test_a_peer_with_invalid_responses_is_skipped(cluster: FakeCluster, ow
 async def test_a_corrupt_partial_download_is_not_blamed_on_the_next_peer(
     cluster: FakeCluster, own: Files, tmp_path: Path
 ) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     await own.append(name, 0, len(DATA), b"y" * 5000)
     async with aiohttp.ClientSession() as session:
-        await a_courier(own, session, cluster.nodes["n1"].url).fetch(name)
+        await make_transfers(own, session, cluster.nodes["n1"].url).fetch(name)
     with own.store.open(name) as file:
         assert file.read() == DATA
 
@@ -242,14 +246,14 @@ class Source:
             await asyncio.Event().wait()
         await asyncio.sleep(0.001)
         body = self.data[int(first) : int(last) + 1]
-        said = f"bytes {first}-{int(first) + len(body) - 1}/{len(self.data)}"
-        return web.Response(status=206, body=body, headers={"Content-Range": said})
+        content_range = f"bytes {first}-{int(first) + len(body) - 1}/{len(self.data)}"
+        return web.Response(status=206, body=body, headers={"Content-Range": content_range})
 
 
 @pytest.mark.usefixtures("small_pieces")
 async def test_a_large_file_comes_from_several_nodes_at_once(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
-        await a_courier(own, session, first.url, second.url).fetch(sha256(DATA))
+        await make_transfers(own, session, first.url, second.url).fetch(sha256(DATA))
     assert len(first.asked) > 3 and len(second.asked) > 3
     assert sorted({*first.asked, *second.asked}) == list(range(0, len(DATA), 1000))
     with own.store.open(sha256(DATA)) as file:
@@ -262,14 +266,14 @@ async def test_a_stalled_peer_does_not_block_a_download(own: Files, monkeypatch:
     async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
         first.is_stuck_from = 1000
         async with asyncio.timeout(transfer_module.PIECE_TIMEOUT_S / 2):
-            await a_courier(own, session, first.url, second.url).fetch(sha256(DATA))
+            await make_transfers(own, session, first.url, second.url).fetch(sha256(DATA))
     assert own.store.has(sha256(DATA))
 
 
 @pytest.mark.usefixtures("small_pieces")
 async def test_a_peer_with_corrupt_data_is_identified_and_then_asked_last(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(DATA[::-1]) as liar, Source(DATA) as honest:
-        transfers = a_courier(own, session, liar.url, honest.url)
+        transfers = make_transfers(own, session, liar.url, honest.url)
         await transfers.fetch(sha256(DATA))
         assert own.store.has(sha256(DATA))
         liar.asked.clear()
@@ -281,7 +285,7 @@ async def test_a_peer_with_corrupt_data_is_identified_and_then_asked_last(own: F
 @pytest.mark.usefixtures("small_pieces")
 async def test_a_peer_that_reports_a_wrong_size_does_not_block_a_download(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(b"y" * 3000) as liar, Source(DATA) as honest:
-        await a_courier(own, session, liar.url, honest.url).fetch(sha256(DATA))
+        await make_transfers(own, session, liar.url, honest.url).fetch(sha256(DATA))
     assert own.store.has(sha256(DATA))
 
 
@@ -289,7 +293,7 @@ async def test_training_data_is_copied_to_a_trainer_and_to_voters(
     cluster: FakeCluster, own: Files, tmp_path: Path
 ) -> None:
     trainer, *voters = cluster.nodes.values()
-    name = await kept(own, tmp_path)
+    name = await store_file(own, tmp_path)
     async with aiohttp.ClientSession() as session:
         transfers = Transfers(
             own,
@@ -297,7 +301,7 @@ async def test_training_data_is_copied_to_a_trainer_and_to_voters(
             nodes=list,
             targets=lambda sha256: [Peer(voter.url) for voter in voters],
             trainers=lambda: [Peer("http://127.0.0.1:1"), Peer(trainer.url)],
-            credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+            credential=lambda peer, method, path, body: {"Authorization": f"Bearer {SECRET}"},
             copies=2,
             is_durable=False,
         )
@@ -312,17 +316,17 @@ async def test_an_unreachable_node_does_not_block_an_upload_forever(
 ) -> None:
     monkeypatch.setattr(transfer_module, "RETRY_S", 0.01)
     monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.1)
-    name, url = await kept(own, tmp_path), cluster.nodes["n1"].url
+    name, url = await store_file(own, tmp_path), cluster.nodes["n1"].url
     async with aiohttp.ClientSession() as session:
-        assert await a_courier(own, session, "http://127.0.0.1:1", url).deliver(name) == [url]
+        assert await make_transfers(own, session, "http://127.0.0.1:1", url).deliver(name) == [url]
 
 
 @pytest.mark.usefixtures("small_pieces")
 async def test_concurrent_fetches_of_one_file_all_succeed(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
     node = cluster.nodes["n1"]
-    names = [await kept(node.files, tmp_path, DATA[first:]) for first in range(4)]
+    names = [await store_file(node.files, tmp_path, DATA[first:]) for first in range(4)]
     async with aiohttp.ClientSession() as session:
-        transfers = a_courier(own, session, node.url)
+        transfers = make_transfers(own, session, node.url)
         await asyncio.gather(*(transfers.fetch(name) for name in names for _ in range(4)))
     assert all(own.store.has(name) for name in names)
 
@@ -343,7 +347,7 @@ async def test_a_peer_that_sends_single_bytes_or_an_absurd_size_is_dropped(own: 
     try:
         async with aiohttp.ClientSession() as session:
             with pytest.raises(TransferFailed, match=r"206|sent only 1 bytes"):
-                await a_courier(own, session, f"http://127.0.0.1:{server.port}").fetch(sha256(DATA))
+                await make_transfers(own, session, f"http://127.0.0.1:{server.port}").fetch(sha256(DATA))
     finally:
         await server.close()
     assert asked == 1
@@ -354,8 +358,8 @@ async def test_a_write_error_is_reported_as_disk_full(cluster: FakeCluster, monk
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(Partial, "write", refuse)
-    async with Asker(cluster.nodes["n1"]) as ask:
-        status, body, _ = await ask.ask("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, body, _ = await api.request("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
         assert (status, body["code"]) == (503, "disk_full")
         assert "No space left" in body["detail"]
 
@@ -364,23 +368,23 @@ async def test_an_upload_without_peers_fails_unless_the_node_is_a_voter(
     own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.0)
-    name = await kept(own, tmp_path)
+    name = await store_file(own, tmp_path)
     async with aiohttp.ClientSession() as session:
         with pytest.raises(TransferFailed, match=r"127\.0\.0\.1:1"):
-            await a_courier(own, session, "http://127.0.0.1:1").deliver(name)
-        assert await a_courier(own, session, is_durable=True).deliver(name) == []
+            await make_transfers(own, session, "http://127.0.0.1:1").deliver(name)
+        assert await make_transfers(own, session, is_durable=True).deliver(name) == []
         with pytest.raises(TransferFailed, match=r"http://a\.\.b:1: "):
-            await a_courier(own, session, "http://a..b:1").deliver(name)
+            await make_transfers(own, session, "http://a..b:1").deliver(name)
         with pytest.raises(TransferFailed, match="no node is known"):
-            await a_courier(own, session).fetch(sha256(b"unknown"))
+            await make_transfers(own, session).fetch(sha256(b"unknown"))
 
 
 async def test_a_full_disk_is_reported(cluster: FakeCluster, tmp_path: Path) -> None:
     node = cluster.nodes["n1"]
     node.files.close()
     node.files = Files(Store(tmp_path / "full", free_bytes_min=os.statvfs(tmp_path).f_blocks * 1 << 20))
-    async with Asker(node) as ask:
-        status, body, _ = await ask.ask("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
+    async with ApiClient(node) as api:
+        status, body, _ = await api.request("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
         assert (status, body["code"]) == (503, "disk_full")
 
 
@@ -389,10 +393,10 @@ async def test_a_signed_upload_with_a_modified_body_is_refused(cluster: FakeClus
     signature = NodeSigner(SECRET).sign(
         Principal("w1", Role.PEER, "w1"), sender="w1", to="n1", request_id="r", method="PUT", target=path, body=DATA
     )
-    async with Asker(node, None) as ask:
-        status, body, _ = await ask.ask("PUT", path, data=DATA[:-1] + b"?", headers={SIGNATURE_HEADER: signature})
+    async with ApiClient(node, None) as api:
+        status, body, _ = await api.request("PUT", path, data=DATA[:-1] + b"?", headers={SIGNATURE_HEADER: signature})
         assert (status, body["code"]) == (403, "forbidden")
-        status, body, _ = await ask.ask("PUT", path, data=DATA, headers={SIGNATURE_HEADER: signature})
+        status, body, _ = await api.request("PUT", path, data=DATA, headers={SIGNATURE_HEADER: signature})
         assert (status, body["is_whole"]) == (200, True)
 
 
@@ -400,7 +404,7 @@ async def test_a_node_publishes_its_newest_files(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr(files_module, "NEWEST_MAX", 3)
     files = Files(Store(tmp_path / "files", free_bytes_min=0))
     for number in range(5):
-        name = await kept(files, tmp_path, b"%d" % number)
+        name = await store_file(files, tmp_path, b"%d" % number)
         os.utime(files.store.path(name), (number, number))
     last = [sha256(b"%d" % number) for number in (2, 3, 4)]
     assert list(files.newest()) == last

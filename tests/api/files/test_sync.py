@@ -24,8 +24,8 @@ from ringraft.data.transfer import Transfers
 from ringraft.duties.file_references import referenced
 from ringraft.state.commands import Add, Configure, PinFile
 from ringraft.state.model import Command, NewItem
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
-from tests.api.files.content import DATA, kept, sha256
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
+from tests.api.files.content import DATA, sha256, store_file
 
 SETTINGS = {"data.spare_bytes": 0, "data.sync_s": 10.0}
 OLD_S = 31 * 86_400.0
@@ -45,16 +45,16 @@ class Cluster(FakeCluster):
         transfers = Transfers(
             node.files,
             node.client,
-            nodes=lambda: [self.place(other) for other in self.nodes if other != name],
-            credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+            nodes=lambda: [self.peer(other) for other in self.nodes if other != name],
+            credential=lambda peer, method, path, body: {"Authorization": f"Bearer {SECRET}"},
             copies=3,
             is_durable=True,
         )
         self.clients.append(client)
-        self.announcers[name] = Announcer(name, node.files, transfers, client, locate=self.place, every_s=10.0)
+        self.announcers[name] = Announcer(name, node.files, transfers, client, locate=self.peer, every_s=10.0)
         return node
 
-    def place(self, name: str) -> Peer:
+    def peer(self, name: str) -> Peer:
         return Peer(self.nodes[name].url, name)
 
     async def round(self) -> None:
@@ -103,26 +103,26 @@ def age(cluster: Cluster, name: str, days_s: float = OLD_S) -> None:
 
 
 async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster, tmp_path: Path) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     assert cluster.holders(name) == ["n1", "n2", "n3"]
     cluster.nodes["n1"].files.store.remove(name)
     await cluster.round()
     assert cluster.holders(name) == ["n1", "n2", "n3"]
     assert cluster.announcers["n1"].transfers.synced_bytes["copy"] == len(DATA)
-    async with Asker(cluster.nodes["n3"]) as ask:
-        _, status, headers = await ask.get("/sync/status")
+    async with ApiClient(cluster.nodes["n3"]) as api:
+        _, status, headers = await api.get("/sync/status")
         assert (status["files"], status["by_copies"], status["coming"]) == (1, {"2": 1}, 0)
         assert headers["X-Ringraft-Served-By"] == "n2"
-        assert (await ask.get(f"/data/where/{name}"))[1]["nodes"] == ["n1", "n2", "n3"]
-        assert (await ask.get(f"/data/where/{sha256(b'no')}"))[0] == 404
+        assert (await api.get(f"/data/where/{name}"))[1]["nodes"] == ["n1", "n2", "n3"]
+        assert (await api.get(f"/data/where/{sha256(b'no')}"))[0] == 404
 
 
 async def test_a_new_leader_gets_all_announcements_and_continues_replication(cluster: Cluster, tmp_path: Path) -> None:
-    first = await kept(cluster.nodes["n1"].files, tmp_path)
+    first = await store_file(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     cluster.lead("n3")
-    second = await kept(cluster.nodes["n1"].files, tmp_path, b"more")
+    second = await store_file(cluster.nodes["n1"].files, tmp_path, b"more")
     await cluster.round()
     assert cluster.holders(first) == cluster.holders(second) == ["n1", "n2", "n3"]
     replicator = cluster.nodes["n3"].replicator
@@ -130,7 +130,9 @@ async def test_a_new_leader_gets_all_announcements_and_continues_replication(clu
 
 
 async def test_old_files_are_deleted_unless_an_item_or_a_pin_refers_to_them(cluster: Cluster, tmp_path: Path) -> None:
-    names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named", b"new")]
+    names = [
+        await store_file(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named", b"new")
+    ]
     await cluster.round()
     for name in names[:3]:
         age(cluster, name)
@@ -139,11 +141,11 @@ async def test_old_files_are_deleted_unless_an_item_or_a_pin_refers_to_them(clus
     cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
     cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
     cluster.lead("n1")
-    async with Asker(cluster.nodes["n3"]) as ask:
+    async with ApiClient(cluster.nodes["n3"]) as api:
         for announcer in cluster.announcers.values():
             while await announcer.announce():
                 pass
-        _, plan, _ = await ask.get("/sync/plan")
+        _, plan, _ = await api.get("/sync/plan")
         assert {(one["sha256"], one["why"]) for one in plan["removals"]} == {(names[0], "expired")}
         assert plan["removals_count"] == 3 and cluster.holders(names[0]) == ["n1", "n2", "n3"], (
             "a preview removes nothing"
@@ -154,7 +156,7 @@ async def test_old_files_are_deleted_unless_an_item_or_a_pin_refers_to_them(clus
 
 
 async def test_a_copy_that_was_just_used_stays(cluster: Cluster, tmp_path: Path) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     age(cluster, name)
     assert await cluster.nodes["n1"].files.use(name)
@@ -164,7 +166,7 @@ async def test_a_copy_that_was_just_used_stays(cluster: Cluster, tmp_path: Path)
 
 
 async def test_uploading_an_old_file_again_resets_its_age(cluster: Cluster, tmp_path: Path) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     await cluster.round()
     age(cluster, name)
     for node_id, announcer in cluster.announcers.items():
@@ -175,17 +177,17 @@ async def test_uploading_an_old_file_again_resets_its_age(cluster: Cluster, tmp_
     for announcer in cluster.announcers.values():
         while await announcer.announce():
             pass
-    async with Asker(cluster.nodes["n3"]) as ask:
-        assert (await ask.get("/sync/plan"))[1]["removals_count"] == 3
-        status, taken, _ = await ask.ask("PUT", f"/data/file/{name}", data=DATA)
+    async with ApiClient(cluster.nodes["n3"]) as api:
+        assert (await api.get("/sync/plan"))[1]["removals_count"] == 3
+        status, taken, _ = await api.request("PUT", f"/data/file/{name}", data=DATA)
         assert (status, taken["is_whole"]) == (200, True)
         assert not await cluster.nodes["n3"].files.expire(name), "a removal that was already planned is ignored"
         await cluster.announcers["n3"].announce()
-        assert (await ask.get("/sync/plan"))[1]["removals_count"] == 0
+        assert (await api.get("/sync/plan"))[1]["removals_count"] == 0
 
 
 async def test_a_file_that_is_pinned_or_referenced_after_planning_is_kept(cluster: Cluster, tmp_path: Path) -> None:
-    names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named")]
+    names = [await store_file(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named")]
     for name in names:
         age(cluster, name)
     await cluster.announcers["n1"].announce()
@@ -209,9 +211,9 @@ async def test_a_full_node_drops_a_referenced_file_only_if_enough_copies_remain(
         cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [name]})))))
         replicator = cluster.nodes["n2"].replicator
         assert replicator is not None
-        lying = [{"sha256": name, "size_bytes": 5, "age_s": 7200}]
+        stored = [{"sha256": name, "size_bytes": 5, "age_s": 7200}]
         for node_id, room in (("n1", 0), ("n2", 1000), ("n3", 1000)):
-            first = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": lying}
+            first = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": stored}
             assert (await replicator.take(first))["remove"] == []
         found = await replicator.carry_out(collect_garbage=True)
         assert [(one.at, one.why) for one in found.removals] == [("n1", "surplus")]
@@ -226,17 +228,17 @@ async def test_a_full_node_drops_a_referenced_file_only_if_enough_copies_remain(
 async def test_no_earlier_removal_is_issued_while_a_new_plan_is_computed(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     age(cluster, name)
     await cluster.announcers["n1"].announce()
     replicator = cluster.nodes["n2"].replicator
     assert replicator is not None
-    said = {"node_id": "n1", "catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 9}
+    announcement = {"node_id": "n1", "catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 9}
     await replicator.carry_out(collect_garbage=True)
-    assert (await replicator.take(said))["remove"] == [name]
+    assert (await replicator.take(announcement))["remove"] == [name]
 
     async def plan(*, collect_garbage: bool) -> Plan:
-        assert (await replicator.take(said))["remove"] == []
+        assert (await replicator.take(announcement))["remove"] == []
         return Plan()
 
     monkeypatch.setattr(replicator, "_plan", plan)
@@ -274,18 +276,18 @@ async def test_a_worker_can_announce_only_its_own_files(cluster: Cluster) -> Non
     node = await cluster.add_node("n9", credentials=Known(None))
     cluster.lead("n9")
     cluster.append(Command(Configure(node.settings.limits())))
-    said = {"node_id": "w1", "is_all": True, "room_bytes": 5, "files": [], "gone": []}
-    async with Asker(node, "token") as ask:
-        status, answer, _ = await ask.post("/data/announce", said)
+    announcement = {"node_id": "w1", "is_all": True, "room_bytes": 5, "files": [], "gone": []}
+    async with ApiClient(node, "token") as api:
+        status, answer, _ = await api.post("/data/announce", announcement)
         assert (status, answer["is_known"], answer["fetch"]) == (200, True, [])
-        assert (await ask.post("/data/announce", said | {"node_id": "n1"}))[0] == 403
-        odd = said | {"files": [{"sha256": "../x", "size_bytes": -1, "age_s": 0}]}
-        status, problem, _ = await ask.post("/data/announce", odd)
+        assert (await api.post("/data/announce", announcement | {"node_id": "n1"}))[0] == 403
+        odd = announcement | {"files": [{"sha256": "../x", "size_bytes": -1, "age_s": 0}]}
+        status, problem, _ = await api.post("/data/announce", odd)
         assert status == 422 and {one["pointer"] for one in problem["errors"]} >= {"/files/0/sha256"}
 
 
 async def test_a_sync_item_waits_until_all_copies_exist(cluster: Cluster, tmp_path: Path) -> None:
-    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    name = await store_file(cluster.nodes["n1"].files, tmp_path)
     for announcer in cluster.announcers.values():
         await announcer.announce()
     running = asyncio.create_task(sync.run(cluster.clients[2], {}))
@@ -303,11 +305,11 @@ async def test_a_sync_item_waits_until_all_copies_exist(cluster: Cluster, tmp_pa
 
 async def test_a_file_is_pinned_and_unpinned_through_any_node(cluster: Cluster) -> None:
     name = sha256(DATA)
-    async with Asker(cluster.nodes["n1"]) as ask:
-        status, body, _ = await ask.post("/data/pin", {"sha256": name, "note": "the best of May"})
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, body, _ = await api.post("/data/pin", {"sha256": name, "note": "the best of May"})
         assert (status, body) == (200, {"status": "pinned", "sha256": name})
-        _, listed, _ = await ask.get("/data/pins")
+        _, listed, _ = await api.get("/data/pins")
         assert [(one["sha256"], one["note"]) for one in listed["items"]] == [(name, "the best of May")]
-        assert (await ask.post("/data/unpin", {"sha256": name}))[0] == 200
-        assert (await ask.post("/data/unpin", {"sha256": name}))[0] == 404
-        assert (await ask.get("/data/pins"))[1]["items"] == []
+        assert (await api.post("/data/unpin", {"sha256": name}))[0] == 200
+        assert (await api.post("/data/unpin", {"sha256": name}))[0] == 404
+        assert (await api.get("/data/pins"))[1]["items"] == []

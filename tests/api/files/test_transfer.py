@@ -52,7 +52,7 @@ async def test_an_upload_resumes_and_is_on_every_node_under_its_newest_name(queu
         await queue.put_file(file, progress=interrupt)
     arrived, seen = await nodes["n1"].files.arrived(SHA256, len(DATA)), []
     assert 0 < arrived < len(DATA)
-    assert await queue.put_file(file, progress=lambda *told: seen.append(told)) == SHA256
+    assert await queue.put_file(file, progress=lambda *progress_values: seen.append(progress_values)) == SHA256
     assert seen[0] == (arrived, len(DATA)) and seen[-1] == (len(DATA), len(DATA))
     assert {node.files.store.name(SHA256).text for node in nodes.values()} == {file.name}
     await queue.put_file(file.rename(file.with_name("net.pt")))

@@ -12,7 +12,7 @@ from ringraft.api.server.rate_limit import PRINCIPALS_MAX, RateLimiter
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import INCLUDES, Credentials, Principal, Role
 from ringraft.auth.problems import Problem
-from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.api.fake_node import SECRET, ApiClient, FakeNode, one_node
 from tests.api.route_table import path, routes
 from tests.breadth import sampled
 
@@ -55,24 +55,24 @@ async def test_only_health_the_dashboard_and_the_raft_handshake_are_open(node: F
 async def test_protected_routes_reject_an_invalid_credential(node: FakeNode, credential: str | None) -> None:
     headers = {} if credential is None else {"Authorization": credential}
     before = node.cluster.index
-    async with Asker(node, None) as asker:
+    async with ApiClient(node, None) as api:
         for route in routes(node):
-            status, body, _ = await asker.ask(route.method, path(route), headers=headers, data=b"{}")
+            status, body, _ = await api.request(route.method, path(route), headers=headers, data=b"{}")
             if route.is_open:
                 assert status != 401, route.path
             else:
                 assert status == 401, (route.method, route.path)
                 assert body["code"] == "unauthenticated"
         for unknown in ("/nope", "/admin/nope", "/work/add/x"):
-            assert (await asker.get(unknown, headers=headers))[0] == 401
+            assert (await api.get(unknown, headers=headers))[0] == 401
     assert node.cluster.index == before
 
 
 @pytest.mark.parametrize("token", TOKENS)
 async def test_a_role_grants_exactly_the_routes_that_it_includes(node: FakeNode, token: str) -> None:
-    async with Asker(node, token) as asker:
+    async with ApiClient(node, token) as api:
         for route in routes(node):
-            status, body, _ = await asker.ask(route.method, path(route))
+            status, body, _ = await api.request(route.method, path(route))
             if INCLUDES[TOKENS[token].role].isdisjoint(route.roles):
                 assert (status, body["code"]) == (403, "forbidden"), route.path
             else:
@@ -80,7 +80,7 @@ async def test_a_role_grants_exactly_the_routes_that_it_includes(node: FakeNode,
 
 
 async def test_a_worker_acts_only_for_its_own_node(node: FakeNode) -> None:
-    async with Asker(node) as admin, Asker(node, "worker-token") as worker:
+    async with ApiClient(node) as admin, ApiClient(node, "worker-token") as worker:
         for name in ("one", "two"):
             await admin.post("/work/add", {"work_type": "selfplay", "work_id": name})
         assert (await worker.post("/work/claim", {"node_id": "b"}))[0] == 403
@@ -100,7 +100,7 @@ async def test_a_worker_acts_only_for_its_own_node(node: FakeNode) -> None:
 
 async def test_a_worker_registers_only_its_own_node(node: FakeNode) -> None:
     body = {"node_id": "b", "incarnation": 1, "roles": ["worker"]}
-    async with Asker(node, "worker-token") as worker:
+    async with ApiClient(node, "worker-token") as worker:
         assert (await worker.post("/nodes/register", body))[0] == 403
         assert (await worker.post("/nodes/register", {**body, "node_id": "a"}))[0] == 200
 
@@ -111,7 +111,7 @@ async def test_a_worker_credential_cannot_pose_as_a_voter(node: FakeNode) -> Non
         "node_id": "a", "data_id": "d", "incarnation": 1, "roles": ["voter"], "addresses": ["203.0.113.1:8770"],
         "version": "1", "resources": {}, "gpus": [], "heard": [], "view": None, "cluster_id": None,
     }  # fmt: skip
-    async with Asker(node, "worker-token") as worker:
+    async with ApiClient(node, "worker-token") as worker:
         for roles in (["voter"], ["worker", "voter"]):
             status, body, _ = await worker.post("/nodes/heartbeat", {**beat, "roles": roles})
             assert (status, body["code"]) == (403, "forbidden")
@@ -119,21 +119,23 @@ async def test_a_worker_credential_cannot_pose_as_a_voter(node: FakeNode) -> Non
 
 
 async def test_admin_routes_reject_cross_site_requests(node: FakeNode) -> None:
-    async with Asker(node) as asker:
+    async with ApiClient(node) as api:
         for headers in ({"Origin": "http://evil.example"}, {"Host": "evil.example"}, {"Origin": "null"}):
-            status, body, _ = await asker.post("/admin/shutdown", {}, headers=headers)
+            status, body, _ = await api.post("/admin/shutdown", {}, headers=headers)
             assert (status, body["code"]) == (403, "forbidden"), headers
-        status, body, _ = await asker.ask("POST", "/admin/shutdown", data=b"{}", headers={"Content-Type": "text/plain"})
+        status, body, _ = await api.request(
+            "POST", "/admin/shutdown", data=b"{}", headers={"Content-Type": "text/plain"}
+        )
         assert status == 415
         assert not node.shutdowns
         for host in ("localhost:8770", "127.0.0.1:8770", "[::1]:8770"):
-            assert (await asker.post("/admin/shutdown", {}, headers={"Host": host}))[0] == 200
+            assert (await api.post("/admin/shutdown", {}, headers={"Host": host}))[0] == 200
 
 
 async def test_without_a_secret_every_request_is_allowed() -> None:
-    async with one_node(secret=None) as node, Asker(node, None) as asker:
-        assert (await asker.post("/work/add", {"work_type": "selfplay"}))[0] == 200
-        assert (await asker.get("/status"))[0] == 200
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        assert (await api.post("/work/add", {"work_type": "selfplay"}))[0] == 200
+        assert (await api.get("/status"))[0] == 200
 
 
 @pytest.mark.parametrize(
@@ -154,15 +156,15 @@ async def test_without_a_secret_cross_site_requests_are_rejected(headers: dict[s
 
     Simple cross-site requests need no rebinding.
     """
-    async with one_node(secret=None) as node, Asker(node, None) as asker:
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
         before = node.cluster.index
         for route in routes(node):
-            status, body, _ = await asker.ask(route.method, path(route), headers=headers)
+            status, body, _ = await api.request(route.method, path(route), headers=headers)
             assert (status, body["code"] if isinstance(body, dict) else "") in ((403, "forbidden"), (400, "")), path(
                 route
             )
         # A page that could reach the port could forge any header.
-        status, body, _ = await asker.post(
+        status, body, _ = await api.post(
             "/work/add", {"work_type": "x"}, headers={**headers, SIGNATURE_HEADER: "v1.x.y"}
         )
         assert status in (400, 403)
@@ -170,25 +172,25 @@ async def test_without_a_secret_cross_site_requests_are_rejected(headers: dict[s
 
 
 async def test_without_a_secret_a_cross_site_get_cannot_claim_work() -> None:
-    async with one_node(secret=None) as node, Asker(node, None) as asker:
-        await asker.post("/work/add", {"work_type": "selfplay"})
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        await api.post("/work/add", {"work_type": "selfplay"})
         for site, status in (("cross-site", 403), ("same-site", 403), ("same-origin", 200)):
             headers = {"Sec-Fetch-Site": site}
-            assert (await asker.get("/work/claim?node_id=w1", headers=headers))[0] == status
-            assert (await asker.get("/status", headers=headers))[0] == 200, "links from other sites may read"
+            assert (await api.get("/work/claim?node_id=w1", headers=headers))[0] == status
+            assert (await api.get("/status", headers=headers))[0] == 200, "links from other sites may read"
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:8770", "127.0.0.1:1", "[::1]:8770", socket.gethostname()])
 async def test_without_a_secret_the_nodes_own_host_names_are_accepted(host: str) -> None:
-    async with one_node(secret=None) as node, Asker(node, None) as asker:
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
         headers = {"Host": host, "Origin": f"http://{host}"}
-        assert (await asker.post("/work/add", {"work_type": "selfplay"}, headers=headers))[0] == 200
+        assert (await api.post("/work/add", {"work_type": "selfplay"}, headers=headers))[0] == 200
 
 
 async def test_two_authorization_headers_are_refused(node: FakeNode) -> None:
-    async with Asker(node, None) as asker:
+    async with ApiClient(node, None) as api:
         headers = [("Authorization", f"Bearer {SECRET}"), ("Authorization", "Bearer x")]
-        async with asker.session.get(node.url + "/status", headers=headers) as answer:
+        async with api.session.get(node.url + "/status", headers=headers) as answer:
             assert answer.status == 401
 
 
@@ -197,15 +199,19 @@ async def test_a_failing_credential_lookup_denies_access(node: FakeNode, monkeyp
         raise RuntimeError("the key store is gone")
 
     monkeypatch.setattr(Credentials, "principal", broken)
-    async with Asker(node) as asker:
-        status, body, _ = await asker.post("/work/add", {"work_type": "selfplay"})
+    async with ApiClient(node) as api:
+        status, body, _ = await api.post("/work/add", {"work_type": "selfplay"})
     assert (status, body["code"]) == (500, "internal")
     assert "key store" not in str(body)
 
 
 async def test_the_rate_limit_applies_only_to_the_flooding_caller() -> None:
     async with one_node(credentials=Credentials(SECRET, TOKENS), **{"http.requests_per_s": "2"}) as node:
-        async with Asker(node, "reader-token") as busy, Asker(node, "submitter-token") as other, Asker(node) as admin:
+        async with (
+            ApiClient(node, "reader-token") as busy,
+            ApiClient(node, "submitter-token") as other,
+            ApiClient(node) as admin,
+        ):
             answers = [await busy.get("/whoami") for _ in range(8)]
             assert [status for status, _, _ in answers[:4]] == [200] * 4
             refused = [(body, headers) for status, body, headers in answers if status == 429]
@@ -257,18 +263,18 @@ FAULTS = [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisi
 
 @pytest.mark.parametrize("fault", sampled(FAULTS, usual=FAULTS[:1]))
 async def test_no_protected_route_runs_if_the_credential_lookup_fails(fault: Exception) -> None:
-    async with one_node(credentials=Broken(fault)) as node, Asker(node) as admin:
+    async with one_node(credentials=Broken(fault)) as node, ApiClient(node) as admin:
         before = node.cluster.index
         for route in routes(node):
-            status, _, _ = await admin.ask(route.method, path(route), json=route.body_example)
+            status, _, _ = await admin.request(route.method, path(route), json=route.body_example)
             assert (status == 500) is not route.is_open, route.path
         assert (node.cluster.index, node.shutdowns) == (before, [])
 
 
 async def test_an_expiring_token_is_not_accepted_while_the_clock_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with one_node() as node, Asker(node) as admin:
+    async with one_node() as node, ApiClient(node) as admin:
         made = (await admin.post("/admin/tokens", {"role": "reader", "expires_in_s": 3600}))[1]["token"]
-        async with Asker(node, made) as reader:
+        async with ApiClient(node, made) as reader:
             assert (await reader.get("/whoami"))[0] == 200
 
             def fail() -> int:
@@ -279,9 +285,9 @@ async def test_an_expiring_token_is_not_accepted_while_the_clock_fails(monkeypat
 
 
 async def test_a_node_without_its_node_key_accepts_no_signature() -> None:
-    said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
+    fields = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
     token_only = NodeSigner.without_secret()
     for signer in (NodeSigner(SECRET), NodeSigner(None), NodeSigner("")):
         with pytest.raises(Problem, match="has not registered yet") as refusal:
-            token_only.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
+            token_only.check(signer.sign(TOKENS["peer-token"], **fields), to="w1", method="GET", target="/x")
         assert refusal.value.kind.retryable, "the caller is not at fault"

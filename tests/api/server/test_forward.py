@@ -20,7 +20,7 @@ from ringraft.auth.problems import Problem
 from ringraft.consensus.base import Indeterminate, Unavailable
 from ringraft.state.commands import Add, Configure
 from ringraft.state.model import Command
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode, FakeWorker, until
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode, FakeWorker, until
 
 SELFPLAY = {"work_type": "selfplay"}
 
@@ -39,12 +39,12 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 
 
 @pytest.fixture
-async def follower(cluster: FakeCluster) -> AsyncIterator[Asker]:
-    async with Asker(cluster.nodes["n2"]) as asker:
-        yield asker
+async def follower(cluster: FakeCluster) -> AsyncIterator[ApiClient]:
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        yield api
 
 
-async def test_a_write_at_a_follower_is_forwarded_once(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_write_at_a_follower_is_forwarded_once(cluster: FakeCluster, follower: ApiClient) -> None:
     status, body, headers = await follower.post("/work/add", {**SELFPLAY, "board_type": "hex8"})
     assert (status, body["status"]) == (200, "added")
     assert headers["X-Ringraft-Served-By"] == "n1"
@@ -54,7 +54,7 @@ async def test_a_write_at_a_follower_is_forwarded_once(cluster: FakeCluster, fol
     assert int(headers["X-Ringraft-Term"]) == 1
 
 
-async def test_a_forwarded_write_has_a_key_and_its_principal(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_forwarded_write_has_a_key_and_its_principal(cluster: FakeCluster, follower: ApiClient) -> None:
     _, _, headers = await follower.post("/work/add", SELFPLAY)
     keyed = [command for command in cluster.proposed if isinstance(command.op, Add) and command.key is not None]
     assert keyed[-1].key is not None
@@ -62,10 +62,10 @@ async def test_a_forwarded_write_has_a_key_and_its_principal(cluster: FakeCluste
     assert headers["Idempotency-Key"] == keyed[-1].key.key
 
 
-async def test_an_idempotency_key_works_through_any_node(cluster: FakeCluster, follower: Asker) -> None:
+async def test_an_idempotency_key_works_through_any_node(cluster: FakeCluster, follower: ApiClient) -> None:
     key = {"Idempotency-Key": "once"}
     _, first, _ = await follower.post("/work/add", SELFPLAY, headers=key)
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         _, again, _ = await leader.post("/work/add", SELFPLAY, headers=key)
         assert again["work_id"] == first["work_id"]
     cluster.lead("n2")
@@ -73,30 +73,30 @@ async def test_an_idempotency_key_works_through_any_node(cluster: FakeCluster, f
     assert third["work_id"] == first["work_id"]
 
 
-async def test_a_refusal_of_the_leader_is_relayed(follower: Asker) -> None:
+async def test_a_refusal_of_the_leader_is_relayed(follower: ApiClient) -> None:
     status, body, headers = await follower.post("/work/start", {"work_id": "nobody", "token": 1})
     assert (status, body["code"]) == (404, "not_found")
     assert headers["Content-Type"] == "application/problem+json"
     assert headers["X-Ringraft-Served-By"] == "n1"
 
 
-async def test_a_claim_by_get_is_forwarded_as_a_post(follower: Asker) -> None:
+async def test_a_claim_by_get_is_forwarded_as_a_post(follower: ApiClient) -> None:
     await follower.post("/work/add", SELFPLAY)
     _, body, headers = await follower.get("/work/claim?node_id=w1")
     assert body["work"]["lease"]["node_id"] == "w1"
     assert headers["X-Ringraft-Served-By"] == "n1"
 
 
-async def test_redirect_names_the_leader(cluster: FakeCluster, follower: Asker) -> None:
+async def test_redirect_names_the_leader(cluster: FakeCluster, follower: ApiClient) -> None:
     status, _, headers = await follower.post("/work/add?redirect=1", SELFPLAY)
     assert (status, headers["Location"]) == (307, cluster.nodes["n1"].url + "/work/add")
     status, _, headers = await follower.get("/work/items?redirect=1&consistency=leader&state=PENDING")
     assert (status, headers["Location"]) == (307, cluster.nodes["n1"].url + "/work/items?state=PENDING")
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         assert (await leader.post("/work/add?redirect=1", SELFPLAY))[0] == 200
 
 
-async def test_a_write_waits_for_a_new_leader(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_write_waits_for_a_new_leader(cluster: FakeCluster, follower: ApiClient) -> None:
     server = cluster.nodes["n1"].server
     assert server is not None
     await server.close()
@@ -110,26 +110,28 @@ async def test_a_write_waits_for_a_new_leader(cluster: FakeCluster, follower: As
     assert (status, body["code"], body["outcome"]) == (503, "no_leader", "not_applied")
 
 
-async def test_a_leader_that_dies_before_its_answer_leaves_one_effect(cluster: FakeCluster, follower: Asker) -> None:
-    server = await deaf_front(cluster)
+async def test_a_leader_that_dies_before_its_answer_leaves_one_effect(
+    cluster: FakeCluster, follower: ApiClient
+) -> None:
+    server = await drop_next_response(cluster)
     status, body, _ = await follower.post("/work/add", SELFPLAY)
     held, _ = cluster.nodes["n1"].replica.machine.items(cursor=None, limit=10)
     assert (status, [item["work_id"] for item in held]) == (200, [body["work_id"]])
     await server.close()
 
 
-async def test_a_rejected_retry_of_a_release_has_an_unknown_outcome(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_rejected_retry_of_a_release_has_an_unknown_outcome(cluster: FakeCluster, follower: ApiClient) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "x1"})
     _, claimed, _ = await follower.post("/work/claim", {"node_id": "w1"})
     own = {"work_id": "x1", "token": claimed["work"]["lease"]["token"]}
 
     async def another_does_it() -> None:
-        async with Asker(cluster.nodes["n1"]) as leader:
+        async with ApiClient(cluster.nodes["n1"]) as leader:
             _, again, _ = await leader.post("/work/claim", {"node_id": "w2"})
             other = {"work_id": "x1", "token": again["work"]["lease"]["token"]}
             assert (await leader.post("/work/complete", other))[0] == 200
 
-    server = await deaf_front(cluster, another_does_it)
+    server = await drop_next_response(cluster, another_does_it)
     status, body, _ = await follower.post("/work/release", own)
     assert (status, body["code"], body["outcome"]) == (409, "already_final", "unknown")
     await server.close()
@@ -137,7 +139,9 @@ async def test_a_rejected_retry_of_a_release_has_an_unknown_outcome(cluster: Fak
     assert (status, body["code"], body["outcome"]) == (409, "already_final", "not_applied")
 
 
-async def deaf_front(cluster: FakeCluster, meanwhile: Callable[[], Awaitable[None]] | None = None) -> TestServer:
+async def drop_next_response(
+    cluster: FakeCluster, meanwhile: Callable[[], Awaitable[None]] | None = None
+) -> TestServer:
     """Put a proxy in front of n1 that applies a request, makes n2 the leader, and disconnects without a response."""
     n1 = cluster.nodes["n1"]
     real_url = n1.url
@@ -162,7 +166,7 @@ async def deaf_front(cluster: FakeCluster, meanwhile: Callable[[], Awaitable[Non
     return server
 
 
-async def test_a_leader_timeout_gives_an_unknown_outcome(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_leader_timeout_gives_an_unknown_outcome(cluster: FakeCluster, follower: ApiClient) -> None:
     async def hang(_: web.Request) -> web.Response:
         await asyncio.sleep(30)
         return web.Response()
@@ -181,8 +185,8 @@ async def test_two_nodes_that_each_take_the_other_for_leader_do_not_loop(cluster
     cluster.leader = "n3"
     for node in cluster.nodes.values():
         node.peer_url = lambda node_id: cluster.nodes["n2"].url  # type: ignore[method-assign]
-    async with Asker(cluster.nodes["n1"]) as asker:
-        status, body, _ = await asker.post("/work/add?timeout_s=0.2", SELFPLAY)
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, body, _ = await api.post("/work/add?timeout_s=0.2", SELFPLAY)
     assert status in (403, 503) and body["outcome"] == "not_applied"
 
 
@@ -195,48 +199,48 @@ async def test_a_forged_node_signature_is_refused(cluster: FakeCluster) -> None:
     kind = {"Content-Type": "application/json"}
 
     def signed(secret: str = SECRET, **change: Any) -> str:
-        said = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": "/work/add", "body": body}
-        return NodeSigner(secret).sign(ADMIN, **{**said, **change})
+        fields = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": "/work/add", "body": body}
+        return NodeSigner(secret).sign(ADMIN, **{**fields, **change})
 
     good = signed()
-    version, text, mac, guest_mac = good.split(".")
+    version, text, mac, node_key_mac = good.split(".")
     bad = {
         "another secret": signed("another"),
         "for another node": signed(to="n3"),
         "for another path": signed(target="/admin/shutdown"),
         "for another method": signed(method="GET"),
         "for another body": signed(body=b"{}"),
-        "a changed claim": f"{version}.{text[:-2]}AA.{mac}.{guest_mac}",
-        "signed with a node key only": f"{version}.{text}.{guest_mac}.{guest_mac}",
+        "a changed claim": f"{version}.{text[:-2]}AA.{mac}.{node_key_mac}",
+        "signed with a node key only": f"{version}.{text}.{node_key_mac}.{node_key_mac}",
         "no mac": f"{version}.{text}..",
         "one mac": f"{version}.{text}.{mac}",
         "nothing": "",
         "too long": "v2." + "a" * 4000 + ".b",
         "1": "1",
     }
-    async with Asker(node, None) as asker:
+    async with ApiClient(node, None) as api:
         before = cluster.index
         for what, value in bad.items():
             headers = {**kind, SIGNATURE_HEADER: value}
-            status, answer, _ = await asker.ask("POST", "/work/add", data=body, headers=headers)
+            status, answer, _ = await api.request("POST", "/work/add", data=body, headers=headers)
             assert (status, answer["code"]) == (403, "forbidden"), what
         assert cluster.index == before
-        status, _, _ = await asker.ask("POST", "/work/add", data=body, headers={**kind, SIGNATURE_HEADER: good})
+        status, _, _ = await api.request("POST", "/work/add", data=body, headers={**kind, SIGNATURE_HEADER: good})
         assert status == 200
 
 
 async def test_signatures_stay_valid_during_a_secret_rotation_also_with_a_node_key() -> None:
-    said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
+    fields = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
     checked = {"to": "w1", "method": "GET", "target": "/x"}
     for before, after in pairwise([("old",), ("old", "new"), ("new", "old"), ("new",)]):
         for signs, takes in ((before, after), (after, before)):
-            assert NodeSigner(*takes).check(NodeSigner(*signs).sign(ADMIN, **said), **checked).principal == ADMIN
+            assert NodeSigner(*takes).check(NodeSigner(*signs).sign(ADMIN, **fields), **checked).principal == ADMIN
         token_only = NodeSigner.without_secret()
         token_only.learn(NodeSigner(*before).node_key("w1"))
         if before[0] in after:
-            assert token_only.check(NodeSigner(*after).sign(ADMIN, **said), **checked).principal == ADMIN
+            assert token_only.check(NodeSigner(*after).sign(ADMIN, **fields), **checked).principal == ADMIN
     with pytest.raises(Problem):
-        NodeSigner("new").check(NodeSigner("old").sign(ADMIN, **said), **checked)
+        NodeSigner("new").check(NodeSigner("old").sign(ADMIN, **fields), **checked)
 
 
 async def test_a_signed_admin_request_cannot_be_replayed(cluster: FakeCluster) -> None:
@@ -244,17 +248,19 @@ async def test_a_signed_admin_request_cannot_be_replayed(cluster: FakeCluster) -
     body = b'{"name":"x"}'
 
     def headers(target: str, raw: bytes) -> dict[str, str]:
-        said = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": target, "body": raw}
-        return {"Content-Type": "application/json", SIGNATURE_HEADER: NodeSigner(SECRET).sign(ADMIN, **said)}
+        fields = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": target, "body": raw}
+        return {"Content-Type": "application/json", SIGNATURE_HEADER: NodeSigner(SECRET).sign(ADMIN, **fields)}
 
-    async with Asker(cluster.nodes["n1"], None) as recorder:
+    async with ApiClient(cluster.nodes["n1"], None) as recorder:
         body = b'{"role":"reader","name":"x"}'
         recorded = headers("/admin/tokens", body)
-        taken = [(await recorder.ask("POST", "/admin/tokens", data=body, headers=recorded))[0] for _ in range(3)]
+        taken = [(await recorder.request("POST", "/admin/tokens", data=body, headers=recorded))[0] for _ in range(3)]
         assert taken == [200, 403, 403]
         relayed = headers("/relay/to/n2/admin/loglevel", b'{"level":"INFO"}')
         taken = [
-            (await recorder.ask("POST", "/relay/to/n2/admin/loglevel", data=b'{"level":"INFO"}', headers=relayed))[0]
+            (await recorder.request("POST", "/relay/to/n2/admin/loglevel", data=b'{"level":"INFO"}', headers=relayed))[
+                0
+            ]
             for _ in range(2)
         ]
         assert taken == [200, 403]
@@ -280,7 +286,7 @@ def test_an_admin_signature_is_accepted_only_while_it_is_recent() -> None:
         fresh.take(replace(signature, at_s=now_s))
 
 
-async def test_client_headers_are_not_forwarded(cluster: FakeCluster, follower: Asker) -> None:
+async def test_client_headers_are_not_forwarded(cluster: FakeCluster, follower: ApiClient) -> None:
     seen: list[web.Request] = []
 
     async def record(request: web.Request) -> web.Response:
@@ -303,7 +309,7 @@ async def test_client_headers_are_not_forwarded(cluster: FakeCluster, follower: 
 # Consistency.
 
 
-async def test_reads_are_as_fresh_as_asked(cluster: FakeCluster, follower: Asker) -> None:
+async def test_reads_are_as_fresh_as_asked(cluster: FakeCluster, follower: ApiClient) -> None:
     _, added, _ = await follower.post("/work/add", SELFPLAY)
     path = f"/work/item/{added['work_id']}"
     _, _, headers = await follower.get(path)
@@ -318,7 +324,7 @@ async def test_reads_are_as_fresh_as_asked(cluster: FakeCluster, follower: Asker
     assert (await follower.get(path + "?consistency=eventual"))[0] == 422
 
 
-async def test_without_a_leader_stale_reads_work_and_others_wait(cluster: FakeCluster, follower: Asker) -> None:
+async def test_without_a_leader_stale_reads_work_and_others_wait(cluster: FakeCluster, follower: ApiClient) -> None:
     _, added, _ = await follower.post("/work/add", SELFPLAY)
     cluster.lead(None)
     cluster.is_connected = False
@@ -337,15 +343,15 @@ async def test_without_a_leader_stale_reads_work_and_others_wait(cluster: FakeCl
     assert status == 503 and "[-]leader" in text
 
 
-async def test_a_barrier_that_fails_is_503(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_barrier_that_fails_is_503(cluster: FakeCluster, follower: ApiClient) -> None:
     cluster.nodes["n2"].consensus.fails = Unavailable("no_quorum", "no majority")
     status, body, _ = await follower.get("/lease/status?timeout_s=0.1")
     assert (status, body["code"]) == (503, "no_quorum")
 
 
-async def test_digests_are_equal_and_awaited(cluster: FakeCluster, follower: Asker) -> None:
+async def test_digests_are_equal_and_awaited(cluster: FakeCluster, follower: ApiClient) -> None:
     await follower.post("/work/add", SELFPLAY)
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         index = cluster.index
         assert (await leader.get("/raft/digest"))[1] == (await follower.get("/raft/digest"))[1]
         assert (await leader.get(f"/raft/digest?index={index}"))[1]["index"] == index
@@ -359,7 +365,7 @@ async def test_digests_are_equal_and_awaited(cluster: FakeCluster, follower: Ask
         assert (await waiting)[1]["index"] == index + 1
 
 
-async def test_a_retired_item_is_looked_up_at_the_other_voters(cluster: FakeCluster, follower: Asker) -> None:
+async def test_a_retired_item_is_looked_up_at_the_other_voters(cluster: FakeCluster, follower: ApiClient) -> None:
     cluster.nodes["n1"].archive.rows["old"] = {"work_id": "old", "state": "COMPLETED"}
     status, body, headers = await follower.get("/work/item/old")
     assert (status, body["state"], headers["X-Ringraft-Served-By"]) == (200, "COMPLETED", "n1")
@@ -369,18 +375,18 @@ async def test_a_retired_item_is_looked_up_at_the_other_voters(cluster: FakeClus
 # Elections.
 
 
-async def test_election_start_transfers_from_any_node(cluster: FakeCluster, follower: Asker) -> None:
-    status, body, _ = await follower.ask("POST", "/election/start")
+async def test_election_start_transfers_from_any_node(cluster: FakeCluster, follower: ApiClient) -> None:
+    status, body, _ = await follower.request("POST", "/election/start")
     assert (status, body) == (202, {"started": True, "reason": "external_request"})
     assert cluster.leader == "n2"
     status, body, _ = await follower.post("/election/start", {"reason": "again"})
     assert (status, body["reason"], cluster.leader) == (202, "again", "n1")
     cluster.lead(None)
-    assert (await follower.ask("POST", "/election/start"))[0] == 202
+    assert (await follower.request("POST", "/election/start"))[0] == 202
     assert cluster.nodes["n2"].consensus.campaigns == ["external_request"]
 
 
-async def test_election_transfer_works_from_any_node(cluster: FakeCluster, follower: Asker) -> None:
+async def test_election_transfer_works_from_any_node(cluster: FakeCluster, follower: ApiClient) -> None:
     status, body, _ = await follower.post("/election/transfer", {"to": "n2"})
     assert (status, body, cluster.leader) == (200, {"leader_id": "n2", "term": 2}, "n2")
     assert (await follower.post("/election/transfer", {"to": "N2"}))[:2] == (200, {"leader_id": "n2", "term": 2})
@@ -396,7 +402,7 @@ async def test_election_transfer_works_from_any_node(cluster: FakeCluster, follo
     assert (status, body["code"]) == (503, "no_leader")
 
 
-async def test_election_status(cluster: FakeCluster, follower: Asker) -> None:
+async def test_election_status(cluster: FakeCluster, follower: ApiClient) -> None:
     cluster.lead("n2")
     _, body, _ = await follower.get("/election/status")
     assert (body["leader_id"], body["term"], body["quorum_size"], body["in_progress"]) == ("n2", 2, 2, False)
@@ -414,50 +420,50 @@ async def worker(cluster: FakeCluster, tmp_path: Path) -> AsyncIterator[FakeNode
     node = await cluster.add_node("w1", is_worker=True)
     node.cluster_addresses = ["http://127.0.0.1:1", cluster.nodes["n2"].url]
     node.worker = FakeWorker(tmp_path)
-    cluster.heard.append(node)
+    cluster.listed_workers.append(node)
     yield node
 
 
 async def test_health_reports_gpus_that_differ_from_the_settings(worker: FakeNode) -> None:
-    worker.worker.gpu_problems = [told := "8 × H100 declared, but the driver lists 4 × H100"]
-    async with Asker(worker) as asker:
-        _, body, _ = await asker.get("/health")
-    assert body["status"] == "degraded" and {"name": "gpus", "ok": False, "detail": told} in body["checks"]
+    worker.worker.gpu_problems = [problem := "8 × H100 declared, but the driver lists 4 × H100"]
+    async with ApiClient(worker) as api:
+        _, body, _ = await api.get("/health")
+    assert body["status"] == "degraded" and {"name": "gpus", "ok": False, "detail": problem} in body["checks"]
 
 
 async def test_a_worker_forwards_requests_to_the_cluster(cluster: FakeCluster, worker: FakeNode) -> None:
-    async with Asker(worker) as asker:
-        status, added, headers = await asker.post("/work/add", {**SELFPLAY, "a": 1})
+    async with ApiClient(worker) as api:
+        status, added, headers = await api.post("/work/add", {**SELFPLAY, "a": 1})
         assert (status, added["status"], headers["X-Ringraft-Node"]) == (200, "added", "w1")
         assert headers["X-Ringraft-Leader"] == "n1" and int(headers["X-Ringraft-Index"]) > 0
-        assert (await asker.get(f"/work/item/{added['work_id']}"))[1]["config"] == {"a": 1}
-        assert (await asker.get("/work/claim?node_id=w1&wait_s=0.1"))[1]["work"]
-        assert (await asker.get("/peers"))[0] == 200
-        assert (await asker.get("/health"))[1]["role"] == "worker"
-        assert (await asker.get("/status"))[1]["role"] == "worker"
-        assert (await asker.get("/metrics"))[0] == 200
-        assert (await asker.post("/work/add", {}))[0] == 422
-    async with Asker(worker, "wrong") as stranger:
+        assert (await api.get(f"/work/item/{added['work_id']}"))[1]["config"] == {"a": 1}
+        assert (await api.get("/work/claim?node_id=w1&wait_s=0.1"))[1]["work"]
+        assert (await api.get("/peers"))[0] == 200
+        assert (await api.get("/health"))[1]["role"] == "worker"
+        assert (await api.get("/status"))[1]["role"] == "worker"
+        assert (await api.get("/metrics"))[0] == 200
+        assert (await api.post("/work/add", {}))[0] == 422
+    async with ApiClient(worker, "wrong") as stranger:
         assert (await stranger.post("/work/add", SELFPLAY))[0] == 401
     worker.cluster_addresses = ["http://127.0.0.1:1"]
-    async with Asker(worker) as asker:
-        assert (await asker.post("/work/add?timeout_s=0.2", SELFPLAY))[1]["code"] == "no_leader"
+    async with ApiClient(worker) as api:
+        assert (await api.post("/work/add?timeout_s=0.2", SELFPLAY))[1]["code"] == "no_leader"
 
 
 async def test_a_node_that_dies_before_it_answers_a_worker_leaves_one_effect(
     cluster: FakeCluster, worker: FakeNode
 ) -> None:
-    server = await deaf_front(cluster)
+    server = await drop_next_response(cluster)
     worker.cluster_addresses = [cluster.nodes["n1"].url, cluster.nodes["n2"].url]
-    async with Asker(worker) as asker:
-        status, body, _ = await asker.post("/work/add", SELFPLAY)
+    async with ApiClient(worker) as api:
+        status, body, _ = await api.post("/work/add", SELFPLAY)
     held, _ = cluster.nodes["n1"].replica.machine.items(cursor=None, limit=10)
     assert (status, [item["work_id"] for item in held]) == (200, [body["work_id"]])
     await server.close()
 
 
 async def test_output_is_fetched_from_the_worker_that_ran_the_item(
-    cluster: FakeCluster, worker: FakeNode, follower: Asker
+    cluster: FakeCluster, worker: FakeNode, follower: ApiClient
 ) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     assert (await follower.get("/work/item/job/log"))[0] == 404
@@ -467,44 +473,44 @@ async def test_output_is_fetched_from_the_worker_that_ran_the_item(
     status, text, headers = await follower.get("/work/item/job/log")
     assert status == 200 and text.endswith("the end\n") and len(text) == 256 * 1024
     assert headers["X-Ringraft-Served-By"] == "w1"
-    async with Asker(worker) as asker:
-        assert (await asker.get("/work/item/job/log"))[1] == text
+    async with ApiClient(worker) as api:
+        assert (await api.get("/work/item/job/log"))[1] == text
     assert worker.server is not None
     await worker.server.close()
     assert (await follower.get("/work/item/job/log"))[:2] == (200, ""), "this worker has uploaded nothing"
 
 
 async def test_output_is_the_latest_attempts_whichever_node_is_asked(
-    cluster: FakeCluster, worker: FakeNode, follower: Asker, tmp_path: Path
+    cluster: FakeCluster, worker: FakeNode, follower: ApiClient, tmp_path: Path
 ) -> None:
     other = await cluster.add_node("w2", is_worker=True)
     (tmp_path / "w2").mkdir()
     other.worker = FakeWorker(tmp_path / "w2")
-    cluster.heard.append(other)
+    cluster.listed_workers.append(other)
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     first = (await follower.post("/work/claim", {"node_id": "w1"}))[1]["work"]
     (worker.worker.directory / "job").write_text("first")
     lease = {"work_id": "job", "token": first["lease"]["token"]}
     await follower.post("/work/release", lease)
     assert (await follower.post("/work/claim", {"node_id": "w2"}))[1]["work"]
-    async with Asker(worker) as at_first:
+    async with ApiClient(worker) as at_first:
         assert (await at_first.get("/work/item/job/log"))[:2] == (200, ""), "w2 has none yet"
         (other.worker.directory / "job").write_text("second")
-        for asker in (follower, at_first):
-            assert (await asker.get("/work/item/job/log"))[1] == "second"
+        for api in (follower, at_first):
+            assert (await api.get("/work/item/job/log"))[1] == "second"
 
 
 async def test_a_worker_proxies_streams_without_buffering(
-    cluster: FakeCluster, worker: FakeNode, follower: Asker
+    cluster: FakeCluster, worker: FakeNode, follower: ApiClient
 ) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     await follower.post("/work/claim", {"node_id": "w1"})
     path = worker.worker.directory / "job"
     path.write_text("one\n")
     worker.worker.running.append("job")
-    async with Asker(worker) as asker, asyncio.timeout(10):
-        url, headers = worker.url, asker.headers
-        async with asker.session.get(f"{url}/work/item/job/log?follow=1&timeout_s=0.5", headers=headers) as answer:
+    async with ApiClient(worker) as api, asyncio.timeout(10):
+        url, headers = worker.url, api.headers
+        async with api.session.get(f"{url}/work/item/job/log?follow=1&timeout_s=0.5", headers=headers) as answer:
             assert await answer.content.readline() == b"one\n"
             await asyncio.sleep(0.7)
             with path.open("a") as file:
@@ -513,17 +519,17 @@ async def test_a_worker_proxies_streams_without_buffering(
             worker.worker.running.clear()
             assert await answer.content.read() == b""
         headers = {**headers, "Accept": "text/event-stream", "Last-Event-ID": "0"}
-        async with asker.session.get(f"{url}/events", headers=headers) as answer:
+        async with api.session.get(f"{url}/events", headers=headers) as answer:
             assert answer.content_type == "text/event-stream"
             assert (await answer.content.readline()).startswith(b"id: 1")
         wrong = {**headers, "Authorization": "Bearer wrong"}
-        async with asker.session.get(f"{url}/events", headers=wrong) as answer:
+        async with api.session.get(f"{url}/events", headers=wrong) as answer:
             assert answer.status == 401
 
 
 async def test_a_worker_forwards_a_write_that_also_accepts_an_event_stream(worker: FakeNode) -> None:
-    async with Asker(worker) as asker:
-        status, body, _ = await asker.post(
+    async with ApiClient(worker) as api:
+        status, body, _ = await api.post(
             "/work/add", SELFPLAY, headers={"Accept": "application/json, text/event-stream"}
         )
     assert (status, body["status"]) == (200, "added")
@@ -548,7 +554,7 @@ async def liar(cluster: FakeCluster, worker: FakeNode) -> AsyncIterator[FakeNode
         yield worker
 
 
-async def test_a_malicious_workers_output_is_served_as_bounded_plain_text(liar: FakeNode, follower: Asker) -> None:
+async def test_a_malicious_workers_output_is_served_as_bounded_plain_text(liar: FakeNode, follower: ApiClient) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     await follower.post("/work/claim", {"node_id": "w1"})
     status, text, headers = await follower.get("/work/item/job/log")
@@ -559,7 +565,7 @@ async def test_a_malicious_workers_output_is_served_as_bounded_plain_text(liar: 
     assert (status, body["code"]) == (403, "forbidden")
 
 
-async def test_output_is_followed_until_the_end(worker: FakeNode, follower: Asker) -> None:
+async def test_output_is_followed_until_the_end(worker: FakeNode, follower: ApiClient) -> None:
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     await follower.post("/work/claim", {"node_id": "w1"})
     path = worker.worker.directory / "job"

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from ringraft.api.server import rfc3339, strictjson
 from ringraft.state import view
-from tests.api.fake_node import Asker, FakeNode, one_node
+from tests.api.fake_node import ApiClient, FakeNode, one_node
 from tests.breadth import examples
 
 JSON_TYPE = {"Content-Type": "application/json"}
@@ -52,46 +52,46 @@ async def node() -> AsyncIterator[FakeNode]:
 @pytest.mark.parametrize("what", BAD)
 async def test_a_bad_body_is_refused_and_nothing_is_proposed(node: FakeNode, what: str) -> None:
     before = node.cluster.index
-    async with Asker(node) as asker:
-        status, body, _ = await asker.ask("POST", "/work/add", data=BAD[what], headers=JSON_TYPE)
+    async with ApiClient(node) as api:
+        status, body, _ = await api.request("POST", "/work/add", data=BAD[what], headers=JSON_TYPE)
     assert (status, body["code"], body["outcome"]) == (400, "bad_json", "not_applied")
     assert node.cluster.index == before
 
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/x-www-form-urlencoded", "application/problem+json", ""])
 async def test_another_media_type_is_refused(node: FakeNode, kind: str) -> None:
-    async with Asker(node) as asker:
-        status, body, _ = await asker.ask("POST", "/work/add", data=b"{}", headers={"Content-Type": kind})
+    async with ApiClient(node) as api:
+        status, body, _ = await api.request("POST", "/work/add", data=b"{}", headers={"Content-Type": kind})
     assert (status, body["code"]) == (415, "unsupported_media_type")
 
 
 async def test_a_compressed_body_is_refused_unread(node: FakeNode) -> None:
-    async with Asker(node) as asker:
+    async with ApiClient(node) as api:
         headers = {**JSON_TYPE, "Content-Encoding": "gzip"}
-        status, _, _ = await asker.ask("POST", "/work/add", data=b"\x1f\x8b bomb", headers=headers)
+        status, _, _ = await api.request("POST", "/work/add", data=b"\x1f\x8b bomb", headers=headers)
     assert status in (400, 415)
 
 
 async def test_a_body_beyond_its_bound_is_refused(node: FakeNode) -> None:
     text = '{"work_type":"x","config":{"a":"' + "x" * 1_100_000 + '"}}'
-    async with Asker(node) as asker:
-        status, body, _ = await asker.ask("POST", "/work/add", data=io.BytesIO(text.encode()), headers=JSON_TYPE)
+    async with ApiClient(node) as api:
+        status, body, _ = await api.request("POST", "/work/add", data=io.BytesIO(text.encode()), headers=JSON_TYPE)
         assert (status, body["code"]) == (413, "too_large")
 
         async def chunks() -> AsyncIterator[bytes]:
             for _ in range(20):
                 yield b" " * 65_536
 
-        status, body, _ = await asker.ask("POST", "/work/add", data=chunks(), headers=JSON_TYPE)
+        status, body, _ = await api.request("POST", "/work/add", data=chunks(), headers=JSON_TYPE)
         assert (status, body["code"]) == (413, "too_large")
 
 
 async def test_a_payload_beyond_64_kib_is_refused_with_its_pointer(node: FakeNode) -> None:
-    async with Asker(node) as asker:
-        status, body, _ = await asker.post("/work/add", {"work_type": "x", "config": {"a": "x" * 65_537}})
+    async with ApiClient(node) as api:
+        status, body, _ = await api.post("/work/add", {"work_type": "x", "config": {"a": "x" * 65_537}})
         assert (status, body["code"], body["errors"][0]["pointer"]) == (413, "too_large", "/config")
         items = [{"work_type": "x"}, {"work_type": "x", "config": {"a": "x" * 65_537}}]
-        status, body, _ = await asker.post("/work/add_batch", {"items": items})
+        status, body, _ = await api.post("/work/add_batch", {"items": items})
         assert (status, body["errors"][0]["pointer"]) == (413, "/items/1/config")
 
 

@@ -10,38 +10,38 @@ from ringraft.state.model import Epoch
 
 
 @pytest.fixture
-async def told():
+async def leader_wait():
     """A ``LeaderWait`` whose polling finds no leader, and the queue that feeds it leader changes."""
-    news = asyncio.Queue()
+    elected = asyncio.Queue()
 
     async def changes():
         while True:
-            yield Leadership(await news.get(), Epoch(0, 1))
+            yield Leadership(await elected.get(), Epoch(0, 1))
 
     leaders = LeaderWait(lambda: False)
     following = asyncio.create_task(leaders.follow(changes()))
-    yield leaders, news
+    yield leaders, elected
     following.cancel()
 
 
-async def test_waiting_requests_wake_when_a_leader_is_elected(told):
-    leaders, news = told
-    heard = []
-    leaders.subscribe(lambda: heard.append(leaders.changes))
+async def test_waiting_requests_wake_when_a_leader_is_elected(leader_wait):
+    leaders, elected = leader_wait
+    notified = []
+    leaders.subscribe(lambda: notified.append(leaders.changes))
     waiting = [asyncio.create_task(leaders.wait(60, since=0)) for _ in range(3)]
-    news.put_nowait(None)
+    elected.put_nowait(None)
     await asyncio.sleep(0.05)
     assert not any(task.done() for task in waiting), "there is no leader"
-    news.put_nowait("n2")
+    elected.put_nowait("n2")
     async with asyncio.timeout(10):
         await asyncio.gather(*waiting)
-    assert (len(leaders), heard) == (0, [1])
+    assert (len(leaders), notified) == (0, [1])
 
 
-async def test_a_leader_elected_during_the_last_attempt_is_tried_at_once(told):
-    leaders, news = told
+async def test_a_leader_elected_during_the_last_attempt_is_tried_at_once(leader_wait):
+    leaders, elected = leader_wait
     since = leaders.changes
-    news.put_nowait("n2")
+    elected.put_nowait("n2")
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     async with asyncio.timeout(10):

@@ -9,18 +9,18 @@ import msgpack
 import pytest
 
 from ringraft.api.server import read_your_writes
-from tests.api.fake_node import SECRET, Asker, until
+from tests.api.fake_node import SECRET, ApiClient, until
 
 ITEM = {"work_id": "mine", "work_type": "selfplay"}
 
 
-async def add_by_http(asker):
-    assert (await asker.post("/work/add", ITEM))[0] == 200
+async def add_by_http(api):
+    assert (await api.post("/work/add", ITEM))[0] == 200
 
 
-async def add_by_stream(asker):
-    url = f"{asker.node.url}/work/stream"
-    async with asker.session.ws_connect(url, protocols=("ringraft.v1",), headers=asker.headers) as socket:
+async def add_by_stream(api):
+    url = f"{api.node.url}/work/stream"
+    async with api.session.ws_connect(url, protocols=("ringraft.v1",), headers=api.headers) as socket:
         await socket.send_bytes(msgpack.packb([[1, "add", ITEM]]))
         message = await socket.receive()
         assert message.type is aiohttp.WSMsgType.BINARY
@@ -33,12 +33,12 @@ ADDS = pytest.mark.parametrize("add", [add_by_http, add_by_stream])
 @pytest.fixture
 async def follower(cluster):
     cluster.lagging.add("n2")
-    async with Asker(cluster.nodes["n2"]) as asker:
-        yield asker
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        yield api
 
 
-async def listed(asker, query="", **options):
-    status, body, _ = await asker.get(f"/work/items{query}", **options)
+async def listed(api, query="", **options):
+    status, body, _ = await api.get(f"/work/items{query}", **options)
     assert status == 200, body
     return [item["work_id"] for item in body["items"]]
 
@@ -88,15 +88,15 @@ async def test_a_read_during_an_election_ends_at_its_timeout(cluster, follower):
 async def test_a_worker_that_wrote_at_one_voter_reads_it_at_another(cluster, follower, add):
     worker = await cluster.add_node("w2", is_worker=True, secret=SECRET)
     worker.cluster_addresses = [cluster.nodes["n1"].url]
-    async with Asker(worker) as asker:
-        await add(asker)
+    async with ApiClient(worker) as api:
+        await add(api)
         assert await listed(follower) == []
         worker.cluster_addresses = [cluster.nodes["n2"].url]
-        assert await listed(asker) == ["mine"]
+        assert await listed(api) == ["mine"]
 
 
 @pytest.mark.parametrize("index", ["9" * 18, "9" * 5000, "-1", "x"], ids=["far", "huge", "negative", "text"])
 async def test_a_callers_index_changes_no_other_request(cluster, index):
-    async with Asker(cluster.nodes["n2"]) as asker:
-        assert await listed(asker, headers={"X-Ringraft-Min-Index": index}) == []
-        assert "X-Ringraft-Served-By" not in (await asker.get("/work/items"))[2]
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        assert await listed(api, headers={"X-Ringraft-Min-Index": index}) == []
+        assert "X-Ringraft-Served-By" not in (await api.get("/work/items"))[2]

@@ -13,7 +13,7 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.telemetry.process_log import FORMAT, OneLine
 from ringraft.telemetry.trace import TRACE_HEADER, new_request_id
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 CALLER = "00f067aa0ba902b7"
@@ -50,17 +50,17 @@ async def worker(cluster: FakeCluster) -> FakeNode:
 
 
 async def test_a_trace_is_in_the_lines_of_every_node_and_in_the_audit_log(worker: FakeNode, logged: list[str]) -> None:
-    async with Asker(worker) as asker:
-        status, _, headers = await asker.post("/admin/drain", {"node_id": "w1"}, headers=TRACED)
+    async with ApiClient(worker) as api:
+        status, _, headers = await api.post("/admin/drain", {"node_id": "w1"}, headers=TRACED)
         assert (status, headers["X-Ringraft-Request-Id"].partition("-")[0]) == (200, TRACE)
         answered = [line for line in logged if "action=request_answered method=POST path=/admin/drain" in line]
         assert len(answered) == 3, "by the worker, the follower and the leader"
         assert all(f" trace={TRACE}-" in line for line in answered)
         assert [TRACE in line for line in logged if "action=audit " in line] == [True, True]
-        rows = (await asker.get("/admin/audit"))[1]["items"]
+        rows = (await api.get("/admin/audit"))[1]["items"]
         assert {row["request_id"].partition("-")[0] for row in rows} == {TRACE}
         logged.clear()
-        await asker.post("/admin/undrain", {"node_id": "w1"})
+        await api.post("/admin/undrain", {"node_id": "w1"})
         assert any("action=audit " in line for line in logged)
         assert not any("trace=" in line for line in logged), "the connection's next request has no trace"
 
@@ -94,9 +94,9 @@ async def test_a_signed_request_keeps_its_trace_when_it_is_forwarded(worker: Fak
         Principal("admin", Role.ADMIN), sender="n2", to="w1", request_id=f"{TRACE}-{CALLER}-01", method="POST",
         target="/admin/reset", body=body,
     )  # fmt: skip
-    async with Asker(worker, None) as asker:
+    async with ApiClient(worker, None) as api:
         headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
-        status, _, _ = await asker.ask("POST", "/admin/reset", data=body, headers=headers)
+        status, _, _ = await api.request("POST", "/admin/reset", data=body, headers=headers)
     assert status == 401, "the voter needs a credential, and the signed request has none"
     answered = [line for line in logged if "action=request_answered method=POST path=/admin/reset" in line]
     assert [f" trace={TRACE}-" in line for line in answered] == [True, True]
@@ -107,7 +107,7 @@ async def test_stream_calls_use_their_own_trace_or_that_of_the_connection(
 ) -> None:
     """The calls go to a follower, which forwards them to the leader."""
     other = "0af7651916cd43dd8448eb211c80319c"
-    async with Asker(cluster.nodes["n2"]) as asker:
+    async with ApiClient(cluster.nodes["n2"]) as api:
         for headers, own, expected in (
             ({}, {TRACE_HEADER: f"00-{TRACE}-{CALLER}-01"}, TRACE),
             (TRACED, {}, TRACE),
@@ -115,28 +115,28 @@ async def test_stream_calls_use_their_own_trace_or_that_of_the_connection(
             ({}, {}, None),
         ):
             logged.clear()
-            async with asker.session.ws_connect(
+            async with api.session.ws_connect(
                 cluster.nodes["n2"].url + "/work/stream",
                 protocols=("ringraft.v1",),
-                headers={**asker.headers, **headers},
+                headers={**api.headers, **headers},
             ) as socket:
                 await socket.send_bytes(msgpack.packb([[1, "add", {"work_type": "selfplay", **own}]]))
                 ((_, status, added),) = msgpack.unpackb(await socket.receive_bytes(timeout=10))
             assert status == 200
             answered = [line for line in logged if "action=stream_call_answered verb=add" in line]
             assert [f" trace={expected}-" in line for line in answered] == [True, True] * bool(expected)
-            _, item, _ = await asker.get(f"/work/item/{added['work_id']}")
+            _, item, _ = await api.get(f"/work/item/{added['work_id']}")
             assert item["config"] == {}
             assert item.get(TRACE_HEADER, "00-None")[3:].partition("-")[0] == str(expected)
 
 
 async def test_spawned_items_inherit_the_trace(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n2"]) as asker:
-        _, added, _ = await asker.post("/work/add", {"work_type": "selfplay"}, headers=TRACED)
-        _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1"})
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        _, added, _ = await api.post("/work/add", {"work_type": "selfplay"}, headers=TRACED)
+        _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
         assert claimed["work"][TRACE_HEADER].startswith(f"00-{TRACE}-")
         lease = {"work_id": added["work_id"], "token": claimed["work"]["lease"]["token"]}
         more = {"spawn": [{"work_type": "a"}], "then": {"work_type": "b"}}
-        _, done, _ = await asker.post("/work/complete", {**lease, **more})
+        _, done, _ = await api.post("/work/complete", {**lease, **more})
         for work_id in (*done["spawned"], done["then"]):
-            assert (await asker.get(f"/work/item/{work_id}"))[1][TRACE_HEADER] == claimed["work"][TRACE_HEADER]
+            assert (await api.get(f"/work/item/{work_id}"))[1][TRACE_HEADER] == claimed["work"][TRACE_HEADER]

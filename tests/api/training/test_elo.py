@@ -18,7 +18,7 @@ from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
 from ringraft.training.ratings import ratings
 from ringraft.training.results import GameResult
-from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode, until
+from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode, until
 
 A, B = "ab" * 32, "cd" * 32
 RESULT = {"board_type": "hex5", "candidate": A, "opponent": "random", "wins": 9, "losses": 1}
@@ -48,33 +48,33 @@ async def archive(*nodes: FakeNode) -> None:
     for node in nodes:
         machine = node.replica.machine
         final = [item for item in machine.tables.items.values() if item.state in FINAL]
-        assert node.shelf is not None
-        await node.shelf.store([to_row(item, machine.pack(item)) for item in final], [], machine.index)
+        assert node.real_archive is not None
+        await node.real_archive.store([to_row(item, machine.pack(item)) for item in final], [], machine.index)
 
 
-async def done(ask: Asker, item: dict[str, Any], result: dict[str, Any]) -> None:
-    _, added, _ = await ask.post("/work/add", item)
-    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+async def done(api: ApiClient, item: dict[str, Any], result: dict[str, Any]) -> None:
+    _, added, _ = await api.post("/work/add", item)
+    _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
     body = {"work_id": added["work_id"], "token": claimed["work"]["lease"]["token"], "result": result}
-    status, answer, _ = await ask.post("/work/complete", body)
+    status, answer, _ = await api.post("/work/complete", body)
     assert status == 200, answer
 
 
-async def board(ask: Asker, config: str) -> list[dict[str, Any]]:
-    status, answer, _ = await ask.get(f"/elo/leaderboard?config={config}")
+async def board(api: ApiClient, config: str) -> list[dict[str, Any]]:
+    status, answer, _ = await api.get(f"/elo/leaderboard?config={config}")
     assert status == 200, answer
     items: list[dict[str, Any]] = answer["items"]
     return items
 
 
 async def test_an_evaluation_result_is_on_every_voters_leaderboard(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask, Asker(cluster.nodes["n3"]) as other:
+    async with ApiClient(cluster.nodes["n1"]) as api, ApiClient(cluster.nodes["n3"]) as other:
         config = {"board_type": "hex5", "candidate": A, "opponent": "random", "simulations": 16}
-        await done(ask, {"work_type": "evaluation", "config": config}, {"wins": 30, "draws": 0, "losses": 10})
+        await done(api, {"work_type": "evaluation", "config": config}, {"wins": 30, "draws": 0, "losses": 10})
         config = {"board_type": "hex5", "candidate": f"{A}@16", "opponent": "mcts-8"}
-        await done(ask, {"work_type": "gauntlet", "config": config}, {"wins": 5, "draws": 1, "losses": 4})
+        await done(api, {"work_type": "gauntlet", "config": config}, {"wins": 5, "draws": 1, "losses": 4})
         await archive(*cluster.nodes.values())
-        rows = await board(ask, "hex5_2p")
+        rows = await board(api, "hex5_2p")
         assert rows == await board(other, "hex5_2p")
         by_agent = {row["agent"]: row for row in rows}
         assert by_agent.keys() == {f"{A}@16", "random", "mcts-8"}
@@ -86,92 +86,92 @@ async def test_an_evaluation_result_is_on_every_voters_leaderboard(cluster: Fake
 
 
 async def test_external_games_are_recorded_once(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n2"]) as ask, Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n2"]) as api, ApiClient(cluster.nodes["n1"]) as leader:
         body = {**RESULT, "result_id": "match-7"}
         key = {"Idempotency-Key": "k"}
-        _, first, _ = await ask.post("/elo/result", body, headers=key)
+        _, first, _ = await api.post("/elo/result", body, headers=key)
         assert first["status"] == "added"
-        _, again, _ = await ask.post("/elo/result", body, headers=key)
+        _, again, _ = await api.post("/elo/result", body, headers=key)
         assert again == first
         _, by_name, _ = await leader.post("/elo/result", body)
         assert by_name == {"status": "exists", "work_id": first["work_id"]}
-        status, problem, _ = await ask.post("/elo/result", {**body, "wins": 8})
+        status, problem, _ = await api.post("/elo/result", {**body, "wins": 8})
         assert (status, problem["code"]) == (409, "work_id_taken")
-        status, problem, _ = await ask.post("/elo/result", {**RESULT, "wins": 8}, headers=key)
+        status, problem, _ = await api.post("/elo/result", {**RESULT, "wins": 8}, headers=key)
         assert (status, problem["code"]) == (422, "idempotency_mismatch")
         # The leader has the result at once. The other voters have it once they archive the item.
         assert [row["games"] for row in await board(leader, "hex5_2p")] == [10, 10]
         await archive(*cluster.nodes.values())
-        assert await board(ask, "hex5_2p") == await board(leader, "hex5_2p")
-        _, item, _ = await ask.get(f"/work/item/{first['work_id']}")
+        assert await board(api, "hex5_2p") == await board(leader, "hex5_2p")
+        _, item, _ = await api.get(f"/work/item/{first['work_id']}")
         assert (item["state"], item["work_type"]) == ("COMPLETED", "elo_result")
 
 
 async def test_a_result_id_is_recognised_after_its_item_is_retired(cluster: FakeCluster) -> None:
     body = {**RESULT, "result_id": "match-7"}
-    async with Asker(cluster.nodes["n1"]) as ask:
-        _, first, _ = await ask.post("/elo/result", body)
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        _, first, _ = await api.post("/elo/result", body)
         await archive(*cluster.nodes.values())
         cluster.clock.advance_ms(4_000_000)
-        await ask.post("/work/add", {"work_type": "selfplay"})
+        await api.post("/work/add", {"work_type": "selfplay"})
         assert cluster.nodes["n1"].replica.machine.tables.item(first["work_id"]) is None
-        _, again, _ = await ask.post("/elo/result", body)
+        _, again, _ = await api.post("/elo/result", body)
         assert again["status"] == "exists"
-        status, problem, _ = await ask.post("/elo/result", {**body, "draws": 1})
+        status, problem, _ = await api.post("/elo/result", {**body, "draws": 1})
         assert (status, problem["code"]) == (409, "work_id_taken")
-        assert [row["games"] for row in await board(ask, "hex5_2p")] == [10, 10]
+        assert [row["games"] for row in await board(api, "hex5_2p")] == [10, 10]
 
 
 async def test_three_player_games_are_rated_separately(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        await ask.post("/elo/result", {**RESULT, "board_type": "go9"})
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        await api.post("/elo/result", {**RESULT, "board_type": "go9"})
         for number in range(12):
             seats = [[A, B, "random"], [B, "random", A], ["random", A, B]][number % 3]
             points = [{A: 3, B: 2, "random": 1}[seat] for seat in seats]
-            status, answer, _ = await ask.post(
+            status, answer, _ = await api.post(
                 "/elo/result", {"board_type": "maedn", "num_players": 3, "seats": seats, "points": points}
             )
             assert status == 200, answer
-        rows = await board(ask, "maedn3_3p")
+        rows = await board(api, "maedn3_3p")
         assert [row["agent"] for row in rows] == [f"{A}@32", f"{B}@32", "random"]
         assert (rows[0]["games"], rows[0]["wins"], rows[0]["method"]) == (12, 12, "openskill")
         assert (rows[2]["elo"], rows[2]["error"], rows[2]["is_pinned"]) == (400, 0, True)
-        assert len(await board(ask, "go9_2p")) == 2
-        _, everything, _ = await ask.get("/elo/leaderboard?limit=4")
+        assert len(await board(api, "go9_2p")) == 2
+        _, everything, _ = await api.get("/elo/leaderboard?limit=4")
         assert [row["config"] for row in everything["items"]] == ["go9_2p"] * 2 + ["maedn3_3p"] * 2
-        _, rest, _ = await ask.get(f"/elo/leaderboard?limit=4&cursor={everything['next_cursor']}")
+        _, rest, _ = await api.get(f"/elo/leaderboard?limit=4&cursor={everything['next_cursor']}")
         assert [row["rank"] for row in rest["items"]] == [3]
         assert rest["next_cursor"] is None
 
 
 async def test_history_pages_from_the_newest(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         for number in range(5):
             cluster.clock.advance_ms(1000)
-            await ask.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
-        _, first, _ = await ask.get("/elo/history?limit=3")
+            await api.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
+        _, first, _ = await api.get("/elo/history?limit=3")
         assert [row["draws"] for row in first["items"]] == [4, 3, 2]
         assert first["items"][0]["agents"] == [f"{A}@32", "random"]
-        _, rest, _ = await ask.get(f"/elo/history?limit=3&cursor={first['next_cursor']}")
+        _, rest, _ = await api.get(f"/elo/history?limit=3&cursor={first['next_cursor']}")
         assert ([row["draws"] for row in rest["items"]], rest["next_cursor"]) == ([1, 0], None)
-        _, other, _ = await ask.get("/elo/history?config=hex8_2p")
+        _, other, _ = await api.get("/elo/history?config=hex8_2p")
         assert other["items"] == []
 
 
 async def test_a_game_against_oneself_is_recorded_but_not_rated(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        status, _, _ = await ask.post("/elo/result", {**RESULT, "opponent": f"{A}@32"})
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, _, _ = await api.post("/elo/result", {**RESULT, "opponent": f"{A}@32"})
         assert status == 200
-        _, rows, _ = await ask.get("/elo/history")
+        _, rows, _ = await api.get("/elo/history")
         assert [row["is_rated"] for row in rows["items"]] == [False]
-        assert await board(ask, "hex5_2p") == []
+        assert await board(api, "hex5_2p") == []
 
 
 async def test_a_voter_that_lacks_results_pulls_them(cluster: FakeCluster) -> None:
     n1, n2, n3 = cluster.nodes.values()
-    async with Asker(n1) as ask, Asker(n3) as behind:
+    async with ApiClient(n1) as api, ApiClient(n3) as behind:
         for number in range(7):
-            await ask.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
+            await api.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
         await archive(n1, n2)
         _, status, _ = await behind.get("/elo/sync/status")
         assert (status["results"], status["voters"]) == (0, [])
@@ -181,9 +181,9 @@ async def test_a_voter_that_lacks_results_pulls_them(cluster: FakeCluster) -> No
             ("n1", True, 7, None),
             ("n2", True, 0, None),
         ]
-        _, theirs, _ = await ask.get("/elo/sync/status")
+        _, theirs, _ = await api.get("/elo/sync/status")
         assert theirs["digest"] == status["digest"]
-        assert await board(behind, "hex5_2p") == await board(ask, "hex5_2p")
+        assert await board(behind, "hex5_2p") == await board(api, "hex5_2p")
         # Archiving the same results later adds nothing.
         await archive(n3)
         _, later, _ = await behind.get("/elo/sync/status")
@@ -194,10 +194,10 @@ async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) 
     server = cluster.nodes["n2"].server
     assert server is not None
     await server.close()
-    async with Asker(cluster.nodes["n1"]) as ask:
-        _, status, _ = await ask.post("/elo/sync/trigger")
-        said = {voter["node_id"]: voter["error"] for voter in status["voters"]}
-        assert said["n2"] and said["n3"] is None
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        _, status, _ = await api.post("/elo/sync/trigger")
+        errors = {voter["node_id"]: voter["error"] for voter in status["voters"]}
+        assert errors["n2"] and errors["n3"] is None
 
 
 @pytest.mark.parametrize(
@@ -213,14 +213,14 @@ async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) 
 async def test_an_invalid_result_names_its_faulty_fields(
     cluster: FakeCluster, change: dict[str, Any], pointers: set[str]
 ) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        status, problem, _ = await ask.post("/elo/result", {**RESULT, **change})
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, problem, _ = await api.post("/elo/result", {**RESULT, **change})
         assert status == 422
         assert {fault["pointer"] for fault in problem["errors"]} == pointers
         seats = {"board_type": "hex5", "seats": [A, f"{A}@32"], "points": [1, 0, 0]}
-        _, problem, _ = await ask.post("/elo/result", seats)
+        _, problem, _ = await api.post("/elo/result", seats)
         assert {fault["pointer"] for fault in problem["errors"]} == {"/points", "/seats"}
-        _, rows, _ = await ask.get("/elo/history")
+        _, rows, _ = await api.get("/elo/history")
         assert rows["items"] == []
 
 
@@ -233,9 +233,9 @@ async def test_rating_routes_need_their_roles(cluster: FakeCluster) -> None:
         ("GET", "/elo/sync/results?bucket=1"): {"peer"},
     }
     for role in ("reader", "submitter", "worker", "peer"):
-        async with Asker(cluster.nodes["n1"], f"token-of-{role}") as ask:
+        async with ApiClient(cluster.nodes["n1"], f"token-of-{role}") as api:
             for (method, path), roles in may.items():
-                status, _, _ = await ask.ask(method, path, json=RESULT if path == "/elo/result" else None)
+                status, _, _ = await api.request(method, path, json=RESULT if path == "/elo/result" else None)
                 assert status == (200 if role in roles else 403), (role, path)
 
 
@@ -252,16 +252,16 @@ async def test_ratings_are_cached_even_if_the_request_timed_out(
         return ratings(pairs, anchors)
 
     monkeypatch.setattr(results_module, "ratings", slow)
-    async with Asker(cluster.nodes["n1"]) as ask:
-        await ask.post("/elo/result", RESULT)
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        await api.post("/elo/result", RESULT)
         monkeypatch.setattr(elo, "COMPUTE_S_MAX", 0.05)
         for _ in range(3):
-            status, answer, _ = await ask.get("/elo/leaderboard?config=hex5_2p")
+            status, answer, _ = await api.get("/elo/leaderboard?config=hex5_2p")
             assert (status, answer["code"]) == (429, "rate_limited")
         assert begun.is_set()
         release.set()
         await until(lambda: "hex5_2p" in log(cluster.nodes["n1"])._known)
-        assert len(await board(ask, "hex5_2p")) == 2
+        assert len(await board(api, "hex5_2p")) == 2
         assert computed == 1, "concurrent requests share one computation"
 
 
@@ -279,11 +279,11 @@ async def test_an_unreadable_row_does_not_hide_later_rows(
         """Stands in for an older version that cannot parse one of the rows."""
 
         @staticmethod
-        def of_map(said: dict[str, Any]) -> GameResult | None:
-            return None if said["key"] == "k0" else GameResult.of_map(said)
+        def of_map(fields: dict[str, Any]) -> GameResult | None:
+            return None if fields["key"] == "k0" else GameResult.of_map(fields)
 
     monkeypatch.setattr(elo_sync, "GameResult", Older)
-    async with Asker(n3) as behind:
+    async with ApiClient(n3) as behind:
         _, status, _ = await behind.post("/elo/sync/trigger")
     assert status["results"] == 3
 
@@ -292,12 +292,12 @@ async def test_a_leaderboard_page_rates_only_its_own_configs(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(elo, "CONFIGS_AT_ONCE", 2)
-    async with Asker(cluster.nodes["n1"]) as ask:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         for number in range(5):
-            await ask.post("/elo/result", {**RESULT, "board_type": f"b{number}"})
+            await api.post("/elo/result", {**RESULT, "board_type": f"b{number}"})
         seen, cursor = [], ""
         while cursor is not None:
-            _, answer, _ = await ask.get(f"/elo/leaderboard?limit=100{cursor and '&cursor=' + cursor}")
+            _, answer, _ = await api.get(f"/elo/leaderboard?limit=100{cursor and '&cursor=' + cursor}")
             seen += [(row["config"], row["rank"]) for row in answer["items"]]
             assert len(answer["items"]) <= 4
             cursor = answer["next_cursor"]
@@ -305,5 +305,5 @@ async def test_a_leaderboard_page_rates_only_its_own_configs(
                 assert len(log(cluster.nodes["n1"])._known) == 2
         assert seen == [(f"b{number}_2p", rank) for number in range(5) for rank in (1, 2)]
         for cursor in ("x", "9" * 200, "b1_2p~-1", "~1", "b1_2p~1~2", "b1_2p~" + "9" * 120):
-            status, answer, _ = await ask.get(f"/elo/leaderboard?cursor={cursor}")
+            status, answer, _ = await api.get(f"/elo/leaderboard?cursor={cursor}")
             assert (status, answer["code"]) == (422, "invalid_field"), cursor

@@ -4,7 +4,7 @@ import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.base.bundle import pack
-from tests.api.fake_node import SECRET, Asker, one_node
+from tests.api.fake_node import SECRET, ApiClient, one_node
 
 GAME = """
 name: {name}
@@ -28,48 +28,48 @@ async def upload(node, tmp_path, name="mine", players=2, text=None):
 
 
 @pytest.fixture
-async def ask(cluster):
+async def api(cluster):
     """A client of the follower, in a cluster with one worker that has only the built-in games."""
-    async with Asker(cluster.nodes["n2"]) as asker:
+    async with ApiClient(cluster.nodes["n2"]) as api:
         worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": [*STOCK, "plan"]}
-        assert (await asker.post("/nodes/register", worker | {"games": STOCK}))[1]["knows_games"]
-        yield asker
+        assert (await api.post("/nodes/register", worker | {"games": STOCK}))[1]["knows_games"]
+        yield api
 
 
-async def test_a_game_is_added_listed_used_and_removed(cluster, ask, tmp_path):
+async def test_a_game_is_added_listed_used_and_removed(cluster, api, tmp_path):
     body = await upload(cluster.nodes["n2"], tmp_path)
-    status, added, _ = await ask.post("/games", body)
+    status, added, _ = await api.post("/games", body)
     assert (status, added["status"], added["version"]) == (200, "added", 1)
     assert "worker.allow_code" in added["warnings"][0]
     assert await cluster.nodes["n1"].files.has(body["bundle"])
-    assert (await ask.post("/games", body))[1]["status"] == "exists"
-    listed = {each["name"]: each for each in (await ask.get("/games"))[1]["items"]}
+    assert (await api.post("/games", body))[1]["status"] == "exists"
+    listed = {each["name"]: each for each in (await api.get("/games"))[1]["items"]}
     assert (listed["mine"]["agents"], listed["mine"]["params"]) == (["greedy", "random"], {"simulations": 100})
     assert listed["hex8"]["source"] == listed["othello"]["source"] == "built_in"
-    _, answer, _ = await ask.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
-    _, item, _ = await ask.get(f"/work/item/{answer['work_id']}")
+    _, answer, _ = await api.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
+    _, item, _ = await api.get(f"/work/item/{answer['work_id']}")
     assert item["game"] == {"name": "mine", "version": 1, "bundle": body["bundle"]}
     assert (item["requirements"], item["timeout_s"]) == ({"gpu": {"count": 0.25}}, 60)
-    assert (await ask.post("/games/mine/remove", {}))[1]["status"] == "removed"
-    assert (await ask.get("/games/mine"))[0] == 404
+    assert (await api.post("/games/mine/remove", {}))[1]["status"] == "removed"
+    assert (await api.get("/games/mine"))[0] == 404
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [("name: hex8\nmatch: {command: [m, '{candidate}', '{opponent}']}", "hex8 is a built-in game"),
      ("name: a\nselfplay: {command: [p, '{modle}']}", "game.yaml: selfplay.command")],
 )  # fmt: skip
-async def test_a_wrong_game_is_refused(cluster, ask, tmp_path, text, told):
-    status, problem, _ = await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text))
-    assert status == 422 and told in problem["detail"]
-    assert (await ask.post("/games", {"bundle": "ab" * 32}))[0] == 404
+async def test_a_wrong_game_is_refused(cluster, api, tmp_path, text, expected):
+    status, problem, _ = await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text))
+    assert status == 422 and expected in problem["detail"]
+    assert (await api.post("/games", {"bundle": "ab" * 32}))[0] == 404
 
 
 async def test_only_a_developer_ships_code_and_a_submitter_cannot_name_a_bundle(tmp_path):
     tokens = {role.value: Principal(role.value, role) for role in (Role.DEVELOPER, Role.SUBMITTER)}
     async with one_node(credentials=Credentials(SECRET, tokens)) as node:
         body = await upload(node, tmp_path)
-        async with Asker(node, "submitter") as submitter, Asker(node, "developer") as developer:
+        async with ApiClient(node, "submitter") as submitter, ApiClient(node, "developer") as developer:
             assert (await submitter.post("/games", body))[0] == 403
             forged = {"work_type": "selfplay", "work_id": "a", "board_type": "mine", "game": body}
             assert (await submitter.post("/work/add", forged))[0] == 200
@@ -88,7 +88,7 @@ async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audi
     for node in nodes.values():
         node.service.credentials = credentials
     body = await upload(nodes["n1"], tmp_path)
-    async with Asker(nodes[node_id], "dev") as developer, Asker(nodes["n1"]) as admin:
+    async with ApiClient(nodes[node_id], "dev") as developer, ApiClient(nodes["n1"]) as admin:
         assert (await developer.post("/games", body))[0] == 200
         assert (await developer.post("/games/mine/remove", {}))[0] == 200
         assert (await developer.post("/admin/audit", {"action": "a note"}))[0] == 403
@@ -99,20 +99,20 @@ async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audi
     ]
 
 
-async def test_a_plan_gets_the_properties_of_its_game(cluster, ask, tmp_path):
-    await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
-    _, started, _ = await ask.post("/loop/start", {"board_type": "mine", "simulations": 7})
+async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
+    await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
+    _, started, _ = await api.post("/loop/start", {"board_type": "mine", "simulations": 7})
     assert "items will wait" in started["warnings"][0]
-    assert (await ask.get(f"/work/item/{started['id']}"))[1]["config"] == {
+    assert (await api.get(f"/work/item/{started['id']}"))[1]["config"] == {
         "baselines": ["greedy", "random"], "board_type": "mine", "num_players": 3, "params": {"simulations": 7},
         "planner": "loop", "source": "bundle",
     }  # fmt: skip
-    _, added, _ = await ask.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
-    assert (await ask.get(f"/work/item/{added['work_id']}"))[1]["config"]["num_players"] == 3
+    _, added, _ = await api.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
+    assert (await api.get(f"/work/item/{added['work_id']}"))[1]["config"]["num_players"] == 3
 
 
 @pytest.mark.parametrize(
-    ("kind", "body", "told"),
+    ("kind", "body", "expected"),
     [
         ("loop", {"board_type": "mnie"}, "did you mean 'mine'"),
         ("loop", {"board_type": "kuhn_poker"}, "it has hidden information"),
@@ -127,31 +127,31 @@ async def test_a_plan_gets_the_properties_of_its_game(cluster, ask, tmp_path):
         ("cmaes", {"mean": [1, 2]}, "has 8 weights"),
     ],
 )
-async def test_a_plan_that_does_not_fit_its_game_is_refused(cluster, ask, tmp_path, kind, body, told):
-    await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path))
-    status, problem, _ = await ask.post(f"/{kind}/start", body)
-    assert status == 422 and told in problem["detail"]
+async def test_a_plan_that_does_not_fit_its_game_is_refused(cluster, api, tmp_path, kind, body, expected):
+    await api.post("/games", await upload(cluster.nodes["n1"], tmp_path))
+    status, problem, _ = await api.post(f"/{kind}/start", body)
+    assert status == 422 and expected in problem["detail"]
 
 
-async def test_a_plan_takes_any_game_that_a_declared_executor_may_play(ask):
-    assert (await ask.post("/loop/start", {"board_type": "square8"}))[0] == 422
+async def test_a_plan_takes_any_game_that_a_declared_executor_may_play(api):
+    assert (await api.post("/loop/start", {"board_type": "square8"}))[0] == 422
     own = {"node_id": "w2", "incarnation": 1, "roles": ["worker"], "work_types": ["selfplay", "training", "evaluation"]}
-    await ask.post("/nodes/register", own)
-    status, started, _ = await ask.post("/loop/start", {"board_type": "square8"})
+    await api.post("/nodes/register", own)
+    status, started, _ = await api.post("/loop/start", {"board_type": "square8"})
     assert (status, started["warnings"]) == (200, [])
 
 
-async def test_a_plan_whose_step_failed_says_why(ask):
-    _, started, _ = await ask.post("/loop/start", {"board_type": "hex8"})
-    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+async def test_a_plan_whose_step_failed_says_why(api):
+    _, started, _ = await api.post("/loop/start", {"board_type": "hex8"})
+    _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
     grant = {"work_id": started["id"], "token": claimed["work"]["lease"]["token"]}
-    await ask.post("/work/fail", grant | {"error": "it cannot go on", "retryable": False})
-    _, report, _ = await ask.get(f"/loop/status?id={started['id']}")
+    await api.post("/work/fail", grant | {"error": "it cannot go on", "retryable": False})
+    _, report, _ = await api.get(f"/loop/status?id={started['id']}")
     assert (report["state"], report["why"]) == ("failed", "it cannot go on")
 
 
 @pytest.mark.parametrize(
-    ("work_type", "config", "told"),
+    ("work_type", "config", "expected"),
     [
         ("selfpaly", {"board_type": "hex8"}, "did you mean 'selfplay'"),
         ("match", {"board_type": "hex8"}, "did you mean 'evaluation'"),
@@ -165,81 +165,81 @@ async def test_a_plan_whose_step_failed_says_why(ask):
         ("gauntlet", {"board_type": "hex8", "num_players": 2}, "no model of hex8_2p"),
     ],
 )
-async def test_an_add_that_looks_wrong_warns_and_strict_refuses_it(ask, work_type, config, told):
+async def test_an_add_that_looks_wrong_warns_and_strict_refuses_it(api, work_type, config, expected):
     item = {"work_type": work_type, "config": config}
-    status, problem, _ = await ask.post("/work/add", item | {"strict": True})
-    assert status == 422 and told in problem["detail"]
-    assert told in (await ask.post("/work/add", {"work_type": work_type, **config}))[1]["warnings"][0]
+    status, problem, _ = await api.post("/work/add", item | {"strict": True})
+    assert status == 422 and expected in problem["detail"]
+    assert expected in (await api.post("/work/add", {"work_type": work_type, **config}))[1]["warnings"][0]
     fine = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_games": 5}}
-    _, batch, _ = await ask.post("/work/add_batch", {"items": [fine, item, item, fine]})
-    assert [told in "".join(each["warnings"]) for each in batch["items"]] == [False, True, True, False]
+    _, batch, _ = await api.post("/work/add_batch", {"items": [fine, item, item, fine]})
+    assert [expected in "".join(each["warnings"]) for each in batch["items"]] == [False, True, True, False]
     assert batch["items"][0]["warnings"] == []
 
 
-async def test_a_built_in_game_that_no_worker_plays_names_the_extra(ask):
+async def test_a_built_in_game_that_no_worker_plays_names_the_extra(api):
     for game, is_named in (("hex5", True), ("go", True), ("hex8", False), ("othello", False)):
         for path, body in (
             ("/work/add", {"work_type": "selfplay", "board_type": game}),
             ("/campaigns", {"work_type": "selfplay", "config": {"board_type": game}}),
             ("/loop/start", {"board_type": game}),
         ):
-            warnings = (await ask.post(path, body))[1]["warnings"]
+            warnings = (await api.post(path, body))[1]["warnings"]
             assert any("ringraft[selfplay]" in warning for warning in warnings) == is_named, (path, warnings)
 
 
-async def test_a_claim_gets_the_games_that_it_names(ask):
+async def test_a_claim_gets_the_games_that_it_names(api):
     for game in ("a", "b"):
-        await ask.post("/work/add", {"work_type": "selfplay", "board_type": game, "work_id": game})
+        await api.post("/work/add", {"work_type": "selfplay", "board_type": game, "work_id": game})
     for body, work_ids in (
         ({"node_id": "w1"}, []),
         ({"node_id": "x", "games": ["b"]}, ["b"]),
         ({"node_id": "x"}, ["a"]),
     ):
-        _, claimed, _ = await ask.post("/work/claim", body | {"max_items": 9})
+        _, claimed, _ = await api.post("/work/claim", body | {"max_items": 9})
         assert [each["work_id"] for each in claimed["items"]] == work_ids
 
 
-async def test_strict_accepts_any_game_for_a_worker_that_takes_every_type(ask):
-    await ask.post("/nodes/register", {"node_id": "w2", "incarnation": 1, "roles": ["worker"]})
+async def test_strict_accepts_any_game_for_a_worker_that_takes_every_type(api):
+    await api.post("/nodes/register", {"node_id": "w2", "incarnation": 1, "roles": ["worker"]})
     for config in ({"board_type": "square8"}, {"board_type": "hex8", "own_option": 1}):
-        status, added, _ = await ask.post("/work/add", {"work_type": "selfplay", "config": config, "strict": True})
+        status, added, _ = await api.post("/work/add", {"work_type": "selfplay", "config": config, "strict": True})
         assert (status, added.get("warnings")) == (200, [])
 
 
-async def test_strict_accepts_a_later_training_without_games(ask):
+async def test_strict_accepts_a_later_training_without_games(api):
     training = {"work_type": "training", "config": {"board_type": "hex8"}, "strict": True}
-    assert (await ask.post("/schedules", {"item": training, "every_s": 3600}))[0] == 200
-    await ask.post("/work/add", {"work_type": "selfplay", "board_type": "hex8", "work_id": "a"})
-    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+    assert (await api.post("/schedules", {"item": training, "every_s": 3600}))[0] == 200
+    await api.post("/work/add", {"work_type": "selfplay", "board_type": "hex8", "work_id": "a"})
+    _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
     grant = {"work_id": "a", "token": claimed["work"]["lease"]["token"], "result": {"sha256": "ab" * 32}}
-    assert (await ask.post("/work/complete", grant | {"spawn": [training], "then": training}))[0] == 200
+    assert (await api.post("/work/complete", grant | {"spawn": [training], "then": training}))[0] == 200
 
 
-async def test_a_warning_names_the_config_with_the_games_own_number_of_players(cluster, ask, tmp_path):
-    await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
-    _, added, _ = await ask.post("/work/add", {"work_type": "training", "board_type": "mine"})
+async def test_a_warning_names_the_config_with_the_games_own_number_of_players(cluster, api, tmp_path):
+    await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
+    _, added, _ = await api.post("/work/add", {"work_type": "training", "board_type": "mine"})
     assert "no games of mine_3p" in added["warnings"][0]
 
 
-async def test_each_item_of_a_batch_gets_its_own_warnings(ask):
+async def test_each_item_of_a_batch_gets_its_own_warnings(api):
     items = [{"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": count}} for count in (3, 2, 4)]
     training = {"work_type": "training", "config": {"board_type": "hex8"}}
     items += [training | {"work_id": "first"}, training | {"depends_on": ["first"]}]
-    _, batch, _ = await ask.post("/work/add_batch", {"items": items})
+    _, batch, _ = await api.post("/work/add_batch", {"items": items})
     assert [len(each["warnings"]) for each in batch["items"]] == [1, 0, 1, 1, 0]
 
 
-async def test_a_game_that_inherits_the_files_of_another_gets_a_warning(cluster, ask, tmp_path):
-    await ask.post("/work/add", {"work_type": "selfplay", "board_type": "othello", "work_id": "a"})
-    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+async def test_a_game_that_inherits_the_files_of_another_gets_a_warning(cluster, api, tmp_path):
+    await api.post("/work/add", {"work_type": "selfplay", "board_type": "othello", "work_id": "a"})
+    _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
     grant = {"work_id": "a", "token": claimed["work"]["lease"]["token"]}
-    await ask.post("/work/complete", grant | {"result": {"sha256": "ab" * 32}})
-    _, added, _ = await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, name="othello"))
+    await api.post("/work/complete", grant | {"result": {"sha256": "ab" * 32}})
+    _, added, _ = await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, name="othello"))
     assert "othello_2p already has games or models" in added["warnings"][-1]
 
 
-async def test_more_weights_than_cmaes_takes_are_refused(cluster, ask, tmp_path):
+async def test_more_weights_than_cmaes_takes_are_refused(cluster, api, tmp_path):
     text = f"name: mine\ntune: {{command: [tune, '{{weights}}'], weights: {[0] * 513}}}"
-    assert (await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text)))[0] == 200
-    status, problem, _ = await ask.post("/cmaes/start", {"board_type": "mine"})
+    assert (await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text)))[0] == 200
+    status, problem, _ = await api.post("/cmaes/start", {"board_type": "mine"})
     assert status == 422 and "at most 512" in problem["detail"]

@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.archive.row import to_row
 from ringraft.training.planning import PLANNERS
 from ringraft.training.steps import FinishedItem
-from tests.api.fake_node import Asker, FakeCluster
+from tests.api.fake_node import ApiClient, FakeCluster
 
 MODEL = "ab" * 32
 GAUNTLET = {"board_type": "hex5", "candidate": MODEL, "opponents": ["random", "mcts-16"]}
@@ -20,110 +20,112 @@ def won(item: Mapping[str, Any]) -> dict[str, Any]:
     return {"opponent": item["config"]["opponent"], "wins": games, "draws": 0, "losses": 0, "errors": 0}
 
 
-async def work(ask: Asker, result: Callable[[Mapping[str, Any]], dict[str, Any]], *, items_max: int = 10_000) -> int:
+async def work(
+    api: ApiClient, result: Callable[[Mapping[str, Any]], dict[str, Any]], *, items_max: int = 10_000
+) -> int:
     """Complete the pending items as a worker would, and return their number.
 
     Plan steps run their real planner. All other items get the value of ``result``.
     """
     done = 0
     while done < items_max:
-        _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+        _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
         item = claimed["work"]
         if item is None:
             break
         body: dict[str, Any] = {"work_id": item["work_id"], "token": item["lease"]["token"]}
         if item["work_type"] == "plan":
-            waited = [(await ask.get(f"/work/item/{name}"))[1] for name in item["depends_on"]]
+            waited = [(await api.get(f"/work/item/{name}"))[1] for name in item["depends_on"]]
             step = PLANNERS[item["config"]["planner"]](
                 item["work_id"], item["config"], {each["work_id"]: FinishedItem.of(each) for each in waited}
             )
             body |= {"result": step.result, "spawn": list(step.spawn), "then": step.then}
         else:
             body["result"] = result(item)
-        status, answer, _ = await ask.post("/work/complete", body)
+        status, answer, _ = await api.post("/work/complete", body)
         assert status == 200, answer
         done += 1
     return done
 
 
 async def test_a_gauntlet_from_start_to_verdict(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n2"]) as ask:
+    async with ApiClient(cluster.nodes["n2"]) as api:
         key = {"Idempotency-Key": "judge-1"}
-        status, started, _ = await ask.post("/gauntlet/start", GAUNTLET, headers=key)
+        status, started, _ = await api.post("/gauntlet/start", GAUNTLET, headers=key)
         assert (status, started["status"]) == (200, "started")
-        _, again, _ = await ask.post("/gauntlet/start", GAUNTLET, headers=key)
+        _, again, _ = await api.post("/gauntlet/start", GAUNTLET, headers=key)
         assert again == started
         where = f"/gauntlet/status?id={started['id']}"
-        _, report, _ = await ask.get(where)
+        _, report, _ = await api.get(where)
         assert (report["id"], report["state"]) == (started["id"], "pending")
-        await work(ask, won, items_max=3)
-        _, report, _ = await ask.get(where)
+        await work(api, won, items_max=3)
+        _, report, _ = await api.get(where)
         assert (report["state"], report["decision"], report["games"]) == ("running", "undecided", 40)
         assert report["items"] == {"COMPLETED": 2, "PENDING": 2}
-        await work(ask, won)
-        _, report, _ = await ask.get(where)
+        await work(api, won)
+        _, report, _ = await api.get(where)
         assert (report["state"], report["passed"], report["losses"]) == ("done", True, 0)
         assert all(each["elo"]["low"] > 0 for each in report["opponents"])
-        _, other, _ = await ask.post("/gauntlet/start", GAUNTLET, headers={"Idempotency-Key": "judge-2"})
+        _, other, _ = await api.post("/gauntlet/start", GAUNTLET, headers={"Idempotency-Key": "judge-2"})
         assert other["id"] != started["id"]
 
 
 async def test_a_tournament_from_start_to_table(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        _, started, _ = await ask.post("/tournament/start", TOURNAMENT)
-        assert await work(ask, lambda item: {"points": [1.0, 0.0]}) == 6 + 2
-        _, report, _ = await ask.get(f"/tournament/status?id={started['id']}")
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        _, started, _ = await api.post("/tournament/start", TOURNAMENT)
+        assert await work(api, lambda item: {"points": [1.0, 0.0]}) == 6 + 2
+        _, report, _ = await api.get(f"/tournament/status?id={started['id']}")
         assert (report["state"], report["played"]) == ("done", 6)
         assert [each["points"] for each in report["standings"]] == [2, 2, 2]
 
 
 async def test_an_invalid_plan_is_rejected_and_nothing_is_added(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        status, problem, _ = await ask.post("/gauntlet/start", {**GAUNTLET, "candidate": "random"})
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        status, problem, _ = await api.post("/gauntlet/start", {**GAUNTLET, "candidate": "random"})
         assert (status, problem["code"]) == (422, "invalid_field")
         assert "cannot play against itself" in problem["detail"]
-        status, problem, _ = await ask.post(
+        status, problem, _ = await api.post(
             "/gauntlet/start", {"board_type": "hex5", "num_players": 3, "candidate": "al"}
         )
         assert {fault["pointer"] for fault in problem["errors"]} == {"/num_players", "/candidate"}
-        status, problem, _ = await ask.post("/tournament/start", {**TOURNAMENT, "board_type": "maedn4"})
+        status, problem, _ = await api.post("/tournament/start", {**TOURNAMENT, "board_type": "maedn4"})
         assert "too few for 4 players" in problem["detail"]
         for path in ("/gauntlet/status?id=nobody", "/tournament/status?id=nobody"):
-            status, problem, _ = await ask.get(path)
+            status, problem, _ = await api.get(path)
             assert (status, problem["code"]) == (404, "not_found")
-        _, items, _ = await ask.get("/work/items")
+        _, items, _ = await api.get("/work/items")
         assert items["items"] == []
 
 
 async def test_a_tournament_is_not_found_as_a_gauntlet(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        _, started, _ = await ask.post("/tournament/start", TOURNAMENT)
-        status, _, _ = await ask.get(f"/gauntlet/status?id={started['id']}")
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        _, started, _ = await api.post("/tournament/start", TOURNAMENT)
+        status, _, _ = await api.get(f"/gauntlet/status?id={started['id']}")
         assert status == 404
 
 
 async def test_a_cancelled_plan_is_reported_as_cancelled(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as ask:
-        _, started, _ = await ask.post("/tournament/start", TOURNAMENT)
-        await ask.post("/work/cancel", {"group": started["id"]})
-        _, report, _ = await ask.get(f"/tournament/status?id={started['id']}")
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        _, started, _ = await api.post("/tournament/start", TOURNAMENT)
+        await api.post("/work/cancel", {"group": started["id"]})
+        _, report, _ = await api.get(f"/tournament/status?id={started['id']}")
         assert report["state"] == "cancelled"
 
 
 async def test_malformed_results_do_not_break_the_status(cluster: FakeCluster) -> None:
     odd: list[Any] = [[], "text", 7, {"next": 7}, {"next": "../../health"}, {"next": ["x"]}, {"next": "self"}]
-    async with Asker(cluster.nodes["n1"]) as ask:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         for number, result in enumerate(odd):
-            _, started, _ = await ask.post("/gauntlet/start", GAUNTLET, headers={"Idempotency-Key": f"odd-{number}"})
-            _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+            _, started, _ = await api.post("/gauntlet/start", GAUNTLET, headers={"Idempotency-Key": f"odd-{number}"})
+            _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
             work_id, token = started["id"], claimed["work"]["lease"]["token"]
-            said = {"next": work_id} if result == {"next": "self"} else result
-            await ask.post("/work/complete", {"work_id": work_id, "token": token, "result": said})
-            status, report, _ = await ask.get(f"/gauntlet/status?id={work_id}")
+            sent = {"next": work_id} if result == {"next": "self"} else result
+            await api.post("/work/complete", {"work_id": work_id, "token": token, "result": sent})
+            status, report, _ = await api.get(f"/gauntlet/status?id={work_id}")
             assert (status, report["id"]) == (200, work_id), result
-        _, started, _ = await ask.post("/gauntlet/start", GAUNTLET)
-        await work(ask, lambda item: {"opponent": "random", "wins": -1}, items_max=2)
-        status, report, _ = await ask.get(f"/gauntlet/status?id={started['id']}")
+        _, started, _ = await api.post("/gauntlet/start", GAUNTLET)
+        await work(api, lambda item: {"opponent": "random", "wins": -1}, items_max=2)
+        status, report, _ = await api.get(f"/gauntlet/status?id={started['id']}")
         assert (status, report["state"]) == (200, "running")
         assert (report["games"], report["errors"]) == (0, 20)
         assert "without wins, draws and losses" in report["first_error"]
@@ -131,36 +133,36 @@ async def test_malformed_results_do_not_break_the_status(cluster: FakeCluster) -
 
 async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: FakeCluster) -> None:
     node = cluster.nodes["n2"]
-    machine, node.archive = node.replica.machine, node.shelf
-    async with Asker(node) as ask:
+    machine, node.archive = node.replica.machine, node.real_archive
+    async with ApiClient(node) as api:
 
         async def rows(path: str = "/gauntlet/list") -> list[tuple[str, str]]:
-            await ask.get("/work/status?consistency=linearizable")
+            await api.get("/work/status?consistency=linearizable")
             final = [item for item in machine.tables.items.after(-1) if item.is_final]
             await node.archive.add([to_row(item, machine.pack(item)) for item in final])
-            status, page, _ = await ask.get(path)
+            status, page, _ = await api.get(path)
             assert status == 200, page
             return [(row["id"], row["state"]) for row in page["items"]]
 
-        first = (await ask.post("/gauntlet/start", GAUNTLET))[1]["id"]
+        first = (await api.post("/gauntlet/start", GAUNTLET))[1]["id"]
         assert await rows() == [(first, "pending")]
-        await work(ask, won, items_max=3)
+        await work(api, won, items_max=3)
         assert await rows() == [(first, "running")]
-        await work(ask, won)
+        await work(api, won)
         # A campaign's gauntlet has an id of any form, and is in the group of the training that it evaluates.
         node.clock.advance_ms(10)
         config = {**GAUNTLET, "planner": "gauntlet"}
-        await ask.post("/work/add", {"work_id": "t1.1", "work_type": "plan", "group": "t1", "config": config})
-        await work(ask, won, items_max=1)
+        await api.post("/work/add", {"work_id": "t1.1", "work_type": "plan", "group": "t1", "config": config})
+        await work(api, won, items_max=1)
         node.clock.advance_ms(10)
-        tournament = (await ask.post("/tournament/start", TOURNAMENT))[1]["id"]
-        cancelled = (await ask.post("/gauntlet/start", GAUNTLET))[1]["id"]
-        await ask.post("/work/cancel", {"work_id": cancelled})
+        tournament = (await api.post("/tournament/start", TOURNAMENT))[1]["id"]
+        cancelled = (await api.post("/gauntlet/start", GAUNTLET))[1]["id"]
+        await api.post("/work/cancel", {"work_id": cancelled})
         assert await rows() == [("t1.1", "running"), (cancelled, "cancelled"), (first, "done")]
         assert await rows("/tournament/list") == [(tournament, "pending")]
         assert await rows("/loop/list") == []
 
-        page = (await ask.get("/gauntlet/list?limit=2"))[1]
-        (last,) = (await ask.get(f"/gauntlet/list?limit=2&cursor={page['next_cursor']}"))[1]["items"]
+        page = (await api.get("/gauntlet/list?limit=2"))[1]
+        (last,) = (await api.get(f"/gauntlet/list?limit=2&cursor={page['next_cursor']}"))[1]["items"]
         assert (last["id"], last["decision"], last["board_type"], last["candidate"]) == (first, "better", "hex5", MODEL)
-        assert (await ask.get("/gauntlet/list?cursor=nonsense"))[0] == 422
+        assert (await api.get("/gauntlet/list?cursor=nonsense"))[0] == 422

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringraft.api.training import progress
-from tests.api.fake_node import Asker, one_node
+from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 
 A, B, C, ELSEWHERE = (digit * 64 for digit in "abcd")
@@ -13,25 +13,25 @@ HEX = {"board_type": "hex5"}
 
 
 @pytest.fixture
-async def ask():
-    async with one_node() as node, Asker(node) as ask:
-        yield ask
+async def api():
+    async with one_node() as node, ApiClient(node) as api:
+        yield api
 
 
-async def train(ask, work_id, model, config=None, **result):
+async def train(api, work_id, model, config=None, **result):
     item = {"work_type": "training", "work_id": work_id, "config": HEX | (config or {})}
-    await finish(ask, item, result=result, artifacts=[{"name": "net.pt", "sha256": model, "bytes": 7}])
+    await finish(api, item, result=result, artifacts=[{"name": "net.pt", "sha256": model, "bytes": 7}])
 
 
-async def test_models_have_a_lineage_losses_and_comparable_ratings(ask, monkeypatch):
-    await train(ask, "t0", A, loss=2.5, val_loss=3, losses=[1], loss_name="mse", epochs=2)
-    await train(ask, "t1", B, {"model": A})
-    await train(ask, "t2", C, from_model=B)
-    await train(ask, "again", A)
+async def test_models_have_a_lineage_losses_and_comparable_ratings(api, monkeypatch):
+    await train(api, "t0", A, loss=2.5, val_loss=3, losses=[1], loss_name="mse", epochs=2)
+    await train(api, "t1", B, {"model": A})
+    await train(api, "t2", C, from_model=B)
+    await train(api, "again", A)
     for candidate, opponent in ((A, "random"), (B, A), (ELSEWHERE, B), (f"{C}@999", "random")):
-        await ok(ask.post("/elo/result", HEX | {"candidate": candidate, "opponent": opponent, "wins": 7, "losses": 3}))
-    await ok(ask.post("/models", {"config": "hex5_2p", "model": B}))
-    found = await ok(ask.get("/training/progress?config=hex5_2p"))
+        await ok(api.post("/elo/result", HEX | {"candidate": candidate, "opponent": opponent, "wins": 7, "losses": 3}))
+    await ok(api.post("/models", {"config": "hex5_2p", "model": B}))
+    found = await ok(api.get("/training/progress?config=hex5_2p"))
     models = found["models"]
     rows = [(one["generation"], one["model"], one["parent"], one["work_id"]) for one in models]
     assert rows == [(1, A, None, "t0"), (2, B, A, "t1"), (3, C, B, "t2"), (4, ELSEWHERE, None, None)]
@@ -39,35 +39,35 @@ async def test_models_have_a_lineage_losses_and_comparable_ratings(ask, monkeypa
     assert found["baselines"][0]["elo"] < models[0]["elo"] < models[1]["elo"] and models[1]["error"] > 0
     assert (found["best"], models[2]["elo"]) == (B, None), "C was rated only with another search"
     monkeypatch.setattr(progress, "MODELS_MAX", 2)
-    newest = (await ok(ask.get("/training/progress?config=hex5_2p")))["models"]
+    newest = (await ok(api.get("/training/progress?config=hex5_2p")))["models"]
     assert [(one["generation"], one["model"]) for one in newest] == [(3, C), (4, ELSEWHERE)]
 
 
-async def test_games_are_counted_per_config_and_per_hour(ask):
-    await finish(ask, {"work_type": "selfplay", **HEX, "num_games": 100}, result={})
-    await finish(ask, {"work_type": "selfplay", **HEX, "num_games": 100}, error="no games")
-    ask.node.clock.advance_ms(9 * 60_000)
-    await finish(ask, {"work_type": "selfplay", **HEX}, result={"games": 50})
-    ask.node.clock.advance_ms(1000)
-    await finish(ask, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
-    games = (await ok(ask.get("/training/progress?config=hex5_2p")))["games"]
+async def test_games_are_counted_per_config_and_per_hour(api):
+    await finish(api, {"work_type": "selfplay", **HEX, "num_games": 100}, result={})
+    await finish(api, {"work_type": "selfplay", **HEX, "num_games": 100}, error="no games")
+    api.node.clock.advance_ms(9 * 60_000)
+    await finish(api, {"work_type": "selfplay", **HEX}, result={"games": 50})
+    api.node.clock.advance_ms(1000)
+    await finish(api, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
+    games = (await ok(api.get("/training/progress?config=hex5_2p")))["games"]
     assert (games["total"], games["per_hour"], games["every_s"]) == (150, 900, 60)
     assert [bar["games"] for bar in games["series"]] == [100, *[0] * 8, 50]
-    assert [one["config"] for one in (await ok(ask.get("/training/configs")))["items"]] == ["hex8_2p", "hex5_2p"]
-    ask.node.clock.advance_ms(2 * 3_600_000)
-    assert (await ok(ask.get("/training/progress?config=hex5_2p")))["games"]["per_hour"] == 0
+    assert [one["config"] for one in (await ok(api.get("/training/configs")))["items"]] == ["hex8_2p", "hex5_2p"]
+    api.node.clock.advance_ms(2 * 3_600_000)
+    assert (await ok(api.get("/training/progress?config=hex5_2p")))["games"]["per_hour"] == 0
 
 
-async def test_a_config_with_a_model_comes_before_one_with_only_newer_games(ask):
-    await finish(ask, {"work_type": "training", **HEX}, result={"model": A})
-    ask.node.clock.advance_ms(1000)
-    await finish(ask, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
-    assert [one["config"] for one in (await ok(ask.get("/training/configs")))["items"]] == ["hex5_2p", "hex8_2p"]
+async def test_a_config_with_a_model_comes_before_one_with_only_newer_games(api):
+    await finish(api, {"work_type": "training", **HEX}, result={"model": A})
+    api.node.clock.advance_ms(1000)
+    await finish(api, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
+    assert [one["config"] for one in (await ok(api.get("/training/configs")))["items"]] == ["hex5_2p", "hex8_2p"]
 
 
-async def test_an_unknown_config_and_odd_results_give_empty_lists(ask):
-    await finish(ask, {"work_type": "training", **HEX}, result={"model": 5}, artifacts=[{"name": "a"}])
-    await finish(ask, {"work_type": "selfplay"}, result={"games": 2**52})
+async def test_an_unknown_config_and_odd_results_give_empty_lists(api):
+    await finish(api, {"work_type": "training", **HEX}, result={"model": 5}, artifacts=[{"name": "a"}])
+    await finish(api, {"work_type": "selfplay"}, result={"games": 2**52})
     for config in ("hex5_2p", "no such game"):
-        found = await ok(ask.get("/training/progress", params={"config": config}))
+        found = await ok(api.get("/training/progress", params={"config": config}))
         assert (found["models"], found["best"], found["games"]["series"]) == ([], None, [])

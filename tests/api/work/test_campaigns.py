@@ -10,16 +10,16 @@ from ringraft.base.schema import Checker
 from ringraft.state.commands import SetFactors
 from ringraft.state.model import Command
 from ringraft.training.boards import GAMES_MAX, MATCH
-from tests.api.fake_node import Asker, FakeCluster, one_node
+from tests.api.fake_node import ApiClient, FakeCluster, one_node
 
 GAMES = {"campaign_id": "games", "work_type": "selfplay", "config": {"board_type": "hex8"}, "target": 25}
 
 
 async def test_a_campaign_through_a_follower_is_made_once_claimed_and_done(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         key = {"Idempotency-Key": "k"}
-        for asker in (follower, leader):
-            status, body, _ = await asker.post("/campaigns", GAMES, headers=key)
+        for api in (follower, leader):
+            status, body, _ = await api.post("/campaigns", GAMES, headers=key)
             made = {"status": "created", "campaign_id": "games", "warnings": ["no worker is registered yet"]}
             assert (status, body) == (200, made)
         assert (await leader.post("/campaigns", GAMES))[1]["status"] == "exists"
@@ -42,14 +42,14 @@ async def test_a_campaign_through_a_follower_is_made_once_claimed_and_done(clust
 async def test_a_campaign_reports_the_progress_of_its_sprt(cluster: FakeCluster) -> None:
     match = {"board_type": "hex8", "candidate": "mcts-64", "opponent": "mcts-16"}
     order = {"campaign_id": "better", "work_type": "evaluation", "config": match, "stop": {"sprt": {"elo1": 100}}}
-    async with Asker(cluster.nodes["n1"]) as asker:
-        assert (await asker.post("/campaigns", {**order, "item_units": 10}))[0] == 200
-        before = (await asker.get("/campaigns/better"))[1]["stop"]["sprt"]
-        work = (await asker.post("/work/claim", {"node_id": "w1"}))[1]["work"]
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        assert (await api.post("/campaigns", {**order, "item_units": 10}))[0] == 200
+        before = (await api.get("/campaigns/better"))[1]["stop"]["sprt"]
+        work = (await api.post("/work/claim", {"node_id": "w1"}))[1]["work"]
         token = {"work_id": work["work_id"], "token": work["lease"]["token"]}
         won = {"opponent": "mcts-16", "wins": 9, "draws": 0, "losses": 1, "errors": 0}
-        assert (await asker.post("/work/complete", {**token, "result": won}))[0] == 200
-        after = (await asker.get("/campaigns/better"))[1]["stop"]["sprt"]
+        assert (await api.post("/work/complete", {**token, "result": won}))[0] == 200
+        after = (await api.get("/campaigns/better"))[1]["stop"]["sprt"]
     asked = {"elo0": 0, "elo1": 100, "alpha": 0.05, "beta": 0.05, "bounds": [-2.9444, 2.9444]}
     assert before == {**asked, "llr": 0.0, "decision": "undecided"} and str(before["llr"]) == "0.0"
     assert after == {**asked, "llr": after["llr"], "decision": "better"} and after["llr"] > 2.9444
@@ -57,20 +57,20 @@ async def test_a_campaign_reports_the_progress_of_its_sprt(cluster: FakeCluster)
 
 async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: FakeCluster) -> None:
     claim = {"node_id": "w1", "unit_s": {"selfplay/hex8_2p": 300}}
-    async with Asker(cluster.nodes["n2"]) as asker:
-        await asker.post("/campaigns", GAMES)
-        assert (await asker.post("/campaigns/games/pause"))[1] == {"status": "paused", "campaign_id": "games"}
-        assert (await asker.post("/work/claim", claim))[1]["items"] == []
-        assert (await asker.post("/campaigns/games/resume"))[0] == 200
-        _, body, _ = await asker.post("/work/claim", claim)
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        await api.post("/campaigns", GAMES)
+        assert (await api.post("/campaigns/games/pause"))[1] == {"status": "paused", "campaign_id": "games"}
+        assert (await api.post("/work/claim", claim))[1]["items"] == []
+        assert (await api.post("/campaigns/games/resume"))[0] == 200
+        _, body, _ = await api.post("/work/claim", claim)
         assert body["work"]["config"]["num_games"] == 2, "two games of 300 s take ten minutes"
-        assert (await asker.post("/campaigns/games/target", {"target": None}))[1]["status"] == "set"
-        assert (await asker.post("/campaigns/GAMES/cancel"))[1] == {
+        assert (await api.post("/campaigns/games/target", {"target": None}))[1]["status"] == "set"
+        assert (await api.post("/campaigns/GAMES/cancel"))[1] == {
             "status": "cancelled", "campaign_id": "games", "count": 1
         }  # fmt: skip
-        _, body, _ = await asker.get("/campaigns/games")
+        _, body, _ = await api.get("/campaigns/games")
         assert (body["state"], body["target"]) == ("CANCELLED", None)
-        assert (await asker.get("/campaigns/nobody"))[1]["code"] == "not_found"
+        assert (await api.get("/campaigns/nobody"))[1]["code"] == "not_found"
 
 
 @pytest.mark.parametrize(
@@ -87,33 +87,33 @@ async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: Fa
     ],
 )
 async def test_an_invalid_campaign_names_its_faulty_field(wrong: dict[str, Any], pointer: str) -> None:
-    async with one_node() as node, Asker(node) as asker:
-        status, body, _ = await asker.post("/campaigns", {**GAMES, **wrong})
+    async with one_node() as node, ApiClient(node) as api:
+        status, body, _ = await api.post("/campaigns", {**GAMES, **wrong})
         assert status == 422
         assert body["errors"][0]["pointer"] == pointer
 
 
 async def test_campaign_items_fit_their_executor_and_invalid_configs_get_warnings() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as api:
         seats = {"board_type": "hex8", "seats": ["random", "mcts-8"]}
-        _, made, _ = await asker.post("/campaigns", {"work_type": "tournament", "config": seats, "campaign_id": "t"})
+        _, made, _ = await api.post("/campaigns", {"work_type": "tournament", "config": seats, "campaign_id": "t"})
         assert made["warnings"] == ["no worker is registered yet"]
-        _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1"})
+        _, claimed, _ = await api.post("/work/claim", {"node_id": "w1"})
         assert Checker(MATCH).faults(claimed["work"]["config"]) == [], "a match has no number of games"
-        assert (await asker.get("/campaigns/t"))[1]["unit"] == "item"
-        _, made, _ = await asker.post(
+        assert (await api.get("/campaigns/t"))[1]["unit"] == "item"
+        _, made, _ = await api.post(
             "/campaigns", {"work_type": "selfplay", "config": {"board_type": "chess", "sims": 1}}
         )
         assert "/config/sims" in made["warnings"][1] and "refused by selfplay" in made["warnings"][1]
-        _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1", "unit_s": {"selfplay/chess_2p": 0.001}})
+        _, claimed, _ = await api.post("/work/claim", {"node_id": "w1", "unit_s": {"selfplay/chess_2p": 0.001}})
         assert claimed["work"]["config"]["num_games"] == GAMES_MAX
 
 
 async def test_a_training_campaign_takes_its_defaults_from_the_settings(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as asker:
+    async with ApiClient(cluster.nodes["n1"]) as api:
         body = {"campaign_id": "t", "work_type": "training", "config": {"board_type": "hex8"}}
-        assert (await asker.post("/campaigns", {**body, "training": {"window": 3}}))[0] == 200
-        _, found, _ = await asker.get("/campaigns/t")
+        assert (await api.post("/campaigns", {**body, "training": {"window": 3}}))[0] == 200
+        _, found, _ = await api.get("/campaigns/t")
         rule = {"min_games": 2000, "cooldown_s": 600, "window": 3, "new_games": 0, "files": 0}
         assert (found["training"], found["unit"], found["target"]) == (rule, "training", None)
 
@@ -121,7 +121,7 @@ async def test_a_training_campaign_takes_its_defaults_from_the_settings(cluster:
 async def test_a_schedule_is_created_run_and_deleted(cluster: FakeCluster) -> None:
     nightly = {"schedule_id": "nightly", "cron": "0 3 * * *", "time_zone": "Europe/Berlin",
                "item": {"work_type": "data_sync", "config": {"all": True}}}  # fmt: skip
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         assert (await follower.post("/schedules", nightly))[1] == {"status": "created", "schedule_id": "nightly"}
         _, found, _ = await follower.get("/schedules/nightly")
         assert found["item"]["work_type"] == "sync" and found["next_at"] is not None
@@ -133,7 +133,7 @@ async def test_a_schedule_is_created_run_and_deleted(cluster: FakeCluster) -> No
         assert (await leader.get(f"/work/item/{body['work_id']}"))[1]["work_type"] == "sync"
         _, found, _ = await leader.get("/schedules")
         assert found["items"][0]["counts"] == {"fired": 1, "skipped": 0, "missed": 0, "refused": 0}
-        status, body, _ = await follower.ask("DELETE", "/schedules/nightly")
+        status, body, _ = await follower.request("DELETE", "/schedules/nightly")
         assert (status, body) == (200, {"status": "deleted", "schedule_id": "nightly"})
         assert (await leader.get("/schedules/nightly"))[0] == 404
 
@@ -149,8 +149,8 @@ async def test_a_schedule_is_created_run_and_deleted(cluster: FakeCluster) -> No
     ],
 )
 async def test_an_invalid_schedule_names_its_faulty_field(wrong: dict[str, Any], pointer: str) -> None:
-    async with one_node() as node, Asker(node) as asker:
-        status, body, _ = await asker.post("/schedules", {"item": {"work_type": "sync"}, **wrong})
+    async with one_node() as node, ApiClient(node) as api:
+        status, body, _ = await api.post("/schedules", {"item": {"work_type": "sync"}, **wrong})
         assert status == 422
         assert body["errors"][0]["pointer"] == pointer
 
@@ -158,10 +158,10 @@ async def test_an_invalid_schedule_names_its_faulty_field(wrong: dict[str, Any],
 async def test_priorities_show_the_points_and_take_the_curriculum(cluster: FakeCluster) -> None:
     points = (("curriculum", 150), ("velocity", 0), ("freshness", 300), ("gpu", 200))
     cluster.append(Command(SetFactors((("selfplay", 60),), (("hex8_2p", 28, points), ("hex8_3p", 9, ())))))
-    async with Asker(cluster.nodes["n2"]) as asker:
-        await asker.post("/work/weights", {"configs": {"hex8_3p": 90}})
-        assert (await asker.post("/priorities", {"curriculum": {"hex8_2p": 0.9}}))[1] == {"status": "set", "count": 1}
-        _, body, _ = await asker.get("/priorities")
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        await api.post("/work/weights", {"configs": {"hex8_3p": 90}})
+        assert (await api.post("/priorities", {"curriculum": {"hex8_2p": 0.9}}))[1] == {"status": "set", "count": 1}
+        _, body, _ = await api.get("/priorities")
         assert [(row["config"], row["weight"], row["is_overridden"]) for row in body["items"]] == [
             ("hex8_3p", 90, True), ("hex8_2p", 28, False)
         ]  # fmt: skip

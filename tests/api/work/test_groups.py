@@ -1,19 +1,19 @@
 """``GET /work/groups``, and the filters of ``GET /work/items`` that go with it."""
 
 from ringraft.state.groups import ARRAY_ITEMS_MIN
-from tests.api.fake_node import Asker, one_node
+from tests.api.fake_node import ApiClient, one_node
 
 
 async def test_groups_are_listed_newest_first_with_their_counts():
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as api:
 
         async def listed(path):
-            return (await asker.get(path))[1]
+            return (await api.get(path))[1]
 
         for group, count in (("large", ARRAY_ITEMS_MIN), (None, 1), ("a/b c", 3)):
-            await asker.post("/work/add_batch", {"items": [{"work_type": "t", "group": group}] * count})
-        await asker.post("/work/claim", {"node_id": "w1", "max_items": 2})
-        await asker.post("/work/cancel", {"group": "a/b c"})
+            await api.post("/work/add_batch", {"items": [{"work_type": "t", "group": group}] * count})
+        await api.post("/work/claim", {"node_id": "w1", "max_items": 2})
+        await api.post("/work/cancel", {"group": "a/b c"})
 
         first = await listed("/work/groups?limit=1")
         second = await listed(f"/work/groups?limit=1&cursor={first['next_cursor']}")

@@ -7,13 +7,13 @@ import pytest
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.commands import Tick
 from ringraft.state.model import Command
-from tests.api.fake_node import Asker, FakeCluster, one_node
+from tests.api.fake_node import ApiClient, FakeCluster, one_node
 
 LOCK = {"name": "train", "holder": "a", "ttl_s": 10}
 
 
 async def test_a_lock_has_one_holder_and_its_tokens_rise(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         status, first, _ = await follower.post("/lease/request", LOCK)
         assert (status, first["granted"], first["holder"], first["expires_in_s"]) == (200, True, "a", 10)
         status, refused, _ = await leader.post("/lease/request", {**LOCK, "holder": "b"})
@@ -35,7 +35,7 @@ async def test_a_lock_has_one_holder_and_its_tokens_rise(cluster: FakeCluster) -
 
 
 async def test_a_lock_expires_by_log_time(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         await leader.post("/lease/request", LOCK)
         cluster.clock.advance_ms(10_000)
         _, body, _ = await leader.get("/lease/status?name=train")
@@ -48,7 +48,7 @@ async def test_a_lock_expires_by_log_time(cluster: FakeCluster) -> None:
 
 
 async def test_a_request_is_repeated_by_lease_id_or_by_key(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         _, first, _ = await leader.post("/lease/request", {**LOCK, "lease_id": "mine"})
         cluster.clock.advance_ms(2_000)
         _, again, _ = await follower.post("/lease/request", {**LOCK, "lease_id": "mine"})
@@ -62,7 +62,7 @@ async def test_a_request_is_repeated_by_lease_id_or_by_key(cluster: FakeCluster)
 
 
 async def test_locks_are_listed_by_name(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         for name in ("c", "a/b", "b c"):
             assert (await leader.post("/lease/request", {**LOCK, "name": name}))[0] == 200
         _, page, _ = await leader.get("/lease/locks?limit=2")
@@ -74,7 +74,7 @@ async def test_locks_are_listed_by_name(cluster: FakeCluster) -> None:
 @pytest.mark.parametrize("verb", ["request", "renew", "release"])
 async def test_the_name_leader_is_not_available_as_a_lock(cluster: FakeCluster, verb: str) -> None:
     bodies = {"request": {"holder": "n2", "ttl_s": 10}, "renew": {"token": 1}, "release": {"token": 1}}
-    async with Asker(cluster.nodes["n1"]) as leader:
+    async with ApiClient(cluster.nodes["n1"]) as leader:
         for name in ({}, {"name": "leader"}, {"name": "Leader"}):
             status, body, _ = await leader.post(f"/lease/{verb}", {**bodies[verb], **name})
             assert (status, body["code"]) == (409, "not_in_this_mode")
@@ -93,15 +93,15 @@ async def test_the_name_leader_is_not_available_as_a_lock(cluster: FakeCluster, 
     ],
 )
 async def test_a_bad_request_names_its_field(change: dict[str, object], code: str, pointer: str) -> None:
-    async with one_node() as node, Asker(node) as asker:
-        status, body, _ = await asker.post("/lease/request", {**LOCK, **change})
+    async with one_node() as node, ApiClient(node) as api:
+        status, body, _ = await api.post("/lease/request", {**LOCK, **change})
         assert (status, body["code"], body["errors"][0]["pointer"]) == (422, code, pointer)
 
 
 async def test_a_token_is_required() -> None:
-    async with one_node() as node, Asker(node) as asker:
+    async with one_node() as node, ApiClient(node) as api:
         for verb in ("renew", "release"):
-            status, body, _ = await asker.post(f"/lease/{verb}", {"name": "train"})
+            status, body, _ = await api.post(f"/lease/{verb}", {"name": "train"})
             assert (status, body["code"]) == (422, "token_required")
 
 
@@ -112,7 +112,7 @@ async def test_a_worker_holds_locks_as_itself_only() -> None:
         "reads": Principal("r", Role.READER),
     }
     async with one_node(credentials=Credentials(None, known)) as node:
-        w1, w2, reader = (Asker(node, token) for token in known)
+        w1, w2, reader = (ApiClient(node, token) for token in known)
         async with w1, w2, reader:
             assert (await w1.post("/lease/request", {**LOCK, "holder": "w2"}))[1]["code"] == "forbidden"
             _, grant, _ = await w1.post("/lease/request", {**LOCK, "holder": "w1"})

@@ -10,58 +10,58 @@ from ringraft.archive.failures import failure_groups, signature
 from ringraft.archive.row import render_body, to_row
 from ringraft.archive.search import Query, Search
 from ringraft.archive.store import Archive, fill
-from tests.api.fake_node import Asker, one_node
+from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 
 OOM = "exit code 1: CUDA out of memory. Tried to allocate {} GiB"
 
 
 @pytest.fixture
-async def ask():
+async def api():
     """Finished, oldest first: old, the group done, mid, sweep-0 and -1, new. Live: sweep-2, runs, waits, alone."""
-    async with one_node() as node, Asker(node) as ask:
-        await finish(ask, {"work_type": "a", "work_id": "Old"}, error="exit code 2: Größe 100% unknown")
+    async with one_node() as node, ApiClient(node) as api:
+        await finish(api, {"work_type": "a", "work_id": "Old"}, error="exit code 2: Größe 100% unknown")
         for number in range(2):
-            await finish(ask, {"work_type": "b", "work_id": f"done-{number}", "group": "done"}, result={})
-        await finish(ask, {"work_type": "a", "work_id": "mid"}, result={}, node_id="W2")
+            await finish(api, {"work_type": "b", "work_id": f"done-{number}", "group": "done"}, result={})
+        await finish(api, {"work_type": "a", "work_id": "mid"}, result={}, node_id="W2")
         for number in range(2):
             item = {"work_type": "a", "work_id": f"sweep-{number}", "group": "Sweep"}
-            await finish(ask, item, error=OOM.format(number + 0.5), node_id=f"w{number}")
-        await finish(ask, {"work_type": "b", "work_id": "new"}, result={})
+            await finish(api, item, error=OOM.format(number + 0.5), node_id=f"w{number}")
+        await finish(api, {"work_type": "b", "work_id": "new"}, result={})
         for work_id, work_type, group in (("runs", "c", None), ("sweep-2", "a", "Sweep"), ("waits", "a", None)):
-            await ok(ask.post("/work/add", {"work_type": work_type, "work_id": work_id, "group": group}))
-        await ok(ask.post("/work/add", {"work_type": "a", "work_id": "alone", "group": "of one"}))
-        await ok(ask.post("/work/claim", {"node_id": "W2", "work_types": ["c"]}))
+            await ok(api.post("/work/add", {"work_type": work_type, "work_id": work_id, "group": group}))
+        await ok(api.post("/work/add", {"work_type": "a", "work_id": "alone", "group": "of one"}))
+        await ok(api.post("/work/claim", {"node_id": "W2", "work_types": ["c"]}))
         node.replica.machine.digest()
         assert any(isinstance(stored, bytes) for _, stored in node.replica.machine.tables.items.stored_after(-1))
-        yield ask
+        yield api
 
 
-async def names(ask, **params):
-    found = await ok(ask.get("/work/search", params=params))
+async def names(api, **params):
+    found = await ok(api.get("/work/search", params=params))
     return [row.get("work_id") or f"[{row['group']}]" for row in found["items"]]
 
 
-async def test_live_items_come_before_finished_ones_and_a_group_is_one_row(ask):
+async def test_live_items_come_before_finished_ones_and_a_group_is_one_row(api):
     flat = ["runs", "alone", "waits", "sweep-2", "new", "sweep-1", "sweep-0", "mid", "done-1", "done-0", "Old"]
-    assert await names(ask) == flat
-    assert await names(ask, fold=1) == ["alone", "[Sweep]", "runs", "waits", "new", "mid", "[done]", "Old"]
-    found = await ok(ask.get("/work/search?fold=1&state=FAILED"))
+    assert await names(api) == flat
+    assert await names(api, fold=1) == ["alone", "[Sweep]", "runs", "waits", "new", "mid", "[done]", "Old"]
+    found = await ok(api.get("/work/search?fold=1&state=FAILED"))
     assert found["items"][0]["by_state"] == {"PENDING": 1, "FAILED": 2}
     assert (found["total"], found["by_state"]) == (2, {"PENDING": 3, "ASSIGNED": 1, "COMPLETED": 4, "FAILED": 3})
 
 
 @pytest.mark.parametrize("fold", [0, 1])
-async def test_pages_of_any_size_add_up_to_the_whole_list(ask, fold):
-    whole = await names(ask, fold=fold)
+async def test_pages_of_any_size_add_up_to_the_whole_list(api, fold):
+    whole = await names(api, fold=fold)
     for limit in (1, 2, 3, 5):
-        pages = [await names(ask, fold=fold, limit=limit, cursor=start) for start in range(0, 15, limit)]
+        pages = [await names(api, fold=fold, limit=limit, cursor=start) for start in range(0, 15, limit)]
         assert [name for page in pages for name in page] == whole
-    assert (await ok(ask.get(f"/work/search?fold={fold}&limit=3")))["next_cursor"] == "3"
-    assert (await ok(ask.get(f"/work/search?fold={fold}&limit={len(whole)}")))["next_cursor"] is None
+    assert (await ok(api.get(f"/work/search?fold={fold}&limit=3")))["next_cursor"] == "3"
+    assert (await ok(api.get(f"/work/search?fold={fold}&limit={len(whole)}")))["next_cursor"] is None
 
 
-async def test_each_filter_applies_to_live_and_finished_items(ask):
+async def test_each_filter_applies_to_live_and_finished_items(api):
     for params, expected in [
         ({"q": "SWEEP"}, ["sweep-2", "sweep-1", "sweep-0"]),
         ({"q": "out of MEMORY"}, ["sweep-1", "sweep-0"]),
@@ -74,52 +74,52 @@ async def test_each_filter_applies_to_live_and_finished_items(ask):
         ({"work_type": "b", "state": "COMPLETED"}, ["new", "done-1", "done-0"]),
         ({"work_type": "a", "span_s": 1}, ["alone", "waits", "sweep-2", "sweep-1"]),
     ]:
-        assert await names(ask, **params) == expected, params
-    assert (await ask.get("/work/search?cursor=-1"))[1]["errors"][0]["pointer"] == "?cursor"
+        assert await names(api, **params) == expected, params
+    assert (await api.get("/work/search?cursor=-1"))[1]["errors"][0]["pointer"] == "?cursor"
 
 
-async def test_a_row_shows_the_items_command_or_config(ask):
+async def test_a_row_shows_the_items_command_or_config(api):
     command = {"command": ["train", "--lr", "{lr}", "{index}", "{out}"], "values": {"lr": "0.1"}, "index": 3}
     for config in (command, {"lr": 0.1, "net": "small", "files": ["a"]}):
-        await ok(ask.post("/work/add", {"work_type": "shown", "config": config}))
-    rows = (await ok(ask.get("/work/search?work_type=shown")))["items"]
+        await ok(api.post("/work/add", {"work_type": "shown", "config": config}))
+    rows = (await ok(api.get("/work/search?work_type=shown")))["items"]
     assert [row["summary"] for row in rows] == ["lr=0.1 net=small", "train --lr 0.1 3 {out}"]
 
 
-async def test_old_items_beyond_the_bound_are_found_by_id_or_group(ask, monkeypatch):
+async def test_old_items_beyond_the_bound_are_found_by_id_or_group(api, monkeypatch):
     monkeypatch.setattr(archive_search, "FINISHED_MAX", 2)
-    assert await names(ask, state="COMPLETED") == ["new"]
-    assert (await ok(ask.get("/work/search")))["searched_since"] is not None
-    assert await names(ask, q="old") == ["Old"]
-    assert await names(ask, group="done") == ["done-1", "done-0"]
+    assert await names(api, state="COMPLETED") == ["new"]
+    assert (await ok(api.get("/work/search")))["searched_since"] is not None
+    assert await names(api, q="old") == ["Old"]
+    assert await names(api, group="done") == ["done-1", "done-0"]
 
 
-async def test_the_scan_takes_small_steps_and_survives_changes_between_them(ask, monkeypatch):
+async def test_the_scan_takes_small_steps_and_survives_changes_between_them(api, monkeypatch):
     monkeypatch.setattr(archive_search, "STEP_ITEMS", 4)
     search = Search(Query(work_type="a", state="PENDING"))
-    steps = search.scan_live(lambda: ask.node.replica.machine.tables)
+    steps = search.scan_live(lambda: api.node.replica.machine.tables)
     next(steps)
-    await ok(ask.post("/work/cancel", {"work_id": "waits"}))
+    await ok(api.post("/work/cancel", {"work_id": "waits"}))
     assert len(list(steps)) == 2
-    page = await ask.node.shelf.read(lambda connection: search.page(connection, 0, 10))
-    assert [item.spec.work_id for item in page.rows(ask.node.replica.machine.tables)] == ["alone", "sweep-2"]
+    page = await api.node.real_archive.read(lambda connection: search.page(connection, 0, 10))
+    assert [item.spec.work_id for item in page.rows(api.node.replica.machine.tables)] == ["alone", "sweep-2"]
 
 
-async def test_failures_are_grouped_by_error_until_they_are_retried(ask):
-    found = await ok(ask.get("/work/failures"))
+async def test_failures_are_grouped_by_error_until_they_are_retried(api):
+    found = await ok(api.get("/work/failures"))
     assert (found["failed"], found["errors"]) == (3, 2)
     first = found["items"][0]
     assert (first["count"], first["work_id"], first["error"]) == (2, "sweep-1", OOM.format(1.5))
     assert (first["nodes"], first["groups"], first["work_types"]) == ({"w0": 1, "w1": 1}, {"Sweep": 2}, {"a": 2})
-    assert await names(ask, error=first["signature"]) == ["sweep-1", "sweep-0"]
-    assert (await ok(ask.get("/work/failures?span_s=3")))["failed"] == 2
-    await ok(ask.post("/work/retry", {"group": "Sweep"}))
-    await archive(ask.node)
-    assert [group["work_id"] for group in (await ok(ask.get("/work/failures")))["items"]] == ["Old"]
+    assert await names(api, error=first["signature"]) == ["sweep-1", "sweep-0"]
+    assert (await ok(api.get("/work/failures?span_s=3")))["failed"] == 2
+    await ok(api.post("/work/retry", {"group": "Sweep"}))
+    await archive(api.node)
+    assert [group["work_id"] for group in (await ok(api.get("/work/failures")))["items"]] == ["Old"]
 
 
-async def test_the_failures_of_an_archive_from_an_older_version_are_found(ask, tmp_path):
-    machine = ask.node.replica.machine
+async def test_the_failures_of_an_archive_from_an_older_version_are_found(api, tmp_path):
+    machine = api.node.replica.machine
     fill(
         tmp_path / "state.db", [to_row(one, machine.pack(one)) for one in machine.tables.items.values() if one.is_final]
     )

@@ -21,7 +21,7 @@ from tests.api.fake_node import SECRET, FakeCluster, FakeNode, one_node, until
 SELFPLAY = {"work_type": "selfplay"}
 
 
-class Caller:
+class StreamClient:
     """A minimal client of ``/work/stream``."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
@@ -46,14 +46,14 @@ class Caller:
         return (await self.answers(1))[1]
 
 
-class Dial:
+class Connector:
     """Opens stream connections to nodes, and closes them at the end."""
 
     def __init__(self) -> None:
         self.session = aiohttp.ClientSession()
         self._sockets: list[aiohttp.ClientWebSocketResponse] = []
 
-    async def __aenter__(self) -> Dial:
+    async def __aenter__(self) -> Connector:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -61,18 +61,18 @@ class Dial:
             await socket.close()
         await self.session.close()
 
-    async def to(self, node: FakeNode, token: str = SECRET, protocol: str = "ringraft.v1") -> Caller:
+    async def to(self, node: FakeNode, token: str = SECRET, protocol: str = "ringraft.v1") -> StreamClient:
         socket = await self.session.ws_connect(
             node.url + "/work/stream", protocols=(protocol,), headers={"Authorization": f"Bearer {token}"}
         )
         self._sockets.append(socket)
-        return Caller(socket)
+        return StreamClient(socket)
 
 
 @pytest.fixture
-async def dial() -> AsyncIterator[Dial]:
-    async with Dial() as dial:
-        yield dial
+async def connector() -> AsyncIterator[Connector]:
+    async with Connector() as connector:
+        yield connector
 
 
 @pytest.fixture
@@ -85,8 +85,8 @@ def _nested(levels: int) -> list[Any]:
     return [_nested(levels - 1)] if levels else []
 
 
-async def test_an_item_goes_from_add_to_completion_over_the_stream(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_an_item_goes_from_add_to_completion_over_the_stream(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     assert caller.socket.protocol == "ringraft.v1"
     status, added = await caller.call("add", {**SELFPLAY, "board_type": "hex8"})
     assert (status, added["status"]) == (200, "added")
@@ -106,8 +106,8 @@ async def test_an_item_goes_from_add_to_completion_over_the_stream(node: FakeNod
     )
 
 
-async def test_many_calls_of_a_frame_are_answered_in_few_frames(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_many_calls_of_a_frame_are_answered_in_few_frames(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     await caller.send(*[[i, "add", SELFPLAY] for i in range(500)])
     answers = await caller.answers(500)
     assert all(status == 200 for status, _ in answers.values())
@@ -116,8 +116,8 @@ async def test_many_calls_of_a_frame_are_answered_in_few_frames(node: FakeNode, 
 
 
 async def test_beyond_the_window_a_call_is_refused() -> None:
-    async with one_node(**{"stream.window": "4"}) as node, Dial() as dial:
-        caller = await dial.to(node)
+    async with one_node(**{"stream.window": "4"}) as node, Connector() as connector:
+        caller = await connector.to(node)
         await caller.send(*[[i, "claim", {"node_id": "w1", "wait_s": 20}] for i in range(4)])
         await until(lambda: node.replica.waiting == 4)
         await caller.send([9, "add", SELFPLAY])
@@ -126,8 +126,8 @@ async def test_beyond_the_window_a_call_is_refused() -> None:
         node.replica.release_waiting_claims()
 
 
-async def test_a_claim_that_waits_does_not_hold_up_the_rest(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_a_claim_that_waits_does_not_hold_up_the_rest(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     await caller.send([1, "claim", {"node_id": "w1", "wait_s": 20}])
     await until(lambda: node.replica.waiting)
     await caller.send([2, "add", SELFPLAY])
@@ -135,8 +135,8 @@ async def test_a_claim_that_waits_does_not_hold_up_the_rest(node: FakeNode, dial
     assert answers[1][1]["work"]["work_id"] == answers[2][1]["work_id"]
 
 
-async def test_a_claim_that_waits_ends_with_its_client(node: FakeNode, dial: Dial) -> None:
-    gone, other = await dial.to(node), await dial.to(node)
+async def test_a_claim_that_waits_ends_with_its_client(node: FakeNode, connector: Connector) -> None:
+    gone, other = await connector.to(node), await connector.to(node)
     await gone.send([1, "claim", {"node_id": "w1", "wait_s": 20}])
     await until(lambda: node.replica.waiting)
     await gone.socket.close()
@@ -146,21 +146,21 @@ async def test_a_claim_that_waits_ends_with_its_client(node: FakeNode, dial: Dia
     assert claimed["work"]["work_id"] == added["work_id"]
 
 
-async def test_idempotency_keys_are_shared_by_the_stream_and_http(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_idempotency_keys_are_shared_by_the_stream_and_http(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     body = {**SELFPLAY, "idempotency_key": "once"}
     _, first = await caller.call("add", body)
     _, again = await caller.call("add", body)
     assert first["work_id"] == again["work_id"]
     headers = {"Authorization": f"Bearer {SECRET}", "Idempotency-Key": "once"}
-    async with dial.session.post(node.url + "/work/add", json=SELFPLAY, headers=headers) as answer:
+    async with connector.session.post(node.url + "/work/add", json=SELFPLAY, headers=headers) as answer:
         assert (await answer.json())["work_id"] == first["work_id"]
     # The order of keys does not matter at any depth, even in a body with a float.
     nested = {"work_type": "x", "config": {"a": [{"b": 0.5, "c": 1}], "d": 2}, "priority": 3}
     turned = {"priority": 3, "config": {"d": 2, "a": [{"c": 1, "b": 0.5}]}, "work_type": "x"}
     _, first = await caller.call("add", {**nested, "idempotency_key": "twice"})
     headers["Idempotency-Key"] = "twice"
-    async with dial.session.post(node.url + "/work/add", json=turned, headers=headers) as answer:
+    async with connector.session.post(node.url + "/work/add", json=turned, headers=headers) as answer:
         assert (await answer.json())["work_id"] == first["work_id"]
     status, problem = await caller.call("add", {**body, "priority": 1})
     assert (status, problem["code"]) == (422, "idempotency_mismatch")
@@ -196,8 +196,8 @@ def adds(prefix: str, count: int) -> list[list[Any]]:
 
 
 async def test_a_flood_on_the_stream_is_queued_fairly_and_keeps_its_order() -> None:
-    async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Dial() as dial:
-        loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
+    async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Connector() as connector:
+        loud, quiet = await connector.to(node, "loud"), await connector.to(node, "quiet")
         assert (await quiet.call("add", SELFPLAY))[0] == 200
         log = SlowLog(node)
         for one in adds("a", 5):
@@ -218,8 +218,8 @@ async def test_a_flood_on_the_stream_is_queued_fairly_and_keeps_its_order() -> N
 
 async def test_a_call_that_gets_no_slot_in_time_is_refused() -> None:
     options = {"http.request_timeout_s": "0.2"}
-    async with one_node(credentials=Credentials(SECRET, SUBMITTERS), **options) as node, Dial() as dial:
-        loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
+    async with one_node(credentials=Credentials(SECRET, SUBMITTERS), **options) as node, Connector() as connector:
+        loud, quiet = await connector.to(node, "loud"), await connector.to(node, "quiet")
         await quiet.call("add", SELFPLAY)
         log = SlowLog(node)
         for one in adds("a", 3):
@@ -232,8 +232,8 @@ async def test_a_call_that_gets_no_slot_in_time_is_refused() -> None:
 
 
 async def test_queued_calls_are_dropped_when_their_client_disconnects() -> None:
-    async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Dial() as dial:
-        loud, quiet = await dial.to(node, "loud"), await dial.to(node, "quiet")
+    async with one_node(credentials=Credentials(SECRET, SUBMITTERS)) as node, Connector() as connector:
+        loud, quiet = await connector.to(node, "loud"), await connector.to(node, "quiet")
         await quiet.call("add", SELFPLAY)
         log = SlowLog(node)
         for one in adds("a", 3):
@@ -253,8 +253,8 @@ async def test_a_forwarded_flood_is_also_queued_fairly_at_the_leader() -> None:
         await cluster.add_node(node_id, credentials=Credentials(SECRET, SUBMITTERS))
     cluster.lead("n1")
     cluster.append(Command(Configure(cluster.nodes["n1"].settings.limits())))
-    async with Dial() as dial:
-        loud, quiet = await dial.to(cluster.nodes["n2"], "loud"), await dial.to(cluster.nodes["n1"], "quiet")
+    async with Connector() as connector:
+        loud, quiet = await connector.to(cluster.nodes["n2"], "loud"), await connector.to(cluster.nodes["n1"], "quiet")
         await quiet.call("add", SELFPLAY)
         log = SlowLog(cluster.nodes["n1"])
         first, second, third = adds("a", 3)
@@ -300,9 +300,9 @@ async def test_a_forwarded_flood_is_also_queued_fairly_at_the_leader() -> None:
     ],
 )
 async def test_a_bad_call_is_refused_and_the_next_one_works(
-    node: FakeNode, dial: Dial, verb: Any, body: Any, status: int, code: str
+    node: FakeNode, connector: Connector, verb: Any, body: Any, status: int, code: str
 ) -> None:
-    caller = await dial.to(node)
+    caller = await connector.to(node)
     got, problem = await caller.call(verb, body)
     assert (got, problem["code"]) == (status, code)
     assert (await caller.call("add", SELFPLAY))[0] == 200
@@ -323,8 +323,8 @@ async def test_a_bad_call_is_refused_and_the_next_one_works(
         b"\x81\xa1a\x01\x02",
     ],
 )
-async def test_a_malformed_frame_closes_the_stream(node: FakeNode, dial: Dial, frame: bytes) -> None:
-    caller = await dial.to(node)
+async def test_a_malformed_frame_closes_the_stream(node: FakeNode, connector: Connector, frame: bytes) -> None:
+    caller = await connector.to(node)
     await caller.socket.send_bytes(frame)
     message = await caller.socket.receive(5)
     assert message.type is aiohttp.WSMsgType.CLOSE and message.data == 1002
@@ -338,8 +338,8 @@ async def test_roles_are_enforced_on_the_stream() -> None:
         "s": Principal("sub", Role.SUBMITTER),
         "r": Principal("r", Role.READER),
     }
-    async with one_node(credentials=Credentials(SECRET, tokens)) as node, Dial() as dial:
-        worker, submitter = await dial.to(node, "w"), await dial.to(node, "s")
+    async with one_node(credentials=Credentials(SECRET, tokens)) as node, Connector() as connector:
+        worker, submitter = await connector.to(node, "w"), await connector.to(node, "s")
         assert (await worker.call("add", SELFPLAY))[1]["code"] == "forbidden"
         assert (await worker.call("claim", {"node_id": "b"}))[1]["code"] == "forbidden"
         assert (await worker.call("claim", {"node_id": "a"}))[0] == 200
@@ -347,21 +347,21 @@ async def test_roles_are_enforced_on_the_stream() -> None:
         assert (await submitter.call("claim", {"node_id": "a"}))[1]["code"] == "forbidden"
         for token, status in {"r": 403, "wrong": 401}.items():
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
-                await dial.to(node, token)
+                await connector.to(node, token)
             assert refused.value.status == status
         # Only a node may call on behalf of another principal.
         await worker.send([1, "add", SELFPLAY, ["admin", "admin", None], 5])
         assert (await worker.answers(1))[1][1]["code"] == "forbidden"
 
 
-async def test_the_subprotocol_must_be_offered(node: FakeNode, dial: Dial) -> None:
+async def test_the_subprotocol_must_be_offered(node: FakeNode, connector: Connector) -> None:
     with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
-        await dial.to(node, protocol="other")
+        await connector.to(node, protocol="other")
     assert refused.value.status == 400
 
 
-async def test_an_unknown_outcome_is_504(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_an_unknown_outcome_is_504(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     node.consensus.fails = Indeterminate("no answer")
     status, problem = await caller.call("add", SELFPLAY)
     assert (status, problem["code"], problem["outcome"]) == (504, "commit_unknown", "unknown")
@@ -381,8 +381,8 @@ async def cluster() -> AsyncIterator[FakeCluster]:
     await cluster.close()
 
 
-async def test_a_follower_forwards_calls_to_the_leader(cluster: FakeCluster, dial: Dial) -> None:
-    first, second = await dial.to(cluster.nodes["n2"]), await dial.to(cluster.nodes["n2"])
+async def test_a_follower_forwards_calls_to_the_leader(cluster: FakeCluster, connector: Connector) -> None:
+    first, second = await connector.to(cluster.nodes["n2"]), await connector.to(cluster.nodes["n2"])
     await first.send(*[[i, "add", SELFPLAY] for i in range(100)])
     await second.send(*[[i, "add", SELFPLAY] for i in range(100)])
     answers = [await first.answers(100), await second.answers(100)]
@@ -393,8 +393,10 @@ async def test_a_follower_forwards_calls_to_the_leader(cluster: FakeCluster, dia
     assert (await first.call("start", {"work_id": "nobody", "token": 1}))[1]["code"] == "not_found"
 
 
-async def test_a_claim_that_waits_at_the_leader_ends_with_its_client(cluster: FakeCluster, dial: Dial) -> None:
-    gone, other = await dial.to(cluster.nodes["n2"]), await dial.to(cluster.nodes["n2"])
+async def test_a_claim_that_waits_at_the_leader_ends_with_its_client(
+    cluster: FakeCluster, connector: Connector
+) -> None:
+    gone, other = await connector.to(cluster.nodes["n2"]), await connector.to(cluster.nodes["n2"])
     await gone.send([1, "claim", {"node_id": "w1", "wait_s": 20}])
     await other.send([1, "claim", {"node_id": "w2", "wait_s": 20}])
     leader = cluster.nodes["n1"].replica
@@ -406,8 +408,10 @@ async def test_a_claim_that_waits_at_the_leader_ends_with_its_client(cluster: Fa
     assert answers[1][1]["work"]["work_id"] == answers[2][1]["work_id"]
 
 
-async def test_a_claim_does_not_start_waiting_after_its_client_disconnected(node: FakeNode, dial: Dial) -> None:
-    gone = await dial.to(node)
+async def test_a_claim_does_not_start_waiting_after_its_client_disconnected(
+    node: FakeNode, connector: Connector
+) -> None:
+    gone = await connector.to(node)
     propose, tried = node.consensus.propose, []
 
     def slow(command: Any, *, deadline_s: float) -> asyncio.Future[Any]:
@@ -432,8 +436,8 @@ async def test_forwarded_calls_keep_their_principal() -> None:
         node = await cluster.add_node(node_id, credentials=Credentials(SECRET, tokens))
     cluster.lead("n1")
     cluster.append(Command(Configure(node.settings.limits())))
-    async with Dial() as dial:
-        worker = await dial.to(cluster.nodes["n2"], "w")
+    async with Connector() as connector:
+        worker = await connector.to(cluster.nodes["n2"], "w")
         assert (await worker.call("claim", {"node_id": "a"}))[0] == 200
         claims = [command for command in cluster.proposed if command.key is not None]
         assert claims[-1].key is not None and claims[-1].key.principal == "worker-a"
@@ -441,8 +445,8 @@ async def test_forwarded_calls_keep_their_principal() -> None:
     await cluster.close()
 
 
-async def test_a_change_of_leader_loses_no_call_and_doubles_none(cluster: FakeCluster, dial: Dial) -> None:
-    caller = await dial.to(cluster.nodes["n2"])
+async def test_a_change_of_leader_loses_no_call_and_doubles_none(cluster: FakeCluster, connector: Connector) -> None:
+    caller = await connector.to(cluster.nodes["n2"])
     added: list[str] = []
     for leader in ("n1", "n3", "n2", "n3", "n1"):
         await caller.send(*[[i, "add", SELFPLAY] for i in range(50)])
@@ -454,8 +458,10 @@ async def test_a_change_of_leader_loses_no_call_and_doubles_none(cluster: FakeCl
     assert len(set(added)) == 250 == machine.work_status()["total_items"]
 
 
-async def test_a_call_is_resent_with_the_same_key_after_the_leader_dies(cluster: FakeCluster, dial: Dial) -> None:
-    caller = await dial.to(cluster.nodes["n2"])
+async def test_a_call_is_resent_with_the_same_key_after_the_leader_dies(
+    cluster: FakeCluster, connector: Connector
+) -> None:
+    caller = await connector.to(cluster.nodes["n2"])
     await caller.call("add", SELFPLAY)
     leader = cluster.nodes["n1"]
     # The leader applies the call and never responds.
@@ -478,8 +484,8 @@ async def test_a_call_is_resent_with_the_same_key_after_the_leader_dies(cluster:
         future.cancel()
 
 
-async def test_without_a_leader_a_call_waits_and_then_is_503(cluster: FakeCluster, dial: Dial) -> None:
-    caller = await dial.to(cluster.nodes["n2"])
+async def test_without_a_leader_a_call_waits_and_then_is_503(cluster: FakeCluster, connector: Connector) -> None:
+    caller = await connector.to(cluster.nodes["n2"])
     cluster.lead(None)
     await caller.send([1, "add", SELFPLAY])
     await until(lambda: len(cluster.nodes["n2"].app[DISPATCHER]))
@@ -490,18 +496,18 @@ async def test_without_a_leader_a_call_waits_and_then_is_503(cluster: FakeCluste
     assert (status, problem["code"], problem["outcome"]) == (503, "no_leader", "not_applied")
 
 
-async def test_a_worker_proxies_its_stream_to_the_cluster(cluster: FakeCluster, dial: Dial) -> None:
+async def test_a_worker_proxies_its_stream_to_the_cluster(cluster: FakeCluster, connector: Connector) -> None:
     worker = await cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = ["http://127.0.0.1:1", cluster.nodes["n2"].url]
-    caller = await dial.to(worker)
+    caller = await connector.to(worker)
     await caller.send(*[[i, "add", SELFPLAY] for i in range(20)])
     assert {status for status, _ in (await caller.answers(20)).values()} == {200}
 
 
-async def test_the_proxy_tasks_end_when_the_client_disconnects(cluster: FakeCluster, dial: Dial) -> None:
+async def test_the_proxy_tasks_end_when_the_client_disconnects(cluster: FakeCluster, connector: Connector) -> None:
     worker = await cluster.add_node("w1", is_worker=True)
     worker.cluster_addresses = [cluster.nodes["n2"].url]
-    caller = await dial.to(worker)
+    caller = await connector.to(worker)
     await caller.send([1, "add", SELFPLAY])
     await caller.answers(1)
 
@@ -514,8 +520,8 @@ async def test_the_proxy_tasks_end_when_the_client_disconnects(cluster: FakeClus
     await until(lambda: piping() == 0)
 
 
-async def test_a_node_that_stops_closes_its_streams(node: FakeNode, dial: Dial) -> None:
-    caller = await dial.to(node)
+async def test_a_node_that_stops_closes_its_streams(node: FakeNode, connector: Connector) -> None:
+    caller = await connector.to(node)
     assert node.server is not None
     closing = asyncio.create_task(node.server.close())
     message = await caller.socket.receive(5)

@@ -15,7 +15,7 @@ HEALTH_S = 5.0
 """The time limit of a response that must not wait for an attacker. It allows for a busy machine."""
 
 
-class Fort:
+class SecuredCluster:
     """A cluster, and a token of each role in it."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -29,15 +29,15 @@ class Fort:
         """Create a token and wait until every voter accepts it."""
         token = str(self.cluster.post("n1", "/admin/tokens", fields).ok()["token"])
         for node in ("n1", "n2", "n3"):
-            eventually(lambda node=node: self.ask(token, "GET", "/whoami", node=node).status == 200)
+            eventually(lambda node=node: self.request(token, "GET", "/whoami", node=node).status == 200)
         return token
 
-    def ask(self, token: str, method: str, path: str, body: Any = None, node: str = "n2", **options: Any) -> Answer:
+    def request(self, token: str, method: str, path: str, body: Any = None, node: str = "n2", **options: Any) -> Answer:
         """Send one request. ``token`` is a token, or the name of a role whose token is used."""
         headers = {**bearer(self.tokens.get(token, token)), **options.pop("headers", {})}
         return self.cluster.send(node, method, path, body, headers=headers, **options)
 
-    def standing(self) -> Mapping[str, Any]:
+    def protected_state(self) -> Mapping[str, Any]:
         """The state that no attack may change: the voters, and the item counts by type."""
         leader = self.cluster.leader([name for name in self.cluster.nodes if name.startswith("n")])
         members = self.cluster.get(leader, "/raft/members").ok()["items"]
@@ -63,13 +63,13 @@ def port_of(node: Process) -> tuple[str, int]:
     return parts.hostname, parts.port
 
 
-def tell(address: tuple[str, int], sent: bytes, timeout_s: float = 1.0) -> bytes:
+def send_raw(address: tuple[str, int], sent: bytes, timeout_s: float = 1.0) -> bytes:
     """Send raw bytes to a TCP port, and return what arrives until it closes or is silent for ``timeout_s``."""
-    heard = b""
+    received = b""
     with socket.create_connection(address, timeout=10) as connection:
         connection.settimeout(timeout_s)
         with contextlib.suppress(OSError):
             connection.sendall(sent)
             while part := connection.recv(65536):
-                heard += part
-    return heard
+                received += part
+    return received

@@ -7,16 +7,16 @@ import asyncio
 import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
-from tests.api.fake_node import Asker, FakeCluster, one_node
+from tests.api.fake_node import ApiClient, FakeCluster, one_node
 
 ITEM = {"work_type": "selfplay", "work_id": "a"}
 
 
 async def test_a_paused_type_is_not_leased_and_is_reported(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         await leader.post("/work/add", ITEM)
-        for asker in (follower, leader):
-            status, body, _ = await asker.post("/work/types/selfplay/pause")
+        for api in (follower, leader):
+            status, body, _ = await api.post("/work/types/selfplay/pause")
             assert (status, body) == (200, {"status": "paused", "work_type": "selfplay"}), "a repeat changes nothing"
         _, body, _ = await follower.post("/work/claim", {"node_id": "w1"})
         assert (body["items"], body["reasons"]) == ([], {"QueuePaused": 1})
@@ -33,16 +33,16 @@ async def test_a_paused_type_is_not_leased_and_is_reported(cluster: FakeCluster)
 
 
 async def test_pausing_an_alias_pauses_its_work_type() -> None:
-    async with one_node() as node, Asker(node) as asker:
-        assert (await asker.post("/work/types/gauntlet/pause"))[1]["work_type"] == "evaluation"
-        assert (await asker.get("/work/status"))[1]["paused_types"] == ["evaluation"]
-        status, body, _ = await asker.post("/work/types/a%20b/pause")
+    async with one_node() as node, ApiClient(node) as api:
+        assert (await api.post("/work/types/gauntlet/pause"))[1]["work_type"] == "evaluation"
+        assert (await api.get("/work/status"))[1]["paused_types"] == ["evaluation"]
+        status, body, _ = await api.post("/work/types/a%20b/pause")
         assert (status, body["code"]) == (422, "invalid_field")
 
 
 async def test_a_late_retry_of_a_pause_does_not_undo_a_resume(cluster: FakeCluster) -> None:
     key = {"Idempotency-Key": "k"}
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         first = (await follower.post("/work/types/sync/pause", headers=key))[1]
         await leader.post("/work/types/sync/resume")
         assert (await leader.post("/work/types/sync/pause", headers=key))[1] == first
@@ -53,16 +53,16 @@ async def test_a_late_retry_of_a_pause_does_not_undo_a_resume(cluster: FakeClust
 
 
 async def test_a_waiting_claim_gets_an_item_when_its_type_is_resumed() -> None:
-    async with one_node() as node, Asker(node) as asker:
-        await asker.post("/work/types/selfplay/pause")
-        await asker.post("/work/add", ITEM)
+    async with one_node() as node, ApiClient(node) as api:
+        await api.post("/work/types/selfplay/pause")
+        await api.post("/work/add", ITEM)
         waiting = [
-            asyncio.create_task(asker.post("/work/claim", {"node_id": name, "work_types": types, "wait_s": 20}))
+            asyncio.create_task(api.post("/work/claim", {"node_id": name, "work_types": types, "wait_s": 20}))
             for name, types in (("w1", ["training"]), ("w2", ["selfplay"]))
         ]
         while len(node.replica._waiting_claims) < 2:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.005)
-        await asker.post("/work/types/selfplay/resume")
+        await api.post("/work/types/selfplay/resume")
         _, body, _ = await asyncio.wait_for(waiting[1], 10)
         assert body["work"]["work_id"] == "a"
         waiting[0].cancel()
@@ -75,15 +75,15 @@ async def test_workers_and_readers_cannot_pause_a_type() -> None:
         "s": Principal("s", Role.SUBMITTER),
     }
     async with one_node(credentials=Credentials(None, known)) as node:
-        worker, reader, submitter = (Asker(node, token) for token in known)
+        worker, reader, submitter = (ApiClient(node, token) for token in known)
         async with worker, reader, submitter:
-            for asker in (worker, reader):
-                assert (await asker.post("/work/types/sync/pause"))[0] == 403
+            for api in (worker, reader):
+                assert (await api.post("/work/types/sync/pause"))[0] == 403
             assert (await submitter.post("/work/types/sync/pause"))[0] == 200
 
 
 async def test_a_new_priority_reorders_pending_items(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         for work_id, group in (("a", "g"), ("b", "h"), ("c", "g")):
             await leader.post("/work/add", {**ITEM, "work_id": work_id, "group": group})
         status, body, _ = await follower.post("/work/priority", {"work_id": "c", "priority": 90})
@@ -112,21 +112,21 @@ async def test_a_new_priority_reorders_pending_items(cluster: FakeCluster) -> No
     ],
 )
 async def test_an_invalid_priority_change_is_refused(body: dict[str, object], status: int, code: str) -> None:
-    async with one_node() as node, Asker(node) as asker:
-        await asker.post("/work/add", {**ITEM, "work_id": "leased"})
-        await asker.post("/work/claim", {"node_id": "w1"})
-        await asker.post("/work/add", {**ITEM, "work_id": "over"})
-        await asker.post("/work/cancel", {"work_id": "over"})
-        found, answer, _ = await asker.post("/work/priority", body)
+    async with one_node() as node, ApiClient(node) as api:
+        await api.post("/work/add", {**ITEM, "work_id": "leased"})
+        await api.post("/work/claim", {"node_id": "w1"})
+        await api.post("/work/add", {**ITEM, "work_id": "over"})
+        await api.post("/work/cancel", {"work_id": "over"})
+        found, answer, _ = await api.post("/work/priority", body)
         assert (found, answer["code"]) == (status, code)
 
 
 async def test_weights_are_cluster_wide_and_divide_the_leases(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
-        said = {"types": {"gauntlet": 20, "sync": None}, "configs": {"hex8_2p": 5}}
-        status, body, _ = await follower.post("/work/weights", said)
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
+        change = {"types": {"gauntlet": 20, "sync": None}, "configs": {"hex8_2p": 5}}
+        status, body, _ = await follower.post("/work/weights", change)
         assert (status, body) == (200, {"status": "set", "count": 2})
-        assert (await follower.post("/work/weights", said))[1]["count"] == 0
+        assert (await follower.post("/work/weights", change))[1]["count"] == 0
         _, body, _ = await leader.get("/work/weights")
         assert body == {"types": {"evaluation": 20}, "configs": {"hex8_2p": 5}, "default": 10}
         for work_type in ("evaluation", "selfplay"):
@@ -142,9 +142,9 @@ async def test_weights_are_cluster_wide_and_divide_the_leases(cluster: FakeClust
 
 
 async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> None:
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
-        said = {"limits": [{"work_type": "gauntlet", "limit": 1}, {"node_id": "W2", "work_type": "sync", "limit": 0}]}
-        status, body, _ = await follower.post("/work/limits", said)
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
+        change = {"limits": [{"work_type": "gauntlet", "limit": 1}, {"node_id": "W2", "work_type": "sync", "limit": 0}]}
+        status, body, _ = await follower.post("/work/limits", change)
         assert (status, body) == (200, {"status": "set", "count": 2})
         await leader.post("/work/add_batch", {"items": [{"work_type": "evaluation"}] * 2 + [{"work_type": "sync"}]})
         assert len((await leader.post("/work/claim", {"node_id": "w2", "max_items": 9}))[1]["items"]) == 1
@@ -162,7 +162,7 @@ async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> 
 
 async def test_a_config_in_quarantine_is_listed_and_lifted(cluster: FakeCluster) -> None:
     hex8 = {"work_type": "selfplay", "board_type": "hex8", "max_attempts": 1}
-    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+    async with ApiClient(cluster.nodes["n1"]) as leader, ApiClient(cluster.nodes["n2"]) as follower:
         await leader.post("/work/add_batch", {"items": [{"work_type": "selfplay", "config": hex8}] * 6})
         for number in range(5):
             work = (await leader.post("/work/claim", {"node_id": f"w{number % 3}"}))[1]["work"]

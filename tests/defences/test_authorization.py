@@ -13,7 +13,7 @@ from ringraft.api.server.route import Route
 from ringraft.api.server.verbs import Submission
 from ringraft.auth.principals import INCLUDES, Role
 from ringraft.state.model import Limits
-from tests.defences.fort import HEALTH_S, SECRET, Fort, bearer
+from tests.defences.secured_cluster import HEALTH_S, SECRET, SecuredCluster, bearer
 from tests.integration.cluster import Answer, eventually, fresh
 
 HEX = "0" * 64
@@ -30,56 +30,58 @@ def path_of(route: Route) -> str:
 
 
 @pytest.mark.parametrize("role", ["reader", "submitter", "peer", "worker"])
-def test_every_route_is_closed_to_a_role_that_it_does_not_name(fort: Fort, routes: list[Route], role: str) -> None:
+def test_every_route_is_closed_to_a_role_that_it_does_not_name(
+    secured: SecuredCluster, routes: list[Route], role: str
+) -> None:
     closed = [route for route in routes if INCLUDES[Role(role)].isdisjoint(route.roles)]
     assert len(closed) > 20
     for route in closed:
         for node in ("n1", "w1"):
-            fort.ask(role, route.method, path_of(route), node=node).refused(403, "forbidden")
+            secured.request(role, route.method, path_of(route), node=node).refused(403, "forbidden")
 
 
-def test_an_expired_token_is_rejected_on_every_route_and_node(fort: Fort, routes: list[Route]) -> None:
-    made = fort.cluster.post("n1", "/admin/tokens", {"role": "submitter", "expires_in_s": 0.5}).ok()
+def test_an_expired_token_is_rejected_on_every_route_and_node(secured: SecuredCluster, routes: list[Route]) -> None:
+    made = secured.cluster.post("n1", "/admin/tokens", {"role": "submitter", "expires_in_s": 0.5}).ok()
     brief = made["token"]
 
     def is_over(node: str) -> bool:
         """Whether the node lists the token as expired."""
-        rows = fort.cluster.get(node, "/admin/tokens?limit=1000").ok()["items"]
+        rows = secured.cluster.get(node, "/admin/tokens?limit=1000").ok()["items"]
         return made["token_id"] in {row["token_id"] for row in rows if row["is_expired"]}
 
-    for node in fort.cluster.nodes:
+    for node in secured.cluster.nodes:
         eventually(lambda node=node: is_over(node))
-        fort.ask(brief, "GET", "/whoami", node=node).refused(401, "unauthenticated")
+        secured.request(brief, "GET", "/whoami", node=node).refused(401, "unauthenticated")
     for route in routes:
         if not route.is_open:
-            fort.ask(brief, route.method, path_of(route)).refused(401, "unauthenticated")
+            secured.request(brief, route.method, path_of(route)).refused(401, "unauthenticated")
 
 
-def test_a_worker_cannot_act_on_the_leases_of_another_or_use_other_roles(fort: Fort) -> None:
+def test_a_worker_cannot_act_on_the_leases_of_another_or_use_other_roles(secured: SecuredCluster) -> None:
     work_type = fresh()
-    work_id = fort.cluster.add(work_type=work_type)
-    (item,) = fort.cluster.claim(work_type, "w-other")
+    work_id = secured.cluster.add(work_type=work_type)
+    (item,) = secured.cluster.claim(work_type, "w-other")
     lease = {"work_id": work_id, "token": item["lease"]["token"]}
-    for node in fort.cluster.nodes:
+    for node in secured.cluster.nodes:
         for verb, more in {"start": {}, "complete": {"result": "mine"}, "fail": {"error": "x"}, "release": {}}.items():
-            fort.ask("worker", "POST", f"/work/{verb}", lease | more, node=node).refused(403, "forbidden")
+            secured.request("worker", "POST", f"/work/{verb}", lease | more, node=node).refused(403, "forbidden")
         for path, body in {
             "/work/claim": {"node_id": "w-other"},
             "/work/renew": {"node_id": "w-other", "leases": []},
             "/work/add": {"work_type": work_type},
             "/admin/shutdown": {},
-            "/nodes/register": {"node_id": fort.cluster.leader(), "incarnation": 99, "roles": ["worker"]},
+            "/nodes/register": {"node_id": secured.cluster.leader(), "incarnation": 99, "roles": ["worker"]},
         }.items():
-            fort.ask("worker", "POST", path, body, node=node).refused(403, "forbidden")
-    assert fort.cluster.item(work_id)["lease"]["node_id"] == "w-other"
+            secured.request("worker", "POST", path, body, node=node).refused(403, "forbidden")
+    assert secured.cluster.item(work_id)["lease"]["node_id"] == "w-other"
 
 
 @pytest.mark.parametrize(
     "name", ["w\u0456", "n1\u200b", "x" * 10_240, "../n1", "n1\r\nX: y", "", "-n1"],
     ids=["homoglyph", "invisible", "10 kB", "path", "line", "empty", "option"],
 )  # fmt: skip
-def test_an_invalid_node_id_is_refused_by_every_route(fort: Fort, name: str) -> None:
-    before = fort.standing()
+def test_an_invalid_node_id_is_refused_by_every_route(secured: SecuredCluster, name: str) -> None:
+    before = secured.protected_state()
     for path, body in {
         "/work/claim": {"node_id": name},
         "/nodes/register": {"node_id": name, "incarnation": 1, "roles": ["worker"]},
@@ -87,13 +89,13 @@ def test_an_invalid_node_id_is_refused_by_every_route(fort: Fort, name: str) -> 
         "/admin/drain": {"node_id": name},
         "/gossip": {"sender": name, "incarnation": 1},
     }.items():
-        fort.cluster.post("n2", path, body).refused(422, "invalid_field")
-    assert fort.standing() == before
+        secured.cluster.post("n2", path, body).refused(422, "invalid_field")
+    assert secured.protected_state() == before
 
 
-def test_cross_site_requests_to_admin_routes_are_refused(fort: Fort) -> None:
+def test_cross_site_requests_to_admin_routes_are_refused(secured: SecuredCluster) -> None:
     """A form post, DNS rebinding and a cross-origin script are rejected, even with an administrator's credential."""
-    cluster = fort.cluster
+    cluster = secured.cluster
     for node in cluster.nodes:
         form = {"Content-Type": "text/plain"}
         cluster.post(node, "/admin/shutdown", raw=b"{}", headers=form).refused(415, "unsupported_media_type")
@@ -105,8 +107,8 @@ def test_cross_site_requests_to_admin_routes_are_refused(fort: Fort) -> None:
         assert cluster.nodes[node].alive
 
 
-def test_a_reset_needs_the_cluster_id_and_is_audited(fort: Fort) -> None:
-    cluster, work_type = fort.cluster, fresh()
+def test_a_reset_needs_the_cluster_id_and_is_audited(secured: SecuredCluster) -> None:
+    cluster, work_type = secured.cluster, fresh()
     work_id = cluster.add(work_type=work_type)
     cluster.post("n2", "/admin/reset", {"scope": "queue"}).refused(422, "invalid_field")
     cluster.post("n2", "/admin/reset", {"scope": "queue", "confirm": "c-other"}).refused(409, "conflict")
@@ -120,36 +122,38 @@ def test_a_reset_needs_the_cluster_id_and_is_audited(fort: Fort) -> None:
         assert {"/admin/reset", "/admin/drain"} <= {row["action"].split()[-1] for row in rows}, rows
 
 
-def test_forged_headers_cannot_impersonate_a_node(fort: Fort) -> None:
+def test_forged_headers_cannot_impersonate_a_node(secured: SecuredCluster) -> None:
     """Forged signatures, headers injected through the path, and forwarding headers have no effect."""
-    cluster = fort.cluster
+    cluster = secured.cluster
     follower, leader = cluster.followers()[0], cluster.leader()
     for forged in ("v2.e30.aa.bb", "v1.x", "", "v2." + "a" * 5000):
         headers = {"X-Ringraft-Hop": forged}
-        fort.ask("reader", "POST", "/admin/shutdown", {}, node=follower, headers=headers).refused(403, "forbidden")
+        secured.request("reader", "POST", "/admin/shutdown", {}, node=follower, headers=headers).refused(
+            403, "forbidden"
+        )
     injected = "/work/item/x%0d%0aX-Ringraft-Hop:%20v2?wait_s=0%0d%0aHost:%20evil"
     assert cluster.get(follower, injected).status in (404, 422)
-    told = {"X-Forwarded-Host": "evil.example", "X-Forwarded-For": "127.0.0.1", "Forwarded": "host=evil.example"}
-    moved = cluster.post(follower, "/work/add?redirect=1", {"work_type": fresh()}, headers=told)
+    spoofed = {"X-Forwarded-Host": "evil.example", "X-Forwarded-For": "127.0.0.1", "Forwarded": "host=evil.example"}
+    moved = cluster.post(follower, "/work/add?redirect=1", {"work_type": fresh()}, headers=spoofed)
     assert moved.status == 307
     assert moved.headers["location"].startswith(cluster.nodes[leader].url)
 
 
-def test_one_callers_flood_is_limited_and_others_are_served(fort: Fort) -> None:
+def test_one_callers_flood_is_limited_and_others_are_served(secured: SecuredCluster) -> None:
     """One token floods the cluster with adds while another submitter works."""
-    cluster, work_type = fort.cluster, fresh()
+    cluster, work_type = secured.cluster, fresh()
     cluster.post("n1", "/work/shares", {"shares": [{"submitter": "submitter:flood", "items": 5}]}).ok()
-    flood = fort.token(role="submitter", name="flood")
+    flood = secured.token(role="submitter", name="flood")
     until_s = time.monotonic() + 2
 
     def add() -> list[Answer]:
-        return [fort.ask(flood, "POST", "/work/add", {"work_type": work_type}) for _ in range(40)]
+        return [secured.request(flood, "POST", "/work/add", {"work_type": work_type}) for _ in range(40)]
 
     with ThreadPoolExecutor(8) as pool:
         floods = [pool.submit(add) for _ in range(8)]
         others = []
         while time.monotonic() < until_s:
-            others.append(fort.ask("submitter", "POST", "/work/add", {"work_type": fresh()}))
+            others.append(secured.request("submitter", "POST", "/work/add", {"work_type": fresh()}))
         answers = [answer for one in floods for answer in one.result()]
     taken = [answer for answer in answers if answer.status == 200]
     assert len(taken) == 5, "its quota of live items"
@@ -160,7 +164,7 @@ def test_one_callers_flood_is_limited_and_others_are_served(fort: Fort) -> None:
     assert cluster.get("n1", "/health").ok()["status"] == "ok"
 
 
-def test_valid_credentials_are_accepted(fort: Fort) -> None:
+def test_valid_credentials_are_accepted(secured: SecuredCluster) -> None:
     """Without this check, a node that rejects every request would pass the other tests."""
-    assert fort.cluster.get("n1", "/whoami", headers=bearer(SECRET)).ok()["role"] == "admin"
-    assert fort.ask("worker", "GET", "/whoami", node="w1").ok()["role"] == "worker"
+    assert secured.cluster.get("n1", "/whoami", headers=bearer(SECRET)).ok()["role"] == "admin"
+    assert secured.request("worker", "GET", "/whoami", node="w1").ok()["role"] == "worker"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.defences.fort import SECRET
+from tests.defences.secured_cluster import SECRET
 from tests.integration.cluster import Process, call, eventually, refused_start
 from tests.node.processes import ROOT, free_ports
 
@@ -23,9 +23,9 @@ def own(tmp_path: Path, host: str = "127.0.0.1") -> list[str]:
 @pytest.mark.parametrize("is_secret_there", [False, True])
 def test_a_public_port_needs_a_secret_and_tls(tmp_path: Path, is_secret_there: bool) -> None:
     environment = {"RINGRAFT_AUTH__SECRET": SECRET} if is_secret_there else {}
-    said = refused_start(VOTER, *own(tmp_path, "0.0.0.0"), "--advertise", "192.0.2.1:8770", environment=environment)
-    assert ("tls" if is_secret_there else "secret") in said.lower()
-    assert SECRET not in said
+    stderr = refused_start(VOTER, *own(tmp_path, "0.0.0.0"), "--advertise", "192.0.2.1:8770", environment=environment)
+    assert ("tls" if is_secret_there else "secret") in stderr.lower()
+    assert SECRET not in stderr
     assert not (tmp_path / "data").exists()
 
 
@@ -44,7 +44,11 @@ def test_yaml_settings_cannot_construct_python_objects(tmp_path: Path, text: str
 
 def test_a_node_with_a_failing_credential_lookup_denies_access(tmp_path: Path) -> None:
     node = Process(
-        tmp_path, "tests.defences.broken_door", "n1", *own(tmp_path), environment={"RINGRAFT_AUTH__SECRET": SECRET}
+        tmp_path,
+        "tests.defences.failing_auth_voter",
+        "n1",
+        *own(tmp_path),
+        environment={"RINGRAFT_AUTH__SECRET": SECRET},
     )
     bearer = {"Authorization": f"Bearer {SECRET}"}
     try:

@@ -25,7 +25,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.defences.fort import SECRET, Fort, port_of, tell
+from tests.defences.secured_cluster import SECRET, SecuredCluster, port_of, send_raw
 from tests.integration.cluster import clean_environment, eventually, fresh
 from tests.integration.raw_http import UPGRADE, memory_bytes
 from tests.node.processes import ROOT
@@ -56,34 +56,34 @@ def masked(payload: bytes, *, opcode: int = 2, claims: int | None = None, bits: 
     return bytes([bits | opcode]) + length + bytes(4) + payload
 
 
-def test_no_port_unpickles_its_input(fort: Fort, tmp_path: Path) -> None:
+def test_no_port_unpickles_its_input(secured: SecuredCluster, tmp_path: Path) -> None:
     marker = tmp_path / "opened"
     trap = pickle.dumps(Trap(marker))
     assert b"mkdir" in trap
     raw = {"Content-Type": "application/octet-stream"}
-    for node, process in fort.cluster.nodes.items():
-        for address in (port_of(process), *([fort.swim(node)] if node != "w1" else [])):
+    for node, process in secured.cluster.nodes.items():
+        for address in (port_of(process), *([secured.swim(node)] if node != "w1" else [])):
             for sent in (trap, library_frame(Trap(marker)), UPGRADE + masked(trap), UPGRADE + masked(trap, opcode=1)):
-                tell(address, sent, timeout_s=0.2)
+                send_raw(address, sent, timeout_s=0.2)
         for path in ("/work/add", "/gossip", "/nodes/heartbeat", "/admin/config"):
-            assert fort.cluster.post(node, path, raw=trap, headers=raw).status in (403, 415)
-        fort.cluster.send(node, "PUT", f"/data/file/{hashlib.sha256(trap).hexdigest()}", raw=trap, headers=raw).ok()
+            assert secured.cluster.post(node, path, raw=trap, headers=raw).status in (403, 415)
+        secured.cluster.send(node, "PUT", f"/data/file/{hashlib.sha256(trap).hexdigest()}", raw=trap, headers=raw).ok()
     assert not marker.exists()
     pickle.loads(trap)
     assert marker.exists(), "the trap works"
 
 
-def test_pysyncobj_admin_commands_have_no_effect(fort: Fort) -> None:
-    before = fort.standing()
-    for process in fort.cluster.nodes.values():
+def test_pysyncobj_admin_commands_have_no_effect(secured: SecuredCluster) -> None:
+    before = secured.protected_state()
+    for process in secured.cluster.nodes.values():
         for command in (["add", "127.0.0.1:1"], ["remove", "n3"], ["set_version", 1], ["transfer", "n2"], ["status"]):
             for sent in (library_frame(command), UPGRADE + masked(library_frame(command))):
-                assert b"SUCCESS" not in tell(port_of(process), sent, timeout_s=0.1)
-    assert fort.standing() == before
+                assert b"SUCCESS" not in send_raw(port_of(process), sent, timeout_s=0.1)
+    assert secured.protected_state() == before
 
 
-def test_false_frame_lengths_and_compression_bombs_use_no_memory(fort: Fort) -> None:
-    node = fort.cluster.nodes[fort.cluster.leader()]
+def test_false_frame_lengths_and_compression_bombs_use_no_memory(secured: SecuredCluster) -> None:
+    node = secured.cluster.nodes[secured.cluster.leader()]
     before = memory_bytes(node)
     stream = UPGRADE.replace(b"/raft/connect", b"/work/stream").replace(
         b"\r\n\r\n", b"\r\nSec-WebSocket-Protocol: ringraft.v1\r\nAuthorization: Bearer %s\r\n\r\n" % SECRET.encode()
@@ -92,14 +92,14 @@ def test_false_frame_lengths_and_compression_bombs_use_no_memory(fort: Fort) -> 
     assert len(bomb) < 100_000
     for door in (UPGRADE, stream):
         for claims in (0x7FFFFFFF, 2**64 - 1, 2**63, 0):
-            heard = tell(port_of(node), door + masked(b"x" * 1000, claims=claims), timeout_s=0.2)
-            assert heard.startswith(b"HTTP/1.1 101")
-        tell(port_of(node), door + masked(bomb, bits=0xC0), timeout_s=0.2)
+            received = send_raw(port_of(node), door + masked(b"x" * 1000, claims=claims), timeout_s=0.2)
+            assert received.startswith(b"HTTP/1.1 101")
+        send_raw(port_of(node), door + masked(bomb, bits=0xC0), timeout_s=0.2)
     packed = gzip.compress(b'{"work_type":"' + b" " * (64 * MIB) + b'"}')
     for headers in ({"Content-Encoding": "gzip"}, {"Content-Encoding": "deflate"}):
-        fort.cluster.post("n1", "/work/add", raw=packed, headers=headers).refused(415, "unsupported_media_type")
+        secured.cluster.post("n1", "/work/add", raw=packed, headers=headers).refused(415, "unsupported_media_type")
     assert memory_bytes(node) - before < RISE_BYTES_MAX
-    assert fort.cluster.get(node.node_id, "/health").ok()["status"] == "ok"
+    assert secured.cluster.get(node.node_id, "/health").ok()["status"] == "ok"
 
 
 @pytest.mark.parametrize(
@@ -110,18 +110,18 @@ def test_false_frame_lengths_and_compression_bombs_use_no_memory(fort: Fort) -> 
      json.dumps({"items": [{"work_type": "a"}, {"work_type": ""}]}).encode()],
     ids=["cut", "array", "twice", "nan", "utf-8", "2^53", "deep", "64 KiB", "1 MiB", "half good"],
 )  # fmt: skip
-def test_a_bad_body_leaves_nothing_in_the_log(fort: Fort, raw: bytes) -> None:
-    before = fort.standing()["work"]
+def test_a_bad_body_leaves_nothing_in_the_log(secured: SecuredCluster, raw: bytes) -> None:
+    before = secured.protected_state()["work"]
     for path in ("/work/add", "/work/add_batch"):
         if path == "/work/add_batch" and len(raw) > MIB:
             continue  # A batch may have 8 MiB.
-        answer = fort.cluster.post("n2", path, raw=raw)
+        answer = secured.cluster.post("n2", path, raw=raw)
         assert (answer.status in (400, 413, 422), answer.body["outcome"]) == (True, "not_applied"), answer.raw
-    assert fort.standing()["work"] == before
+    assert secured.protected_state()["work"] == before
 
 
-def test_file_paths_and_hashes_are_validated(fort: Fort) -> None:
-    cluster, raw = fort.cluster, {"Content-Type": "application/octet-stream"}
+def test_file_paths_and_hashes_are_validated(secured: SecuredCluster) -> None:
+    cluster, raw = secured.cluster, {"Content-Type": "application/octet-stream"}
     content = b"what is wanted"
     sha256 = hashlib.sha256(content).hexdigest()
     names = ("../../cluster.json", "..%2f..%2fcluster.json", "..%252f..%252fcluster.json", "%2fetc%2fpasswd",
@@ -138,31 +138,31 @@ def test_file_paths_and_hashes_are_validated(fort: Fort) -> None:
         cluster.get(node, path).refused(404, "not_found")
 
 
-def test_a_symlink_in_the_content_store_is_not_followed(fort: Fort) -> None:
+def test_a_symlink_in_the_content_store_is_not_followed(secured: SecuredCluster) -> None:
     """A local job plants a symlink in the content store, to make the node serve another file."""
-    w1 = fort.cluster.nodes["w1"]
+    w1 = secured.cluster.nodes["w1"]
     sha256 = hashlib.sha256(b"a link").hexdigest()
     content = b"a file"
     own = hashlib.sha256(content).hexdigest()
-    fort.cluster.send("w1", "PUT", f"/data/file/{own}", raw=content, headers={"Content-Type": "x/y"}).ok()
+    secured.cluster.send("w1", "PUT", f"/data/file/{own}", raw=content, headers={"Content-Type": "x/y"}).ok()
     (place,) = [path for path in w1.data_dir.rglob("*") if path.is_file() and own in path.name]
     link = place.parent.parent / sha256[:2] / sha256 if place.parent.name == own[:2] else place.with_name(sha256)
     link.parent.mkdir(exist_ok=True)
     link.symlink_to(w1.data_dir / "cluster.json")
-    answer = fort.cluster.get("w1", f"/data/file/{sha256}")
+    answer = secured.cluster.get("w1", f"/data/file/{sha256}")
     assert (answer.status, b"data_id" in answer.raw) == (404, False)
 
 
-def test_a_model_that_hides_a_pickle_fails_its_item_and_runs_nothing(fort: Fort, tmp_path: Path) -> None:
+def test_a_model_that_hides_a_pickle_fails_its_item_and_runs_nothing(secured: SecuredCluster, tmp_path: Path) -> None:
     marker = tmp_path / "opened"
     file = io.BytesIO()
     np.savez(file, about=np.array([Trap(marker)], dtype=object), w=np.zeros(3))
     raw = file.getvalue()
     sha256 = hashlib.sha256(raw).hexdigest()
-    fort.cluster.send("n1", "PUT", f"/data/file/{sha256}", raw=raw, headers={"Content-Type": "x/y"}).ok()
+    secured.cluster.send("n1", "PUT", f"/data/file/{sha256}", raw=raw, headers={"Content-Type": "x/y"}).ok()
     config = {"board_type": "hex5", "num_players": 2, "num_games": 1, "simulations": 1, "model": sha256}
-    work_id = fort.cluster.add(work_type="selfplay", max_attempts=1, config=config)
-    item = fort.cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
+    work_id = secured.cluster.add(work_type="selfplay", max_attempts=1, config=config)
+    item = secured.cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
     assert item["state"] == "FAILED", item
     assert not marker.exists()
 
@@ -196,17 +196,17 @@ def neighbour() -> Iterator[ThreadingHTTPServer]:
 
 
 def test_an_advertised_address_gets_no_credential_and_no_redirect_is_followed(
-    fort: Fort, neighbour: ThreadingHTTPServer
+    secured: SecuredCluster, neighbour: ThreadingHTTPServer
 ) -> None:
     """One worker advertises the address of another service, and one an address that is always rejected."""
-    cluster = fort.cluster
+    cluster = secured.cluster
     beat = {"data_id": "d", "incarnation": 1, "roles": ["worker"], "version": "1", "resources": {}, "gpus": [],
             "heard": [], "view": None, "cluster_id": None}  # fmt: skip
     places = {"w-near": f"127.0.0.1:{neighbour.server_port}", "w-meta": "0.0.0.0:1"}
     for node_id, address in places.items():
-        token = fort.token(role="worker", node_id=node_id)
-        said = {**beat, "node_id": node_id, "addresses": [address]}
-        assert fort.ask(token, "POST", "/nodes/heartbeat", said, node="n1").ok()["accepted"]
+        token = secured.token(role="worker", node_id=node_id)
+        heartbeat = {**beat, "node_id": node_id, "addresses": [address]}
+        assert secured.request(token, "POST", "/nodes/heartbeat", heartbeat, node="n1").ok()["accepted"]
         answer = cluster.get("n1", f"/relay/to/{node_id}/status")
         assert (answer.status, b"meta-data" in answer.raw) in ((503, False), (403, False)), answer.raw
     assert Neighbour.seen, "the node contacted the service"
@@ -219,27 +219,29 @@ def test_an_advertised_address_gets_no_credential_and_no_redirect_is_followed(
     ["; touch {marker}", "$(touch {marker})", "`touch {marker}`", "\ntouch {marker}\n", "-c", "--help", "x" * 25_000],
     ids=["semicolon", "substitution", "backticks", "line", "option", "help", "long"],
 )
-def test_item_data_is_never_executed_as_a_command(fort: Fort, tmp_path: Path, word: str) -> None:
+def test_item_data_is_never_executed_as_a_command(secured: SecuredCluster, tmp_path: Path, word: str) -> None:
     """The program receives any text in the item's config as data."""
     marker = tmp_path / "touched"
-    said = word.format(marker=marker)
-    config = {"text": said, "LD_PRELOAD": said, "command": ["touch", str(marker)]}
-    work_id = fort.cluster.add(work_type="t-echo", max_attempts=1, config=config)
-    item = fort.cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
+    text = word.format(marker=marker)
+    config = {"text": text, "LD_PRELOAD": text, "command": ["touch", str(marker)]}
+    work_id = secured.cluster.add(work_type="t-echo", max_attempts=1, config=config)
+    item = secured.cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
     assert item["state"] == "COMPLETED", item
-    assert json.loads(fort.cluster.get("n1", f"/work/item/{work_id}/log").raw) == config
+    assert json.loads(secured.cluster.get("n1", f"/work/item/{work_id}/log").raw) == config
     assert not marker.exists()
 
 
-def test_a_workers_result_is_escaped_in_responses_and_terminals(fort: Fort) -> None:
-    cluster, work_type = fort.cluster, fresh()
+def test_a_workers_result_is_escaped_in_responses_and_terminals(secured: SecuredCluster) -> None:
+    cluster, work_type = secured.cluster, fresh()
     nasty = "<script>alert(1)</script>\x1b[2J\x1b]0;owned\x07\r\nfake line"
     work_id = cluster.add(work_type=work_type)
-    (item,) = fort.ask("worker", "POST", "/work/claim", {"node_id": "w1", "work_types": [work_type]}).ok()["items"]
+    (item,) = secured.request("worker", "POST", "/work/claim", {"node_id": "w1", "work_types": [work_type]}).ok()[
+        "items"
+    ]
     lease = {"work_id": work_id, "token": item["lease"]["token"]}
-    large = fort.ask("worker", "POST", "/work/complete", {**lease, "result": "x" * (10 * MIB)})
+    large = secured.request("worker", "POST", "/work/complete", {**lease, "result": "x" * (10 * MIB)})
     large.refused(413, "too_large")
-    fort.ask("worker", "POST", "/work/complete", {**lease, "result": {"said": nasty}}).ok()
+    secured.request("worker", "POST", "/work/complete", {**lease, "result": {"said": nasty}}).ok()
     shown = cluster.get("n1", f"/work/item/{work_id}")
     assert shown.ok()["result"] == {"said": nasty}
     assert shown.headers["content-type"].startswith("application/json")
@@ -254,22 +256,24 @@ def test_a_workers_result_is_escaped_in_responses_and_terminals(fort: Fort) -> N
         assert not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", done.stdout), done.stdout
 
 
-def test_clients_cannot_forge_log_lines(fort: Fort) -> None:
+def test_clients_cannot_forge_log_lines(secured: SecuredCluster) -> None:
     word = fresh("forged")
     line = f"\r\n2026-01-01 ERROR {word}\x1b[31m"
-    for node in fort.cluster.nodes:
-        fort.cluster.post(node, "/work/claim", {"node_id": line})
-        fort.cluster.post(node, "/work/add", {"work_type": "a", "config": {line: line}})
-        fort.cluster.get(node, "/work/item/" + "".join(f"%{byte:02x}" for byte in line.encode()))
-        tell(port_of(fort.cluster.nodes[node]), f"GET / HTTP/1.1\r\nHost: x\r\nBad Name{line}\r\n\r\n".encode(), 0.2)
-    eventually(lambda: "action=" in (fort.cluster.directory / "n1.err").read_text())
-    for log in fort.cluster.directory.glob("*.err"):
+    for node in secured.cluster.nodes:
+        secured.cluster.post(node, "/work/claim", {"node_id": line})
+        secured.cluster.post(node, "/work/add", {"work_type": "a", "config": {line: line}})
+        secured.cluster.get(node, "/work/item/" + "".join(f"%{byte:02x}" for byte in line.encode()))
+        send_raw(
+            port_of(secured.cluster.nodes[node]), f"GET / HTTP/1.1\r\nHost: x\r\nBad Name{line}\r\n\r\n".encode(), 0.2
+        )
+    eventually(lambda: "action=" in (secured.cluster.directory / "n1.err").read_text())
+    for log in secured.cluster.directory.glob("*.err"):
         text = log.read_bytes()
         assert b"\x1b" not in text, log
         assert not re.search(rb"^2026-01-01 ERROR " + word.encode(), text, re.MULTILINE), log
 
 
-def test_no_route_updates_a_node(fort: Fort) -> None:
-    paths = fort.cluster.get("n1", "/openapi.json").ok()["paths"]
+def test_no_route_updates_a_node(secured: SecuredCluster) -> None:
+    paths = secured.cluster.get("n1", "/openapi.json").ok()["paths"]
     assert len(paths) > 80
     assert not [path for path in paths if re.search(r"update|upgrade|git|install|exec|deploy|shell|eval", path)]
