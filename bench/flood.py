@@ -57,17 +57,17 @@ async def flood(url: str, token: str, items: int, in_flight: int, is_stream: boo
     os.nice(10)  # Real submitters do not share the voters' CPUs.
     added = 0
 
-    async def drive(ask: Callable[[str, dict[str, Any]], Awaitable[Any]]) -> None:
+    async def drive(call: Callable[[str, dict[str, Any]], Awaitable[Any]]) -> None:
         nonlocal added
         verb, body = ("add", ITEM) if items == 1 else ("add_batch", {"items": [ITEM] * items})
         while True:
-            await ask(verb, body)
+            await call(verb, body)
             added += items
 
     began = time.monotonic()
     async with Client([url], token=token, timeout_s=30) as client, client.stream() as stream:
-        ask = stream.call if is_stream else lambda verb, body: client.post(f"/work/{verb}", body)
-        drivers = [asyncio.create_task(drive(ask)) for _ in range(in_flight)]
+        call = stream.call if is_stream else lambda verb, body: client.post(f"/work/{verb}", body)
+        drivers = [asyncio.create_task(drive(call)) for _ in range(in_flight)]
         await asyncio.to_thread(sys.stdin.readline)
         for driver in drivers:
             driver.cancel()

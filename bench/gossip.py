@@ -83,7 +83,7 @@ class GossipNode:
             voters=dict,
             own_state=self._own_state,
             cluster_id=lambda: "c-bench",
-            keep=_forget,
+            keep=_discard_peers,
         )
         self._task = asyncio.create_task(self.gossip.run())
 
@@ -102,7 +102,7 @@ class GossipNode:
         return web.json_response(self.gossip.receive(parse(await request.json()), relays=True))
 
 
-async def _forget(kept: SavedPeers) -> None:
+async def _discard_peers(peers: SavedPeers) -> None:
     return
 
 

@@ -128,9 +128,9 @@ class Cluster:
             async with asyncio.timeout(SETTLE_S):
                 while True:
                     statuses = await self._views(client)
-                    standing = {tuple(status[key] for key in AGREEMENT_FIELDS) for status in statuses}
-                    if len(statuses) == len(self.names) and len(standing) == 1:
-                        leader, applied, commit, last = standing.pop()
+                    distinct = {tuple(status[key] for key in AGREEMENT_FIELDS) for status in statuses}
+                    if len(statuses) == len(self.names) and len(distinct) == 1:
+                        leader, applied, commit, last = distinct.pop()
                         if leader is not None and applied == commit == last:
                             return statuses
                     await asyncio.sleep(POLL_S)

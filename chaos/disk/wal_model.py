@@ -53,11 +53,11 @@ class WalModel:
 
     def _apply_event(self, event: list[Any]) -> None:
         match event:
-            case ["ask", *in_progress]:
+            case ["begin", *in_progress]:
                 self.in_progress = in_progress
                 if in_progress[0] in ("snapshot", "install"):
                     self.pending_snapshot = (in_progress[1], in_progress[2])
-            case ["did"]:
+            case ["end"]:
                 assert self.in_progress is not None
                 self.steps.append(self.in_progress)
                 if self.in_progress[0] in ("snapshot", "install"):

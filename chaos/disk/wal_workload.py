@@ -104,9 +104,9 @@ class WalWorkload:
             raise AssertionError("the WAL accepted a call after a disk error")
 
     def _do(self, *event: Any, act: Callable[[], object]) -> None:
-        self._emit(["ask", *event])
+        self._emit(["begin", *event])
         act()
-        self._emit(["did"])
+        self._emit(["end"])
 
     def _vote(self, term: int, name: str | None) -> None:
         self._do("vote", term, name, act=lambda: self._wal.setCurrentTerm(term, name))

@@ -42,7 +42,7 @@ class ProgressDisplay:
 
 def _panel(phase: str, runner: Runner) -> Table:
     table = Table(show_header=False, box=None, padding=(0, 2, 0, 0))
-    monitor, scene, outcome = runner.monitor, runner.scene, runner.outcome
+    monitor, context, outcome = runner.monitor, runner.context, runner.outcome
     at_s = monitor.now_s() if monitor is not None else 0.0
     seconds = runner.schedule.seconds if runner.schedule is not None else runner.plan.duration_s
     table.add_row("phase", f"{phase}, {at_s:.0f} s elapsed; the fault phase lasts {seconds:.0f} s")
@@ -52,8 +52,8 @@ def _panel(phase: str, runner: Runner) -> Table:
         table.add_row(
             "leader", f"{monitor.leader() or 'none'}, {outcome.terms or len({x.term for x in samples})} terms"
         )
-    if scene is not None:
-        ops = scene.record.ops
+    if context is not None:
+        ops = context.record.ops
         done = sum(op.is_done for op in ops[-200:])
         table.add_row("operations", f"{len(ops)}, {done} of the last {min(200, len(ops))} done")
     table.add_row("faults", f"{len(outcome.injected)} healed; active: {', '.join(runner.open.values()) or 'none'}")

@@ -84,7 +84,7 @@ class Runner:
         """The active faults, by their index."""
         self.left = 0
         """The number of unfinished items during the drain."""
-        self.scene: WorkloadContext | None = None
+        self.context: WorkloadContext | None = None
         self.monitor: Monitor | None = None
         self.schedule: Schedule | None = None
         self._expected_failures: list[ExpectedFailure] = []
@@ -147,13 +147,13 @@ class Runner:
         urls = {name: node.url for name, node in environment.nodes.items()}
         record = HistoryRecorder(self._folder / "history.jsonl")
         workload_session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), headers=environment.headers)
-        self.scene = scene = WorkloadContext(urls, workload_session, self._rng, record)
+        self.context = context = WorkloadContext(urls, workload_session, self._rng, record)
         self.monitor = monitor = Monitor(environment.nodes, session, self.outcome.began_s)
         monitor.on_sample = lambda: self._show(self.phase, self)
         await wait_serving(client, LoadAwareTimeout(FIRST_S, cluster.pids))
         baseline = _Baseline(await monitor.sample_usage())
         monitoring = asyncio.create_task(monitor.run())
-        workload_tasks = [asyncio.create_task(workload.run(scene)) for workload in self._workloads]
+        workload_tasks = [asyncio.create_task(workload.run(context)) for workload in self._workloads]
         # A node may still exit for a while after a fault has healed.
         supervising = asyncio.create_task(cluster.supervise())
         try:
@@ -168,9 +168,9 @@ class Runner:
             self._enter("wait")
             await wait_serving(client, LoadAwareTimeout(SERVE_S, cluster.pids))
             self._enter("drain")
-            scene.submission_stopped.set()
+            context.submission_stopped.set()
             await wait_drained(client, LoadAwareTimeout(DRAIN_S, cluster.pids), self._set_unfinished)
-            scene.is_over = True
+            context.is_over = True
             await asyncio.gather(*workload_tasks)
             self._enter("final reads")
             found = await read_final_states(client, voters, LoadAwareTimeout(SETTLE_S, cluster.pids))
@@ -183,7 +183,7 @@ class Runner:
             # The session's connections would count as open files of the nodes.
             await workload_session.close()
             record.close()
-        self._check_history(scene, found)
+        self._check_history(context, found)
         await self._check_leaks(monitor, baseline, len(found[0].items), LoadAwareTimeout(LEAK_TIMEOUT_S, cluster.pids))
 
     def _check_fault_effects(self, runner: ScheduleRunner) -> None:
@@ -255,18 +255,18 @@ class Runner:
     def _add_violation(self, rule: str, message: str) -> None:
         self.outcome.violations.append(Violation(rule, message))
 
-    def _check_history(self, scene: WorkloadContext, found: list[FinalState]) -> None:
+    def _check_history(self, context: WorkloadContext, found: list[FinalState]) -> None:
         self._enter("judge")
         outcome = self.outcome
         run = RunSettings(retention_s=RETENTION_S / self._rate_max, key_grace_s=KEY_GRACE_S / self._rate_max)
-        history = History(op for op in scene.record.ops if op.verb in VERBS and not self._owned(op.args))
+        history = History(op for op in context.record.ops if op.verb in VERBS and not self._owned(op.args))
         recorded = [self._without_owned(state) for state in found]
         checked = report(history, recorded, run, rate_max=self._rate_max)
         outcome.histories, outcome.undecided = checked.histories, checked.undecided
         outcome.acknowledged, outcome.recovered = checked.acknowledged, checked.recovered
-        outcome.violations += [*checked.violations, *scene.violations]
+        outcome.violations += [*checked.violations, *context.violations]
         for workload in self._workloads:
-            outcome.violations += workload.check(scene, found)
+            outcome.violations += workload.check(context, found)
         if outcome.acknowledged < ACKNOWLEDGED_MIN:
             message = f"only {outcome.acknowledged} items were acknowledged, fewer than {ACKNOWLEDGED_MIN}"
             self._add_violation("nothing_shown", f"{message}: too few to show that no write is lost")
@@ -281,8 +281,8 @@ class Runner:
         return any(workload.owns(name) for workload in self._workloads)
 
     def _without_owned(self, state: FinalState) -> FinalState:
-        kept = {name: item for name, item in state.items.items() if not self._owned({"work_id": name})}
-        return FinalState(state.node, state.index, state.digest, kept, state.archived)
+        remaining = {name: item for name, item in state.items.items() if not self._owned({"work_id": name})}
+        return FinalState(state.node, state.index, state.digest, remaining, state.archived)
 
     async def _check_leaks(self, monitor: Monitor, baseline: _Baseline, items: int, deadline: LoadAwareTimeout) -> None:
         """Wait until resource usage is back at its baseline, and report a leak if it does not return in time."""
@@ -314,11 +314,11 @@ class Runner:
         if self.monitor is not None:
             self.outcome.samples, self.outcome.usages = self.monitor.samples, self.monitor.usages
             self.outcome.harness_starved_s = self.monitor.starved_s
-        if self.scene is not None:
-            self.outcome.ops = self.scene.record.ops
-            self.outcome.notes |= self.scene.counters
+        if self.context is not None:
+            self.outcome.ops = self.context.record.ops
+            self.outcome.notes |= self.context.counters
             for workload in self._workloads:
-                self.outcome.notes |= workload.coverage(self.scene)
+                self.outcome.notes |= workload.coverage(self.context)
 
 
 def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
