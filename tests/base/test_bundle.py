@@ -23,7 +23,7 @@ def round_trip(source, tmp_path):
     return sorted(str(path.relative_to(tmp_path / "out")) for path in (tmp_path / "out").rglob("*"))
 
 
-def test_the_hash_depends_on_content_and_run_bits_only(tmp_path):
+def test_the_hash_depends_only_on_content_and_execute_bits(tmp_path):
     files = {"a.py": "1", "sub/b.py": "2", "sub/" + "é" * 100: "3"}
     one = write(tmp_path / "one", files)
     two = write(tmp_path / "two", dict(reversed(files.items())) | {"old/__pycache__/a.pyc": "x"})

@@ -109,7 +109,7 @@ def test_a_running_worker_reloads_its_token_and_keeps_it_when_the_file_has_none(
     assert token.reveal() == SECRET
 
 
-def test_the_command_line_and_contexts_show_the_credential(saved, node, cli):
+def test_the_cli_and_contexts_send_the_credential(saved, node, cli):
     assert cli("api", "/whoami", "--addr", node.address, "--token-file", saved)[0] == 0
     assert cli("context", "add", "night", "--addr", node.address, "--token-file", saved)[0] == 0
     assert cli("api", "/whoami", "--context", "night")[0] == 0
@@ -123,12 +123,12 @@ def test_the_fleet_writes_the_secret_without_comments_and_reads_it_on_a_host(sav
     assert Prefix(str(tmp_path)).has_token()
 
 
-def test_the_program_on_a_host_shows_the_credential(node, tmp_path):
+def test_the_onhost_program_sends_the_credential(node, tmp_path):
     secret = written(tmp_path / "secret", SAVED["crlf and bom"])
-    asked = {"prefix": str(tmp_path / "prefix"), "secret": str(secret), "url": f"http://{node.address}",
+    params = {"prefix": str(tmp_path / "prefix"), "secret": str(secret), "url": f"http://{node.address}",
              "method": "GET", "path": "/whoami", "body": None, "within_s": 30}  # fmt: skip
     command = [sys.executable, "-IS", written(tmp_path / "onhost.pyz", program()), "ask"]
-    done = subprocess.run(command, input=json.dumps(asked), capture_output=True, text=True, check=True)
+    done = subprocess.run(command, input=json.dumps(params), capture_output=True, text=True, check=True)
     assert json.loads(done.stdout)["status"] == 200
     assert node.credentials == {f"Bearer {SECRET}"}
 
@@ -172,9 +172,9 @@ def test_a_file_without_a_credential_is_refused_with_the_reason(content, node, c
         ("context", "add", "night", "--token-file", path),
         ("events", "post", f"http://{node.address}/hook", "--secret-file", path),
     ):
-        code, said = cli(*words, "--addr", node.address)
+        code, output = cli(*words, "--addr", node.address)
         assert code == 2
-        assert reason in said
+        assert reason in output
     assert not node.credentials
 
 
@@ -190,7 +190,7 @@ def test_a_directory_is_refused(tmp_path):
         read_credentials(tmp_path)
 
 
-def test_a_note_that_is_not_marked_as_a_comment_is_warned_of(tmp_path):
+def test_a_note_without_a_comment_marker_causes_a_warning(tmp_path):
     titled = settings_with(
         "auth.secret_file", written(tmp_path / "a", f"Secret of the night cluster\n{SECRET}".encode())
     )

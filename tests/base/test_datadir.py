@@ -1,4 +1,4 @@
-"""Who a node is, and whose directory it is."""
+"""The data directory: its lock, its permissions, and the node and cluster that it belongs to."""
 
 import json
 
@@ -36,19 +36,19 @@ def test_identifying_changes_nothing_until_it_is_saved(tmp_path):
     directory.close()
 
 
-def test_a_new_directory_is_closed_to_others(tmp_path):
+def test_a_new_directory_is_private(tmp_path):
     start(tmp_path / "a" / "d")
     assert (tmp_path / "a" / "d").stat().st_mode & 0o777 == 0o700
     assert (tmp_path / "a" / "d" / "cluster.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_an_open_directory_is_closed_to_others(tmp_path):
+def test_an_existing_directory_is_made_private(tmp_path):
     (tmp_path / "d").mkdir(mode=0o755)
     start(tmp_path / "d")
     assert (tmp_path / "d").stat().st_mode & 0o777 == 0o700
 
 
-def test_two_processes_cannot_have_one_directory(tmp_path):
+def test_two_processes_cannot_share_a_directory(tmp_path):
     first = DataDirectory.open(tmp_path)
     with pytest.raises(StartRefused, match="in use by another process"):
         DataDirectory.open(tmp_path)
@@ -57,20 +57,20 @@ def test_two_processes_cannot_have_one_directory(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "expected"),
     [
         ({"node_id": "n2"}, "belongs to node n1"),
         ({"cluster_id": "other"}, "belongs to cluster mine"),
     ],
 )
-def test_a_foreign_directory_is_refused(tmp_path, given, said):
+def test_a_foreign_directory_is_refused(tmp_path, given, expected):
     start(tmp_path, cluster_id="mine")
-    with pytest.raises(StartRefused, match=said):
+    with pytest.raises(StartRefused, match=expected):
         start(tmp_path, **{"cluster_id": "mine", **given})
     assert json.loads((tmp_path / "cluster.json").read_text())["incarnation"] == 1
 
 
-def test_a_log_without_an_owner_is_refused(tmp_path):
+def test_a_log_without_an_identity_file_is_refused(tmp_path):
     (tmp_path / "log").mkdir()
     with pytest.raises(StartRefused, match=r"no cluster\.json"):
         start(tmp_path)
@@ -99,7 +99,7 @@ def test_two_single_nodes_are_two_clusters():
     assert propose_cluster_id({"n1": "h:1"}) != propose_cluster_id({"n1": "h:1"})
 
 
-def test_a_log_that_has_met_no_other_does_not_bind_its_directory_to_a_cluster(tmp_path):
+def test_a_directory_is_not_bound_to_a_cluster_until_its_voter_has_joined(tmp_path):
     assert start(tmp_path, proposed="c-first").cluster_id == "c-first"
     (tmp_path / "log").mkdir()
     assert start(tmp_path, proposed="c-corrected").cluster_id == "c-corrected"
@@ -109,7 +109,7 @@ def test_a_log_that_has_met_no_other_does_not_bind_its_directory_to_a_cluster(tm
         start(tmp_path, cluster_id="c-other")
 
 
-def test_a_worker_learns_its_cluster_and_keeps_to_it(tmp_path):
+def test_a_worker_stays_bound_to_the_first_cluster_it_learns(tmp_path):
     first = start(tmp_path)
     assert first.cluster_id is None
     assert start(tmp_path, cluster_id="c").cluster_id == "c"
@@ -118,7 +118,7 @@ def test_a_worker_learns_its_cluster_and_keeps_to_it(tmp_path):
         start(tmp_path, cluster_id="d")
 
 
-def test_a_reset_keeps_name_and_files_and_is_another_copy(tmp_path):
+def test_a_reset_keeps_the_node_id_and_files_and_changes_the_data_id(tmp_path):
     directory = DataDirectory.open(tmp_path)
     identity = directory.identify(node_id="n1", cluster_id=None, proposed="c-1")
     directory.save(identity)
@@ -126,10 +126,10 @@ def test_a_reset_keeps_name_and_files_and_is_another_copy(tmp_path):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("x")
     directory.finish_reset()
-    assert (tmp_path / "log/00").exists(), "nobody asked for it"
+    assert (tmp_path / "log/00").exists(), "no reset was requested"
     directory.reset_at_start()
     directory.reset_at_start()
-    assert (tmp_path / "log/00").exists(), "not before the next start"
+    assert (tmp_path / "log/00").exists(), "the reset waits for the next start"
     directory.finish_reset()
     directory.finish_reset()
     left = sorted(str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file())

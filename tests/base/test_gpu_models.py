@@ -1,4 +1,4 @@
-"""What the name of a GPU tells of it, and that it counts wherever somebody gives nothing but the name."""
+"""Looking up a GPU's memory and speed by name, and matching work against a GPU that has only a name."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from ringraft.worker.gpu_detection import detect
         ("NVIDIA GH200 120GB", 96), ("NVIDIA GH200 144G HBM3e", 144), ("NVIDIA A10-4Q", 4),
     ],
 )  # fmt: skip
-def test_the_name_of_a_gpu_tells_its_memory(name: str, size_gb: float | None) -> None:
+def test_memory_size_is_derived_from_the_gpu_name(name: str, size_gb: float | None) -> None:
     assert memory_gb(name) == size_gb
 
 
-def test_the_longest_name_that_is_known_counts() -> None:
+def test_the_longest_known_model_name_matches() -> None:
     l40, l40s = card("L40"), card("NVIDIA L40S")
     assert l40 is not None and l40s is not None and l40.speed < l40s.speed
 
 
 @pytest.mark.parametrize(
-    ("name", "found_gb", "told_gb"),
+    ("name", "found_gb", "expected_gb"),
     [
         ("NVIDIA H100 80GB HBM3", 79.6, 80),
         ("NVIDIA L40S", 45.0, 48),
@@ -42,15 +42,15 @@ def test_the_longest_name_that_is_known_counts() -> None:
         ("odd", 7.9, 7.9),
     ],
 )
-def test_what_a_driver_keeps_for_itself_counts_as_there(name: str, found_gb: float, told_gb: float) -> None:
-    assert nominal_gb(name, found_gb) == told_gb
+def test_reported_memory_is_rounded_up_to_the_nominal_size(name: str, found_gb: float, expected_gb: float) -> None:
+    assert nominal_gb(name, found_gb) == expected_gb
 
 
 NEED = msgpack.packb({"gpu": {"min_vram_gb": 24}})
 
 
 @pytest.mark.parametrize(("name", "why_not"), [("RTX 4090", None), ("RTX 4080", "gpu"), ("odd", "gpu")])
-def test_a_gpu_that_is_given_by_name_only_meets_what_asks_for_memory(
+def test_a_gpu_with_only_a_name_is_matched_against_memory_requirements(
     name: str, why_not: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pynvml", None)
@@ -59,5 +59,5 @@ def test_a_gpu_that_is_given_by_name_only_meets_what_asks_for_memory(
     assert mismatch(NEED, msgpack.packb(offered)) == why_not
 
 
-def test_what_is_said_of_its_memory_goes_before_its_name() -> None:
+def test_an_explicit_memory_size_overrides_the_name() -> None:
     assert mismatch(NEED, capabilities({"gpus": [{"name": "RTX 4090", "vram_gb": 12}]})) == "gpu"

@@ -1,4 +1,4 @@
-"""Background loops: counting, faults, going on after them, stopping."""
+"""Background loops: statistics, failures, restarts with back-off, and stopping."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from tests.node.fakes import eventually
 
 @pytest.fixture
 def quick(monkeypatch):
-    """Tries again at once."""
+    """Shorten the back-off, so that a failed loop restarts at once."""
     monkeypatch.setattr(runner, "BACKOFF_BASE_S", 0.001)
 
 
@@ -33,7 +33,7 @@ async def test_a_periodic_loop_runs_and_is_counted():
     assert loops.faults() == []
 
 
-async def test_a_loop_goes_on_after_a_fault_and_says_it_until_it_does_well(quick):
+async def test_a_loop_restarts_after_a_failure_and_reports_it_until_it_recovers(quick):
     loops = Loops(SystemClock(), lambda reason: None)
     faults = [ValueError("no such thing"), OSError("disk"), None]
     goes_on = asyncio.Event()
@@ -54,7 +54,7 @@ async def test_a_loop_goes_on_after_a_fault_and_says_it_until_it_does_well(quick
     await loops.stop()
 
 
-async def test_what_hangs_is_broken_off_at_its_deadline(quick):
+async def test_a_hung_run_is_cancelled_at_its_deadline(quick):
     loops = Loops(SystemClock(), lambda reason: None)
     begun = []
 
@@ -68,7 +68,7 @@ async def test_what_hangs_is_broken_off_at_its_deadline(quick):
     await loops.stop()
 
 
-async def test_tries_come_later_each_time():
+async def test_the_back_off_grows_with_each_failure():
     clock = ManualClock()
     loops = Loops(clock, lambda reason: None)
     stats = runner.LoopStats("x", 5.0, 1.0, False)
@@ -78,10 +78,10 @@ async def test_tries_come_later_each_time():
         await asyncio.sleep(0)
         waits.append(stats.retry_at_s)
         waiting.cancel()
-    assert waits == [5, 5, 8, 16, runner.BACKOFF_CAP_S], "never sooner than it comes anyway"
+    assert waits == [5, 5, 8, 16, runner.BACKOFF_CAP_S], "the delay is at least the loop's interval"
 
 
-async def test_a_standing_loop_begins_again_and_time_says_that_it_does_well(quick):
+async def test_a_continuous_loop_restarts_and_counts_as_recovered_after_a_while(quick):
     vital = []
     clock = ManualClock()
     loops = Loops(clock, vital.append)
@@ -101,7 +101,7 @@ async def test_a_standing_loop_begins_again_and_time_says_that_it_does_well(quic
     await loops.stop()
 
 
-async def test_a_fault_of_a_vital_loop_ends_the_node():
+async def test_a_failure_of_a_vital_loop_stops_the_node():
     vital = []
     loops = Loops(SystemClock(), vital.append)
 

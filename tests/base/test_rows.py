@@ -1,4 +1,4 @@
-"""Tables as spreadsheets and people save them give the rows of a clean file, or a message that names the cause."""
+"""Reading CSV and JSON Lines files as spreadsheets and people save them, and the errors for invalid files."""
 
 import pytest
 
@@ -53,7 +53,7 @@ def test_a_saved_file_gives_the_rows_of_the_clean_one(tmp_path, content):
         ("My sweep;\r\n" + SEMICOLONS, "header is in line 2"),
     ],
 )
-def test_a_guess_is_stated(tmp_path, content, warning):
+def test_a_guessed_encoding_or_header_causes_a_warning(tmp_path, content, warning):
     rows, table = read(tmp_path, content)
     assert rows == ROWS and warning in table.warnings[0]
 
@@ -61,7 +61,7 @@ def test_a_guess_is_stated(tmp_path, content, warning):
 @pytest.mark.parametrize(
     ("content", "warning"), [("a,b\ns,MB\n1,2\n3,4\n", "line 2 has no numbers"), ("a,b\nx,1\ny,2\nTotal,3\n", "totals")]
 )
-def test_a_row_that_may_not_be_data_is_pointed_out(tmp_path, content, warning):
+def test_a_row_of_units_or_totals_causes_a_warning(tmp_path, content, warning):
     assert warning in read(tmp_path, content)[1].warnings[0]
 
 
@@ -71,7 +71,7 @@ def test_a_cell_is_kept_whatever_is_in_it(tmp_path, cell):
     assert read(tmp_path, f'x\n"{cell}"\nz\n')[0] == [{"x": cell}, {"x": "z"}]
 
 
-def test_a_decimal_comma_is_read_only_as_told(tmp_path):
+def test_a_decimal_comma_needs_the_commas_option(tmp_path):
     content = "lr;note\n0,5;a,b\n2;c\n"
     with pytest.raises(RowsError, match=r"line 2 has '0,5' in the column 'lr'.*--commas decimal"):
         read(tmp_path, content)

@@ -1,4 +1,4 @@
-"""The checker: fast yes, whole no, and a JSON Schema that says the same."""
+"""Schema validation: the fast predicate, the full list of faults, and a JSON Schema that agrees with both."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def pointers(value: object) -> list[str]:
     return [fault.pointer for fault in CHECKER.faults(value)]
 
 
-def test_a_value_that_fits_has_no_faults() -> None:
+def test_a_valid_value_has_no_faults() -> None:
     value = {
         "name": "a.b-c",
         "size": None,
@@ -104,13 +104,13 @@ def test_an_unknown_field_names_the_nearest_known() -> None:
 
 
 @pytest.mark.parametrize("value", [True, 1.0, "1", None, [], {}])
-def test_an_integer_is_nothing_else(value: object) -> None:
+def test_integer_rejects_other_types(value: object) -> None:
     assert not Checker(Integer()).accepts(value)
     assert Checker(Integer()).faults(value)
 
 
 @pytest.mark.parametrize("text", ["a\n", "a b", "-a", "", "ä", "a" * 65, "a/b"])
-def test_an_id_has_its_form_to_the_last_character(text: str) -> None:
+def test_the_id_pattern_must_match_the_whole_string(text: str) -> None:
     assert not Checker(ID).accepts(text)
 
 
@@ -126,13 +126,13 @@ def test_accepts_faults_and_json_schema_agree(value: object) -> None:
     schema = {**THING.json_schema(), "components": COMPONENTS}
     is_valid = jsonschema_rs.Draft202012Validator(schema).is_valid(value)
     if is_valid and not is_fit:
-        # JSON Schema takes 3.0 for an integer; reading strict JSON has made an int of it.
+        # JSON Schema accepts 3.0 as an integer. In the API, the strict JSON parser has already converted it.
         assert any("must be an integer" in fault.message for fault in CHECKER.faults(value))
     else:
         assert is_valid == is_fit
 
 
-def test_the_nearest_word_of_an_enumeration_is_told_plainly() -> None:
+def test_an_enum_error_suggests_the_nearest_value() -> None:
     (fault,) = Checker(Choice(tuple(WorkState))).faults("PENDNG")
     assert fault.message.endswith("did you mean 'PENDING'?")
 
@@ -144,7 +144,7 @@ def test_exactly_one_of_is_checked() -> None:
     assert not checker.accepts({"a": "x", "b": "y"})
 
 
-def test_a_field_that_refers_is_declared_where_no_generator_looks() -> None:
+def test_a_referring_field_is_listed_under_x_also_accepts() -> None:
     schema = Object({"a": Field(ID, refers=True)}).json_schema()
     assert schema["properties"] == {} and schema["x-also-accepts"]["a"]["type"] == "string"
     assert Checker(Object({"a": Field(ID, refers=True)})).accepts({"a": "x"})

@@ -1,4 +1,4 @@
-"""Whoever takes long on the loop lets others have their turn."""
+"""Time slicing: a long computation lets other tasks run on the event loop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ringraft.base.clock import ManualClock
 from ringraft.base.timeslice import in_slices, yield_to_others
 
 
-async def test_a_task_whose_sleep_is_over_goes_before_the_next_piece_of_work() -> None:
+async def test_a_task_that_is_due_runs_before_the_next_piece_of_work() -> None:
     pieces, seen = 0, []
 
     async def sleeper() -> None:
@@ -24,10 +24,10 @@ async def test_a_task_whose_sleep_is_over_goes_before_the_next_piece_of_work() -
         while asyncio.get_running_loop().time() < until:
             pass
         await yield_to_others()
-    assert seen == [1], "one piece was under way, and no other began"
+    assert seen == [1], "the sleeper ran right after the first piece of work"
 
 
-async def test_steps_are_taken_for_a_slice_at_a_time() -> None:
+async def test_in_slices_yields_after_each_slice() -> None:
     clock, turns = ManualClock(), []
 
     def steps() -> Iterator[None]:
@@ -45,4 +45,4 @@ async def test_steps_are_taken_for_a_slice_at_a_time() -> None:
     await in_slices(steps(), clock, 6)
     await task
     assert [number for number in turns if number >= 0] == list(range(9))
-    assert [turns.index(number) for number in (3, 6)] == [4, 8], "the other one had its turn after each third step"
+    assert [turns.index(number) for number in (3, 6)] == [4, 8], "the other task ran after every third step"

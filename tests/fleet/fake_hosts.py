@@ -17,8 +17,8 @@ from ringraft.settings.tree import NodeEntry
 OLD, NEW = "1.0-old", "1.1-new"
 
 
-class Stage:
-    """Three voters and workers as one small model; what is asked of them is written down."""
+class FakeFleet:
+    """An in-memory model of a fleet that records every operation. Hosts whose names start with ``n`` are voters."""
 
     def __init__(self, tmp_path: Path, *names: str) -> None:
         self.hosts = tuple(Host(name, NodeEntry(host=name), name.startswith("n")) for name in names)
@@ -32,33 +32,33 @@ class Stage:
         self.done: list[str] = []
         self.faults: dict[tuple[str, str], Kind] = {}
         self.once: dict[tuple[str, str], Kind] = {}
-        self.sick: set[tuple[str, str]] = set()
+        self.unhealthy: set[tuple[str, str]] = set()
         self.transfers = True
         self.lock_held = False
         self.secrets: dict[str, str] = {}
-        """What lies on each machine as its credential."""
+        """The credential that is stored on each host."""
         self.authorities: dict[str, str] = {}
-        """``ca.pem`` where there is one: the program on a host then asks its node over TLS."""
+        """The ``ca.pem`` of each host that has one. The on-host program then contacts its node over TLS."""
         self.release_keys: dict[str, str] = {}
-        self.speaks_tls: set[str] = set()
-        """Whose node found one when it was started."""
+        self.uses_tls: set[str] = set()
+        """The hosts whose node was started with a certificate."""
         self.tokens: dict[str, str] = {}
-        """Those that the cluster knows, by the node they are good for."""
+        """The worker tokens that the cluster accepts, by node id."""
         self.emptied: set[str] = set()
         self.concurrency = 10
         bundle = tmp_path / "bundle.tar"
         bundle.write_bytes(b"wheel")
         self.release = Release(NEW, "1.1", "ringraft.whl", bundle, "00", True, None)
-        self.told: list[str] = []
+        self.progress: list[str] = []
 
     def pool(self) -> HostPool:
-        async def connect(host: Host) -> Played:
+        async def connect(host: Host) -> FakeRemote:
             if kind := self.faults.get((host.name, "connect")):
-                raise HostFailed(kind, "cannot be entered")
-            return Played(self, host.name)
+                raise HostFailed(kind, "cannot connect")
+            return FakeRemote(self, host.name)
 
         return HostPool(
-            connect, self.concurrency, lambda name, said: self.told.append(f"{name}: {said}"), "/opt/ringraft"
+            connect, self.concurrency, lambda name, message: self.progress.append(f"{name}: {message}"), "/opt/ringraft"
         )
 
     async def update(self, **more: Any) -> dict[str, Any]:
@@ -74,13 +74,13 @@ class Stage:
         return [line.split()[0] for line in self.done if line.endswith(" stop")]
 
 
-class Played:
-    """One machine of the stage."""
+class FakeRemote:
+    """The connection to one host of a ``FakeFleet``."""
 
     address = "192.0.2.1"
 
-    def __init__(self, stage: Stage, name: str) -> None:
-        self.stage, self.name = stage, name
+    def __init__(self, fleet: FakeFleet, name: str) -> None:
+        self.fleet, self.name = fleet, name
 
     async def put(self, source: Path, target: str) -> None:
         self.fail("put")
@@ -89,20 +89,20 @@ class Played:
         pass
 
     def fail(self, verb: str) -> None:
-        kind = self.stage.once.pop((self.name, verb), None) or self.stage.faults.get((self.name, verb))
+        kind = self.fleet.once.pop((self.name, verb), None) or self.fleet.faults.get((self.name, verb))
         if kind is not None:
             raise HostFailed(kind, f"{verb} fails")
 
-    async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
+    async def call(self, verb: str, *, timeout_s: float, **params: Any) -> dict[str, Any]:
         self.fail(verb)
         answer: Callable[..., dict[str, Any]] = getattr(self, f"on_{verb}")
-        found = answer(**asked)
+        found = answer(**params)
         if verb not in ("probe", "ask", "health"):
-            self.stage.done.append(f"{self.name} {verb}")
+            self.fleet.done.append(f"{self.name} {verb}")
         return {"ok": True, **found}
 
     def on_probe(self, url: str) -> dict[str, Any]:
-        s, name = self.stage, self.name
+        s, name = self.fleet, self.name
         return {
             "python": "3.11", "machine": "x86_64", "disk_percent": 10.0, "has_systemd": False, "has_secret": True,
             "has_data": name not in s.emptied,
@@ -114,60 +114,60 @@ class Played:
         }  # fmt: skip
 
     def on_install(self, release: str, key: str | None, **_: Any) -> dict[str, Any]:
-        self.stage.installed[self.name].add(release)
-        self.stage.release_keys |= {self.name: key} if key is not None else {}
+        self.fleet.installed[self.name].add(release)
+        self.fleet.release_keys |= {self.name: key} if key is not None else {}
         return {"installed": True}
 
     def on_configure(self, files: dict[str, str], unit: str | None, dry: bool) -> dict[str, Any]:
-        earlier, authority = self.stage.settings[self.name], self.stage.authorities.get(self.name)
+        earlier, authority = self.fleet.settings[self.name], self.fleet.authorities.get(self.name)
         wanted = files.get("node.yaml", earlier)
         if not dry:
-            self.stage.settings[self.name] = wanted
+            self.fleet.settings[self.name] = wanted
             if files.get("ca.pem", authority) is not None:
-                self.stage.authorities[self.name] = files.get("ca.pem", authority)
+                self.fleet.authorities[self.name] = files.get("ca.pem", authority)
             else:
-                self.stage.authorities.pop(self.name, None)
-            self.stage.secrets |= {self.name: files["secret"].strip()} if "secret" in files else {}
+                self.fleet.authorities.pop(self.name, None)
+            self.fleet.secrets |= {self.name: files["secret"].strip()} if "secret" in files else {}
         changed = ["node.yaml"] if wanted != earlier else []
         return {"changed": changed, "earlier": {"node.yaml": earlier, "ca.pem": authority}}
 
     def on_switch(self, release: str) -> dict[str, Any]:
-        s = self.stage
+        s = self.fleet
         earlier = s.current[self.name]
         if earlier != release:
             s.current[self.name], s.previous[self.name] = release, earlier
         return {"earlier": earlier}
 
     def on_revert(self, release: str, previous: str | None) -> dict[str, Any]:
-        self.stage.current[self.name], self.stage.previous[self.name] = release, previous
+        self.fleet.current[self.name], self.fleet.previous[self.name] = release, previous
         return {}
 
     def on_stop(self, wait_s: float) -> dict[str, Any]:
-        s = self.stage
-        assert s.leader != self.name or len(s.behind) == 1, "who leads was stopped"
+        s = self.fleet
+        assert s.leader != self.name or len(s.behind) == 1, "the leader was stopped"
         s.running[self.name] = None
         alive = [name for name in s.behind if s.running[name]]
         assert self.name not in s.behind or len(s.behind) == 1 or len(alive) > len(s.behind) // 2, "the quorum was lost"
         return {"stopped": True, "killed": False}
 
     def on_start(self) -> dict[str, Any]:
-        self.stage.running[self.name] = self.stage.current[self.name]
-        self.stage.speaks_tls -= {self.name}
-        self.stage.speaks_tls |= {self.name} & set(self.stage.authorities)
+        self.fleet.running[self.name] = self.fleet.current[self.name]
+        self.fleet.uses_tls -= {self.name}
+        self.fleet.uses_tls |= {self.name} & set(self.fleet.authorities)
         return {"started": True, "pid": 8}
 
     def on_health(self, url: str, wait_s: float, version: str | None) -> dict[str, Any]:
-        if (self.name, str(self.stage.running[self.name])) in self.stage.sick:
-            raise HostFailed(Kind.UNHEALTHY, "it says: broken")
-        if (self.name in self.stage.authorities) is not (self.name in self.stage.speaks_tls):
-            raise HostFailed(Kind.UNHEALTHY, "it does not answer: [SSL: WRONG_VERSION_NUMBER]")
+        if (self.name, str(self.fleet.running[self.name])) in self.fleet.unhealthy:
+            raise HostFailed(Kind.UNHEALTHY, "the node is broken")
+        if (self.name in self.fleet.authorities) is not (self.name in self.fleet.uses_tls):
+            raise HostFailed(Kind.UNHEALTHY, "the node does not answer: [SSL: WRONG_VERSION_NUMBER]")
         return {"pid": 8}
 
     def on_prune(self, keep: int) -> dict[str, Any]:
         return {"removed": []}
 
     def on_ask(self, url: str, method: str, path: str, body: Any, **_: Any) -> dict[str, Any]:
-        s = self.stage
+        s = self.fleet
         if not s.running[self.name]:
             return {"status": 0, "body": None, "detail": "refused"}
         if path == "/admin/tokens":
@@ -176,7 +176,7 @@ class Played:
             s.tokens[body["node_id"]] = token
             return {"status": 200, "body": {"token": token, "token_id": "t"}}
         if path == "/status" and "://w" not in url and self.name.startswith("w"):
-            if ("n1" in s.speaks_tls) is not (self.name in s.authorities):
+            if ("n1" in s.uses_tls) is not (self.name in s.authorities):
                 return {"status": 0, "body": None, "detail": "closed"}
             is_known = s.tokens.get(self.name) == s.secrets[self.name]
             return {"status": 200 if is_known else 401, "body": {}}
@@ -189,7 +189,7 @@ class Played:
             if not s.transfers:
                 return {"status": 409, "body": {"detail": "leadership stays"}}
             s.leader = body["to"]
-            s.done.append(f"{self.name} hands over to {body['to']}")
+            s.done.append(f"{self.name} transfers leadership to {body['to']}")
             return {"status": 200, "body": {}}
         if path == "/lease/request" and s.lock_held:
             return {"status": 409, "body": {"detail": "ops-other-1 holds it"}}

@@ -1,4 +1,4 @@
-"""Writes at a steady rate until stdin ends; then a line of JSON: acknowledged, failed, the longest wait."""
+"""Adds work items at a steady rate until stdin closes, then prints the counts and the longest latency as JSON."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Machines with a real ``sshd`` each: in network namespaces of their own, with a disk of their own below the prefix."""
+"""Test machines, each with a real ``sshd``, its own network namespace and its own installation directory."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DEPENDENCIES = "fleet_test_dependencies"
 
 
 def missing() -> str | None:
-    """Why there can be no machines here; None when there can."""
+    """Return the reason why test machines cannot be created here, or None if they can."""
     if not Path(SSHD).exists():
         return "no sshd here (Debian: openssh-server)"
     if os.geteuid() != 0 or shutil.which("ip") is None:
@@ -45,7 +45,7 @@ def run(*words: str, **options: Any) -> subprocess.CompletedProcess[str]:
 
 
 class Machines:
-    """``names`` at 10.77.0.1 and on, an operator at 10.77.0.254; nothing of it is outside of its namespaces."""
+    """Machines at 10.77.0.1 and up, and an operator at 10.77.0.254. All traffic stays in their network namespaces."""
 
     def __init__(self, directory: Path, names: Sequence[str]) -> None:
         self.directory = directory
@@ -61,7 +61,7 @@ class Machines:
         return f"10.77.0.{self.names.index(name) + 1}"
 
     def disk(self, name: str) -> Path:
-        """What a machine has below the prefix, seen from outside."""
+        """Return the path at which the test sees a machine's installation directory."""
         return self.directory / "disks" / name
 
     def start(self) -> Machines:
@@ -80,7 +80,7 @@ class Machines:
         return self
 
     def _add(self, name: str) -> str:
-        """Make one machine; its line of known hosts."""
+        """Create one machine and return its known-hosts line."""
         space, number = f"{self.tag}-{name}", self.names.index(name)
         run("ip", "netns", "add", space)
         run("ip", "link", "add", f"p{number}", "netns", f"{self.tag}-op", "type", "veth",
@@ -92,7 +92,7 @@ class Machines:
         return f"{self.address(name)} {self._serve(name, space)}"
 
     def _serve(self, name: str, space: str) -> str:
-        """Start a machine's sshd; its public host key."""
+        """Start a machine's sshd and return its public host key."""
         home = self.directory / "ssh" / name
         home.mkdir(parents=True)
         self.disk(name).mkdir(parents=True)
@@ -102,7 +102,7 @@ class Machines:
             f"AuthorizedKeysFile {self.key}.pub\nStrictModes no\nUsePAM no\nPasswordAuthentication no\n"
             "PermitRootLogin prohibit-password\nLogLevel ERROR\nMaxStartups 100\n"
         )
-        # "ip netns exec" gives the machine mounts of its own, so all of them may have the same prefix.
+        # "ip netns exec" gives each machine its own mount namespace, so all can use the same prefix.
         script = 'mount --bind "$1" "$2" && exec "$3" -D -e -f "$4"'
         words = ["sh", "-c", script, "sh", str(self.disk(name)), str(self.prefix), SSHD, str(home / "sshd_config")]
         with (home / "log").open("wb") as log:
@@ -110,46 +110,46 @@ class Machines:
         return (home / "host_key.pub").read_text()
 
     def _await_sshd(self, name: str) -> None:
-        look = "import socket, sys; socket.create_connection((sys.argv[1], 22), 1).close()"
+        probe_code = "import socket, sys; socket.create_connection((sys.argv[1], 22), 1).close()"
         until_s = time.monotonic() + 20
-        while self.as_operator(sys.executable, "-c", look, self.address(name)).returncode:
+        while self.as_operator(sys.executable, "-c", probe_code, self.address(name)).returncode:
             assert time.monotonic() < until_s, (self.directory / "ssh" / name / "log").read_text()
 
     def _inside(self, name: str, *words: str) -> None:
         run("ip", "netns", "exec", f"{self.tag}-{name}", *words)
 
     def inside_mounts(self, name: str, *words: str) -> str:
-        """Run something that sees a machine's mounts, as its sshd does; what it printed."""
+        """Run a command in a machine's mount namespace and return its stdout."""
         sshd = self._sshd[self.names.index(name)]
         return run("nsenter", f"--mount=/proc/{sshd.pid}/ns/mnt", *words).stdout
 
     def on(self, name: str, *words: str) -> str:
-        """Run something on a machine, in its network and with its mounts; what it printed."""
+        """Run a command in a machine's network and mount namespaces and return its stdout."""
         sshd = self._sshd[self.names.index(name)]
         return run("nsenter", f"--mount=/proc/{sshd.pid}/ns/mnt", f"--net=/proc/{sshd.pid}/ns/net", *words).stdout
 
     def as_operator(self, *words: str, timeout_s: float = RUN_S) -> subprocess.CompletedProcess[str]:
-        """Run something where the machines can be reached."""
+        """Run a command in the operator's namespace, from which the machines can be reached."""
         return subprocess.run(
             ["ip", "netns", "exec", f"{self.tag}-op", *words], capture_output=True, text=True, check=False,
             timeout=timeout_s, cwd=self.directory, env=self.environment(),
         )  # fmt: skip
 
     def operator_starts(self, *words: str) -> subprocess.Popen[str]:
-        """The same, not waited for."""
+        """Start a command in the operator's namespace without waiting for it."""
         return subprocess.Popen(
             ["ip", "netns", "exec", f"{self.tag}-op", *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
             cwd=self.directory, env=self.environment(),
         )  # fmt: skip
 
     def environment(self) -> dict[str, str]:
-        """Without the settings and the SSH configuration of whoever runs the tests."""
+        """Return the environment without the ringraft settings and SSH configuration of the current user."""
         ours = ("RINGR", "P2P_", "SSH_")
         kept = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
         return {**kept, "HOME": str(self.directory), "PYTHONPATH": str(ROOT), "COLUMNS": "100"}
 
     def fleet(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """``ringraft fleet VERB`` of the operator."""
+        """Run a ``ringraft fleet`` subcommand as the operator."""
         verb, *rest = words
         common = ["--hosts", str(self.directory / "hosts.yaml"), "--known-hosts", str(self.known_hosts)]
         common += ["--prefix", str(self.prefix), "--python", self.python, "--user", "root"]
@@ -161,7 +161,7 @@ class Machines:
         (self.directory / "hosts.yaml").write_text(yaml.safe_dump(content, sort_keys=False))
 
     def running(self, name: str) -> str | None:
-        """The release that a machine's node was started from; None when none runs."""
+        """Return the release that a machine's node was started from, or None if no node runs."""
         try:
             noted = json.loads((self.disk(name) / "node.pid").read_text())
             os.kill(noted["pid"], 0)
@@ -170,10 +170,10 @@ class Machines:
         return str(noted["release"])
 
     def cut(self, name: str) -> None:
-        """Take its network away: whoever asks it hears nothing."""
+        """Take a machine's network link down, so that connections to it time out."""
         self._inside(name, "ip", "link", "set", "eth0", "down")
 
-    def mend(self, name: str) -> None:
+    def restore_link(self, name: str) -> None:
         self._inside(name, "ip", "link", "set", "eth0", "up")
 
     def close(self) -> None:
@@ -191,14 +191,14 @@ class Machines:
 
 
 def make_wheel(directory: Path, version: str, changes: Mapping[str, str] | None = None) -> Path:
-    """A wheel of this checkout under another version; ``changes`` are appended to files of the package."""
+    """Build a wheel of this checkout with another version. ``changes`` maps a file to text that is appended to it."""
     tree = directory / f"tree-{version}"
     shutil.copytree(ROOT / "ringraft", tree / "ringraft", ignore=shutil.ignore_patterns("__pycache__"))
     (tree / "config").mkdir()
     for name in ("pyproject.toml", "README.md", "LICENSE", "config/defaults.yaml"):
         shutil.copy(ROOT / name, tree / name)
-    said = tree / "ringraft" / "__init__.py"
-    said.write_text(said.read_text().replace(f'"{ringraft.__version__}"', f'"{version}"'))
+    init_file = tree / "ringraft" / "__init__.py"
+    init_file.write_text(init_file.read_text().replace(f'"{ringraft.__version__}"', f'"{version}"'))
     for name, text in (changes or {}).items():
         with (tree / name).open("a") as file:
             file.write(text)
@@ -207,14 +207,17 @@ def make_wheel(directory: Path, version: str, changes: Mapping[str, str] | None 
 
 
 def make_locks(directory: Path, site: Sequence[str] | None = None) -> tuple[Path, Path]:
-    """Locks and wheels of one package that lends this test's packages, or ``site``: real hashes, no download."""
+    """Create lock files and wheels that need no download.
+
+    They pin one stub package, whose ``.pth`` file points to ``site`` or else to this interpreter's packages.
+    """
     import pip
 
     locks, wheels = directory / "locks", directory / "wheels"
     locks.mkdir()
     wheels.mkdir()
-    lent = site if site is not None else [path for path in sys.path if path.endswith("-packages")]
-    content = {f"{DEPENDENCIES}.pth": "\n".join(lent) + "\n"}
+    paths = site if site is not None else [path for path in sys.path if path.endswith("-packages")]
+    content = {f"{DEPENDENCIES}.pth": "\n".join(paths) + "\n"}
     info = f"{DEPENDENCIES}-1.0.dist-info"
     content |= {f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {DEPENDENCIES}\nVersion: 1.0\n"}
     content |= {f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n"}

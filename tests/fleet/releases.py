@@ -11,9 +11,9 @@ from tests.fleet.machines import Machines, make_locks
 BROKEN = {"ringraft/node/run.py": "\nraise RuntimeError('this release is broken')\n"}
 
 
-def outcome(said: subprocess.CompletedProcess[str]) -> dict[str, dict[str, Any]]:
-    assert said.stdout, said.stderr
-    return {host["node_id"]: host for host in json.loads(said.stdout)["hosts"]}
+def outcome(completed: subprocess.CompletedProcess[str]) -> dict[str, dict[str, Any]]:
+    assert completed.stdout, completed.stderr
+    return {host["node_id"]: host for host in json.loads(completed.stdout)["hosts"]}
 
 
 def release_options(machines: Machines) -> list[str]:

@@ -1,4 +1,4 @@
-"""Certificates of machines: made once, renewed in time, and never so that half a cluster is not heard."""
+"""Host certificates: when they are issued and reissued, and that a deployment never mixes TLS and plain HTTP."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ N1 = Host("n1", NodeEntry("192.0.2.1"), is_voter=True)
 W1 = Host("w1", NodeEntry("w1.example"), is_voter=False)
 
 
-class Machine:
-    """One that takes settings; also the crowd that knows nobody else."""
+class FakeHost:
+    """A fake host that stores the files it is sent. It also acts as a ``HostPool`` with only this host."""
 
     prefix = "/opt/ringraft"
 
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
 
-    async def remote(self, host: Host) -> Machine:
+    async def remote(self, host: Host) -> FakeHost:
         return self
 
     async def call(self, verb: str, *, timeout_s: float, files: dict[str, str], **_: Any) -> dict[str, Any]:
@@ -36,7 +36,7 @@ class Machine:
         return {"changed": list(files), "earlier": {}}
 
     async def deploy(self, plan: Deployment, host: Host = N1) -> dict[str, Any]:
-        """Write its settings as a deployment does; those of its node."""
+        """Write the host's settings as a deployment does, and return its ``node.yaml``."""
         seen = {"has_systemd": False, "has_secret": True, "has_token": False, "authority": self.files.get("ca.pem")}
         await configure(self, host, plan, seen)  # type: ignore[arg-type]
         return dict(yaml.safe_load(self.files["node.yaml"]))
@@ -47,7 +47,7 @@ def plan(directory: Path | None) -> Deployment:
     return Deployment(Cluster((N1, W1), {}, ()), None, None, 1.0, certificates=certificates)
 
 
-def test_a_machine_has_one_for_its_name_address_and_role_until_one_of_them_changes(tmp_path: Path) -> None:
+def test_a_certificate_is_reused_until_the_hosts_name_address_or_role_changes(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "tls")
     files = certificates.files(N1)
     (found,) = describe(files["node.pem"].encode())
@@ -62,30 +62,30 @@ def test_a_machine_has_one_for_its_name_address_and_role_until_one_of_them_chang
     assert describe(certificates.files(W1)["node.pem"].encode())[0]["role"] == "worker"
 
 
-async def test_a_new_cluster_speaks_tls_unless_that_is_refused(tmp_path: Path) -> None:
-    machine = Machine()
-    told = await machine.deploy(plan(tmp_path / "tls").for_scheme(None))
-    assert told["tls"]["cert_file"] == "/opt/ringraft/etc/node.pem"
-    assert "insecure_transport" not in told["auth"]
-    assert (await Machine().deploy(plan(None)))["auth"]["insecure_transport"] is True
+async def test_a_new_cluster_uses_tls_unless_it_is_disabled(tmp_path: Path) -> None:
+    machine = FakeHost()
+    settings = await machine.deploy(plan(tmp_path / "tls").for_scheme(None))
+    assert settings["tls"]["cert_file"] == "/opt/ringraft/etc/node.pem"
+    assert "insecure_transport" not in settings["auth"]
+    assert (await FakeHost().deploy(plan(None)))["auth"]["insecure_transport"] is True
 
 
-async def test_a_cluster_that_lives_is_spoken_to_as_it_speaks(tmp_path: Path) -> None:
-    told = await Machine().deploy(plan(tmp_path / "tls").for_scheme("http"))
-    assert "tls" not in told
-    machine = Machine()
+async def test_a_deployment_keeps_the_scheme_of_a_running_cluster(tmp_path: Path) -> None:
+    settings = await FakeHost().deploy(plan(tmp_path / "tls").for_scheme("http"))
+    assert "tls" not in settings
+    machine = FakeHost()
     await machine.deploy(plan(tmp_path / "tls"))
     before = dict(machine.files)
-    told = await machine.deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
-    assert told["tls"]["ca_file"] == "/opt/ringraft/etc/ca.pem"
-    assert machine.files == before, "without its authority its certificates stay"
+    settings = await machine.deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
+    assert settings["tls"]["ca_file"] == "/opt/ringraft/etc/ca.pem"
+    assert machine.files == before, "without the CA key, the host keeps its certificates"
     assert not (tmp_path / "elsewhere").exists()
 
 
-async def test_no_node_is_given_what_the_others_would_not_believe(tmp_path: Path) -> None:
+async def test_tls_settings_that_do_not_match_the_cluster_are_refused(tmp_path: Path) -> None:
     with pytest.raises(HostFailed, match="the cluster uses TLS"):
-        await Machine().deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
-    machine = Machine()
+        await FakeHost().deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
+    machine = FakeHost()
     await machine.deploy(plan(tmp_path / "tls"))
     Certificates(tmp_path / "other").files(N1)
     with pytest.raises(HostFailed, match="trusts a different certificate authority"):
@@ -94,7 +94,7 @@ async def test_no_node_is_given_what_the_others_would_not_believe(tmp_path: Path
         await machine.deploy(plan(tmp_path / "tls").for_scheme("http"))
 
 
-def test_authorities_overlap_while_one_is_replaced(tmp_path: Path) -> None:
+def test_ca_files_overlap_during_a_rotation(tmp_path: Path) -> None:
     old, new = (Certificates(tmp_path / name).files(N1)["ca.pem"] for name in ("old", "new"))
     assert is_shared(new + old, old)
     assert is_shared(new, new + old)

@@ -1,4 +1,4 @@
-"""The list of machines, and the files that nodes are given from it."""
+"""Reading the host list, and the settings files that are generated from it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_the_template_is_read_and_its_port_is_for_ssh() -> None:
 
 
 @pytest.mark.parametrize("name", ["runpod-h100", "vast-5090-1"])
-def test_a_node_starts_with_what_it_is_given(tmp_path: Path, name: str) -> None:
+def test_the_generated_files_are_valid_node_settings(tmp_path: Path, name: str) -> None:
     cluster = read_cluster(TEMPLATE)
     (host,) = cluster.choose([name])
     files = [tmp_path / "cluster.yaml", tmp_path / "node.yaml"]
@@ -49,7 +49,7 @@ def test_a_node_starts_with_what_it_is_given(tmp_path: Path, name: str) -> None:
     assert len(settings.cluster.voters) == 3
 
 
-def test_a_voter_that_joins_asks_the_others_instead_of_founding(tmp_path: Path) -> None:
+def test_a_new_voter_is_configured_to_join_instead_of_bootstrapping(tmp_path: Path) -> None:
     cluster = read_cluster(TEMPLATE)
     host = cluster.voters[0]
     files = [tmp_path / "cluster.yaml", tmp_path / "node.yaml"]
@@ -78,7 +78,7 @@ nodes:
 @pytest.mark.parametrize("is_deployed", [True, False])
 @pytest.mark.parametrize(("name", "port"), [("a", 40001), ("b", 41001)])
 def test_a_node_listens_on_its_own_port_and_advertises_the_public_one(tmp_path, name, port, is_deployed):
-    """Both with the files that a deployment writes, and with the list itself as the settings file."""
+    """Checks both the files that a deployment writes, and the host list used directly as a settings file."""
     files, flags = [write(tmp_path, MAPPED)], {"node.node_id": name}
     if is_deployed:
         cluster = read_cluster(files[0])
@@ -95,7 +95,7 @@ def test_a_node_listens_on_its_own_port_and_advertises_the_public_one(tmp_path, 
     assert settings.cluster.voters == {"a": "192.0.2.1:40001"}
 
 
-def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
+def test_ssh_details_are_not_sent_to_nodes(tmp_path: Path) -> None:
     path = write(tmp_path, "voters: [a]\nnodes: {a: {host: 192.0.2.1, user: root, key_file: ~/.ssh/id}}\n")
     text = cluster_file(read_cluster(path))
     assert "key_file" not in text
@@ -103,7 +103,7 @@ def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "text, sentence",
+    "text, message",
     [
         ("voters: [a]\nnodes: {b: {host: 192.0.2.1}}\n", "voter a has no entry"),
         ("nodes: {b: {host: 192.0.2.1}}\n", "has no voters"),
@@ -116,13 +116,13 @@ def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
         ("- a\n", "must be a map"),
     ],
 )
-def test_a_wrong_list_is_refused_with_a_sentence(tmp_path: Path, text: str, sentence: str) -> None:
+def test_an_invalid_host_list_is_refused_with_the_reason(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(ConfigError) as refused:
         read_cluster(write(tmp_path, text))
-    assert sentence in str(refused.value)
+    assert message in str(refused.value)
 
 
-def test_an_unknown_machine_is_named_with_the_nearest() -> None:
+def test_an_unknown_host_error_suggests_the_nearest_name() -> None:
     cluster = read_cluster(TEMPLATE)
     assert len(cluster.choose([])) == 4
     with pytest.raises(ConfigError, match=r"runpod-h10.*runpod-h100"):

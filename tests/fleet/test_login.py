@@ -1,4 +1,4 @@
-"""A real ``sshd`` on loopback, entered with SSH configurations and shell start-up files as people have them."""
+"""Logging in to a real ``sshd`` on loopback, with realistic SSH configurations and shell start-up files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def wait_for(connect_once):
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """The sessions' ``HOME`` is ``server.home``. It admits the keys ``id`` and ``locked``, which has a passphrase."""
+    """An ``sshd`` whose sessions have ``HOME=server.home``. It accepts the keys ``id`` and ``locked`` (encrypted)."""
     home, (port,) = tmp_path_factory.mktemp("sshd"), free_ports(1)
     for name, passphrase in (("host_key", ""), ("id", ""), ("locked", "passphrase")):
         run("ssh-keygen", "-q", "-t", "ed25519", "-a", "1", "-N", passphrase, "-f", str(home / name))
@@ -101,13 +101,13 @@ async def failure(entering):
         "set -xv; cd /",
     ],
 )
-async def test_what_bashrc_prints_is_no_answer(enter, tmp_path, bashrc):
+async def test_bashrc_output_is_ignored(enter, tmp_path, bashrc):
     await enter(bashrc=f"touch {tmp_path}/read; {bashrc}\n")
     assert (tmp_path / "read").exists()
 
 
 @needs_bash
-async def test_a_process_that_bashrc_leaves_running_holds_up_no_command(enter, tmp_path):
+async def test_a_background_process_from_bashrc_blocks_no_command(enter, tmp_path):
     (tmp_path / "hold").touch()
     try:
         await enter(bashrc=f"while [ -e {tmp_path}/hold ]; do sleep 0.2; done &\n")
@@ -131,7 +131,7 @@ async def test_jump_hosts_skip_unusable_key_files_too(enter):
 
 
 @needs_bash
-async def test_a_shell_that_runs_no_command_is_quoted(enter):
+async def test_the_error_quotes_a_login_shell_that_exits_early(enter):
     failed = await failure(enter(bashrc="echo 'Please login as the user ubuntu'; exit 142\n"))
     assert failed.kind is Kind.FAILED
     assert "exited with 142 before it ran the command: Please login as the user ubuntu" in failed.detail
@@ -155,11 +155,11 @@ async def test_a_shell_that_runs_no_command_is_quoted(enter):
         ),
     ],
 )
-async def test_the_ssh_configuration_counts_as_it_does_for_ssh(enter, config, host):
+async def test_the_ssh_configuration_is_applied_as_by_openssh(enter, config, host):
     await enter(config, host=host)
 
 
-async def test_the_entry_goes_before_the_ssh_configuration(enter, server):
+async def test_the_host_entry_overrides_the_ssh_configuration(enter, server):
     await enter("Port 1\nUser nobody\n", port=server.port, user=USER.pw_name, key_file=str(server.home / "id"))
     failed = await failure(enter(port=22, known_hosts="none"))
     assert "ssh-keyscan -p 22 127.0.0.1" in failed.detail
@@ -171,16 +171,16 @@ async def test_messages_name_the_address_that_was_used(enter, server):
 
 
 @pytest.mark.parametrize(
-    ("config", "entry", "said"),
+    ("config", "entry", "expected"),
     [
         ("Port {port}\nIdentityFile ~/.ssh/gone\n", {}, "~/.ssh/gone (No such file or directory)"),
         ("Port {port}\n", {"key_file": "~/gone.pem"}, "~/gone.pem (No such file or directory)"),
         ("Port {port}\nIdentityFile {home}/locked\n", {}, "ssh-add"),
     ],
 )
-async def test_a_refused_login_names_the_key_files_that_were_of_no_use(enter, config, entry, said):
+async def test_a_refused_login_names_the_unusable_key_files(enter, config, entry, expected):
     failed = await failure(enter(config, **entry))
-    assert said in failed.detail
+    assert expected in failed.detail
     assert advice(Result("here", failed.detail, failed.kind.value), None) == "CHECK LOGIN"
 
 

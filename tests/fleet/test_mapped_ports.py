@@ -1,4 +1,7 @@
-"""Machines behind a provider's port mapping: reached on other ports than they listen on, and not by themselves."""
+"""Machines behind a provider's port mapping.
+
+Their public ports differ from the bound ones, and work only from outside.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ def mapped(tmp_path):
 
 
 @pytest.mark.timeout(400)
-def test_a_cluster_is_deployed_meets_by_swim_and_runs_work_on_both_machines(mapped):
+def test_a_cluster_behind_mapped_ports_deploys_joins_swim_and_runs_work(mapped):
     ports = {"port": SSH, "public_port": API, "public_swim_port": SWIM, "key_file": str(mapped.key)}
     hosts = {
         "voters": ["n1"],
@@ -57,8 +60,8 @@ def test_a_cluster_is_deployed_meets_by_swim_and_runs_work_on_both_machines(mapp
     }
     (mapped.directory / "hosts.yaml").write_text(yaml.safe_dump(hosts))
     wheel = make_wheel(mapped.directory, "7.0.0")
-    said = mapped.fleet("deploy", "--wheel", str(wheel), *release_options(mapped), "--health-timeout", "120")
-    assert said.returncode == 0, said
+    completed = mapped.fleet("deploy", "--wheel", str(wheel), *release_options(mapped), "--health-timeout", "120")
+    assert completed.returncode == 0, completed
 
     def ask(name, path, body=None):
         words = ["curl", "-sS", "--noproxy", "*", "--cacert", "tls/ca.pem", "-H", f"Authorization: Bearer {'s' * 40}"]

@@ -1,4 +1,4 @@
-"""The program on a host, run as it is run there, without SSH."""
+"""The on-host program, run as a zip application as on a real host, but without SSH."""
 
 from __future__ import annotations
 
@@ -23,39 +23,39 @@ from ringraft.fleet.onhost.prefix import process_identity
 from ringraft.fleet.ssh import program
 from tests.cli.fake_node import FakeNode
 
-NOWHERE = "http://127.0.0.1:9"
+CLOSED_URL = "http://127.0.0.1:9"
 """Nothing listens on the discard port."""
 
 
 class Host:
-    """A prefix, and the program beside it."""
+    """An installation directory and a copy of the on-host program that operates on it."""
 
     def __init__(self, prefix: Path) -> None:
         self.prefix = prefix
         self.program = prefix.with_name("onhost.pyz")
         self.program.write_bytes(program())
 
-    def do(self, verb: str, **asked: Any) -> dict[str, Any]:
+    def do(self, verb: str, **params: Any) -> dict[str, Any]:
         done = subprocess.run(
             [sys.executable, "-I", str(self.program), verb, "192.0.2.9 1 192.0.2.1 22"], capture_output=True, text=True,
-            input=json.dumps({"prefix": str(self.prefix), **asked}), timeout=60, check=True,
+            input=json.dumps({"prefix": str(self.prefix), **params}), timeout=60, check=True,
         )  # fmt: skip
         assert done.stderr == ""
         answer: dict[str, Any] = json.loads(done.stdout)
         return answer
 
-    def ok(self, verb: str, **asked: Any) -> dict[str, Any]:
-        answer = self.do(verb, **asked)
+    def ok(self, verb: str, **params: Any) -> dict[str, Any]:
+        answer = self.do(verb, **params)
         assert answer["ok"], answer
         return answer
 
-    def refused(self, verb: str, **asked: Any) -> tuple[str, str]:
-        answer = self.do(verb, **asked)
+    def refused(self, verb: str, **params: Any) -> tuple[str, str]:
+        answer = self.do(verb, **params)
         assert not answer["ok"], answer
         return answer["code"], answer["detail"]
 
     def release(self, name: str, script: str = "exec sleep 300") -> None:
-        """One that is installed; what is started of it is ``script``."""
+        """Create a fake installed release whose node runs the shell ``script``."""
         python = self.prefix / "releases" / name / "venv" / "bin" / "python"
         python.parent.mkdir(parents=True)
         python.write_text(f"#!/bin/sh\n{script}\n")
@@ -71,49 +71,49 @@ def host(tmp_path: Path) -> Iterator[Host]:
         made.do("stop", wait_s=0)
 
 
-def test_it_needs_nothing_but_the_standard_library() -> None:
+def test_the_program_needs_only_the_standard_library() -> None:
     paths = [*Path(onhost.__path__[0]).glob("*.py"), Path(credentials.__file__)]
     nodes = [node for path in paths for node in ast.walk(ast.parse(path.read_text()))]
     found = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     found |= {str(node.module) for node in nodes if isinstance(node, ast.ImportFrom)}
     others = {name for name in found if name.split(".")[0] not in sys.stdlib_module_names}
     assert {name.rpartition(".")[0] for name in others - {credentials.__name__}} == {"ringraft.fleet.onhost"}, (
-        "itself alone"
+        "it imports only its own package"
     )
 
 
-def test_an_empty_host_says_what_it_is(host: Host) -> None:
-    seen = host.ok("probe", url=NOWHERE)
-    assert (seen["current"], seen["previous"], seen["releases"], seen["pid"]) == (None, None, [], None)
-    assert seen["python"] == f"{sys.version_info.major}.{sys.version_info.minor}"
-    assert seen["address"] == "192.0.2.1"
-    assert 0 < seen["disk_free_bytes"]
-    assert not host.prefix.exists(), "looking changes nothing"
+def test_probe_describes_an_empty_host(host: Host) -> None:
+    probed = host.ok("probe", url=CLOSED_URL)
+    assert (probed["current"], probed["previous"], probed["releases"], probed["pid"]) == (None, None, [], None)
+    assert probed["python"] == f"{sys.version_info.major}.{sys.version_info.minor}"
+    assert probed["address"] == "192.0.2.1"
+    assert 0 < probed["disk_free_bytes"]
+    assert not host.prefix.exists(), "a probe creates nothing"
 
 
-def test_switching_keeps_the_one_before(host: Host) -> None:
+def test_switch_keeps_the_previous_release(host: Host) -> None:
     host.release("a")
     host.release("b")
     assert host.ok("switch", release="a")["earlier"] is None
     assert host.ok("switch", release="b")["earlier"] == "a"
     assert host.ok("switch", release="b")["earlier"] == "b"
-    seen = host.ok("probe", url=NOWHERE)
-    assert (seen["current"], seen["previous"]) == ("b", "a")
+    probed = host.ok("probe", url=CLOSED_URL)
+    assert (probed["current"], probed["previous"]) == ("b", "a")
     assert host.refused("switch", release="c")[0] == "no_release"
     assert (host.prefix / "current" / "release.json").exists()
 
 
-def test_undoing_a_switch_leaves_no_trace_of_it(host: Host) -> None:
+def test_revert_restores_both_links(host: Host) -> None:
     for name in ("a", "b"):
         host.release(name)
     host.ok("switch", release="a")
     host.ok("switch", release="b")
     host.ok("revert", release="a", previous=None)
-    seen = host.ok("probe", url=NOWHERE)
-    assert (seen["current"], seen["previous"]) == ("a", None)
+    probed = host.ok("probe", url=CLOSED_URL)
+    assert (probed["current"], probed["previous"]) == ("a", None)
 
 
-def test_pruning_spares_what_runs_and_what_it_goes_back_to(host: Host) -> None:
+def test_prune_keeps_the_current_and_previous_releases(host: Host) -> None:
     for name in ("a", "b", "c", "d", "e"):
         host.release(name)
     host.ok("switch", release="a")
@@ -121,17 +121,17 @@ def test_pruning_spares_what_runs_and_what_it_goes_back_to(host: Host) -> None:
     for age_s, name in enumerate(("e", "d", "c")):
         os.utime(host.prefix / "releases" / name, (1_000_000 - age_s, 1_000_000 - age_s))
     assert host.ok("prune", keep=1)["removed"] == ["c", "d"]
-    assert host.ok("probe", url=NOWHERE)["releases"] == ["a", "b", "e"]
+    assert host.ok("probe", url=CLOSED_URL)["releases"] == ["a", "b", "e"]
 
 
-def test_a_node_is_started_once_and_ended_in_order(host: Host) -> None:
+def test_start_and_stop_are_idempotent(host: Host) -> None:
     host.release("a", 'trap "exit 0" TERM; while :; do sleep 0.05; done')
     assert host.refused("start")[0] == "no_release"
     host.ok("switch", release="a")
     pid = host.ok("start")["pid"]
     again = host.ok("start")
     assert (again["started"], again["pid"]) == (False, pid)
-    assert host.ok("probe", url=NOWHERE)["pid"] == pid
+    assert host.ok("probe", url=CLOSED_URL)["pid"] == pid
     assert host.ok("stop", wait_s=20) == {"ok": True, "stopped": True, "killed": False}
     assert host.ok("stop", wait_s=20)["stopped"] is False
 
@@ -146,7 +146,7 @@ def test_a_unit_that_waits_for_its_restart_is_stopped_too(tmp_path, monkeypatch)
     assert calls == [("stop", "ringraft-node")]
 
 
-def test_one_that_does_not_end_is_killed(host: Host) -> None:
+def test_a_node_that_ignores_sigterm_is_killed(host: Host) -> None:
     host.release("a", "trap '' TERM; while :; do sleep 0.05; done")
     host.ok("switch", release="a")
     pid = host.ok("start")["pid"]
@@ -154,37 +154,37 @@ def test_one_that_does_not_end_is_killed(host: Host) -> None:
     assert process_identity(pid) is None
 
 
-def test_a_pid_that_became_somebody_elses_is_left_alone(host: Host) -> None:
+def test_a_reused_pid_is_not_signalled(host: Host) -> None:
     host.release("a")
     host.ok("switch", release="a")
     with subprocess.Popen(["sleep", "300"]) as other:
         note = {"pid": other.pid, "born": "another boot 17", "release": "a"}
         (host.prefix / "node.pid").write_text(json.dumps(note))
-        assert host.ok("probe", url=NOWHERE)["pid"] is None
+        assert host.ok("probe", url=CLOSED_URL)["pid"] is None
         assert host.ok("stop", wait_s=1)["stopped"] is False
         assert other.poll() is None
         other.kill()
 
 
-def test_a_node_that_ended_is_unhealthy_with_its_last_words(host: Host) -> None:
+def test_health_reports_the_log_of_a_node_that_exited(host: Host) -> None:
     host.release("a", "echo the port is taken; exit 2")
     host.ok("switch", release="a")
     host.ok("start")
-    code, detail = host.refused("health", url=NOWHERE, wait_s=20, version=None)
+    code, detail = host.refused("health", url=CLOSED_URL, wait_s=20, version=None)
     assert code == "unhealthy"
     assert detail == "the node exited: the port is taken"
 
 
-def test_a_node_that_does_not_answer_is_unhealthy_in_time(host: Host) -> None:
+def test_health_times_out_if_the_node_does_not_respond(host: Host) -> None:
     host.release("a")
     host.ok("switch", release="a")
     host.ok("start")
-    code, detail = host.refused("health", url=NOWHERE, wait_s=0.2, version=None)
+    code, detail = host.refused("health", url=CLOSED_URL, wait_s=0.2, version=None)
     assert code == "unhealthy"
     assert "not healthy after 0.2 s: the node does not answer" in detail
 
 
-def test_settings_are_written_whole_and_only_when_they_differ(host: Host) -> None:
+def test_configure_writes_only_the_files_that_differ(host: Host) -> None:
     files = {"node.yaml": "node: {}\n", "secret": "s3cr3t\n"}
     assert sorted(host.ok("configure", files=files, unit=None, dry=True)["changed"]) == ["node.yaml", "secret"]
     assert not (host.prefix / "etc").exists()
@@ -212,7 +212,7 @@ def install(host: Host, path: Path, sha256: str) -> tuple[str, str]:
     return host.refused("install", release="a", bundle=str(path), sha256=sha256, wheel="x.whl", online=False, key=None)
 
 
-def test_a_copy_that_is_not_whole_is_not_installed(host: Host, tmp_path: Path) -> None:
+def test_a_corrupted_upload_is_not_installed(host: Host, tmp_path: Path) -> None:
     path = tmp_path / "a.tar"
     bundle(path)
     code, detail = install(host, path, "0" * 64)
@@ -230,7 +230,7 @@ def test_only_plain_files_are_unpacked(host: Host, tmp_path: Path, name: str, ki
     assert list((host.prefix / "releases").iterdir()) == []
 
 
-def test_two_at_once_are_refused(host: Host) -> None:
+def test_a_concurrent_change_is_refused_as_busy(host: Host) -> None:
     host.release("a")
     script = "import fcntl, sys; f = open(sys.argv[1], 'a'); fcntl.flock(f, fcntl.LOCK_EX); print(flush=True); input()"
     with subprocess.Popen(
@@ -240,12 +240,12 @@ def test_two_at_once_are_refused(host: Host) -> None:
         assert other.stdout is not None
         other.stdout.readline()
         assert host.refused("switch", release="a")[0] == "busy"
-        assert host.ok("probe", url=NOWHERE)["current"] is None, "looking waits for nobody"
+        assert host.ok("probe", url=CLOSED_URL)["current"] is None, "a probe does not need the lock"
         other.communicate("\n")
     host.ok("switch", release="a")
 
 
-def test_a_node_is_asked_while_the_cluster_secret_is_changed(host: Host, tmp_path: Path) -> None:
+def test_ask_sends_the_first_secret_during_a_rotation(host: Host, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("in-use\nanother\n")
     with FakeNode() as node:
         node.answers["GET", "/status"] = (200, {"node_id": "n1"})

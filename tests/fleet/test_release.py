@@ -1,4 +1,4 @@
-"""What is sent to a host, and what becomes of it there with the locks as they are."""
+"""Building a release bundle, and installing it as on a host."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def test_a_release_is_named_by_its_content(tmp_path: Path) -> None:
     assert last == f"ringraft==7.0.0 --hash=sha256:{hashlib.sha256(one.read_bytes()).hexdigest()}"
 
 
-def test_a_commit_is_built_as_it_was(tmp_path: Path) -> None:
-    """Not as the files are now."""
+def test_a_release_is_built_from_the_given_commit(tmp_path: Path) -> None:
+    """Uncommitted changes are not part of the release."""
     locks, wheels = make_locks(tmp_path)
     checkout = tmp_path / "checkout"
     checkout.mkdir()
@@ -73,9 +73,9 @@ def test_a_commit_is_built_as_it_was(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "change, sentence", [("wheel", "is not a ringraft wheel"), ("locks", "run.txt is missing"), ("wheels", "no wheels")]
+    "change, message", [("wheel", "is not a ringraft wheel"), ("locks", "run.txt is missing"), ("wheels", "no wheels")]
 )
-def test_what_is_missing_is_named(tmp_path: Path, change: str, sentence: str) -> None:
+def test_a_build_error_names_the_missing_input(tmp_path: Path, change: str, message: str) -> None:
     locks, wheels = make_locks(tmp_path)
     wheel = tmp_path / "x.whl"
     wheel.write_bytes(b"no zip")
@@ -86,19 +86,19 @@ def test_what_is_missing_is_named(tmp_path: Path, change: str, sentence: str) ->
         shutil.rmtree(wheels)
         wheels.mkdir()
     (tmp_path / "w").mkdir()
-    with pytest.raises(CannotBuild, match=re.escape(sentence)):
+    with pytest.raises(CannotBuild, match=re.escape(message)):
         make(Source(tmp_path, wheel=wheel, locks=locks, wheels=wheels), tmp_path / "w")
 
 
 def install(tmp_path: Path, release: Release, *, is_there: bool = False) -> Path:
-    """Install as on a host; the environment that was made, or ``is_there`` already."""
+    """Install a release as on a host, and return its virtual environment. ``is_there``: expect it to be installed."""
     (tmp_path / "onhost.pyz").write_bytes(program())
-    asked = {
+    params = {
         "prefix": str(tmp_path / "opt"), "release": release.release_id, "bundle": str(release.bundle),
         "sha256": release.sha256, "wheel": release.wheel, "online": release.is_online, "key": release.key,
     }  # fmt: skip
     done = subprocess.run(
-        [sys.executable, "-I", str(tmp_path / "onhost.pyz"), "install"], input=json.dumps(asked), text=True,
+        [sys.executable, "-I", str(tmp_path / "onhost.pyz"), "install"], input=json.dumps(params), text=True,
         capture_output=True, check=True, timeout=800,
     )  # fmt: skip
     assert json.loads(done.stdout) == {"ok": True, "installed": not is_there}
@@ -119,45 +119,45 @@ def test_a_release_shares_the_packages_that_did_not_change(tmp_path: Path) -> No
     packages = [next(made.glob("lib/python*/site-packages")) for made in (first, second, third)]
     inodes = [(path / "fleet_test_dependencies.pth").stat().st_ino for path in packages]
     assert inodes[0] == inodes[1] != inodes[2]
-    said = [(path / "ringraft" / "__init__.py").read_text().count('"7.0.1"') for path in packages]
-    assert said == [0, 1, 1], "each has a ringraft of its own"
+    counts = [(path / "ringraft" / "__init__.py").read_text().count('"7.0.1"') for path in packages]
+    assert counts == [0, 1, 1], "each release has its own copy of ringraft"
 
 
-def test_where_no_package_index_is_heard_it_says_what_to_do() -> None:
+def test_an_unreachable_package_index_suggests_ship_wheels() -> None:
     missing = "ERROR: No matching distribution found for yarl==1.20"
-    heard = "WARNING: Retrying (Retry(total=0)) after connection broken by 'NameResolutionError': /simple/yarl/\n"
+    warning = "WARNING: Retrying (Retry(total=0)) after connection broken by 'NameResolutionError': /simple/yarl/\n"
     assert pip_fault(missing) == "pip: No matching distribution found for yarl==1.20"
-    assert pip_fault(heard + missing).startswith(pip_fault(missing) + "; ")
-    assert pip_fault(heard + missing).endswith("retry with --ship-wheels")
+    assert pip_fault(warning + missing).startswith(pip_fault(missing) + "; ")
+    assert pip_fault(warning + missing).endswith("retry with --ship-wheels")
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_the_real_locks_install_on_a_host_without_network(tmp_path: Path) -> None:
-    """All wheels are fetched here and sent; there nothing is fetched."""
+    """The operator's machine downloads all wheels, so the host downloads nothing."""
     (tmp_path / "w").mkdir()
     release = make(Source(ROOT, ships_wheels=True), tmp_path / "w")
     python = install(tmp_path, release) / "bin" / "python"
-    said = subprocess.run(
+    completed = subprocess.run(
         [python, "-I", "-m", "ringraft", "fleet", "--help"], capture_output=True, text=True, check=True, timeout=60
     )
-    assert "rollback" in said.stdout
+    assert "rollback" in completed.stdout
 
 
 CONTAINER = (ROOT / "Containerfile").read_text().replace("\\\n", " ")
 
 
-def test_the_container_file_copies_what_is_there() -> None:
+def test_the_containerfile_copies_only_existing_files() -> None:
     copied = re.findall(r"^COPY (?!--from)(.+) \S+$", CONTAINER, re.MULTILINE)
     assert [name for line in copied for name in line.split() if not (ROOT / name).exists()] == []
     pinned = (ROOT / "requirements" / "run.txt").read_text()
-    assert "\nhatchling==" in pinned, "the image is built with what the lock has"
+    assert "\nhatchling==" in pinned, "the image's build tool is pinned in the lock"
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_the_container_files_steps_run(tmp_path: Path) -> None:
-    """Its first stage, with a directory for the image's; there is nothing here to build an image with."""
+def test_the_containerfile_build_steps_run(tmp_path: Path) -> None:
+    """Runs the first stage's commands in a temporary directory, so that no container builder is needed."""
     source, target = tmp_path / "source", tmp_path / "image"
     source.mkdir()
     first_stage = CONTAINER.split("\nFROM")[1]
@@ -176,5 +176,7 @@ def test_the_container_files_steps_run(tmp_path: Path) -> None:
             assert done.returncode == 0, done.stdout + done.stderr
     entry = json.loads(re.findall(r"^ENTRYPOINT (.+)$", CONTAINER, re.MULTILINE)[0])
     command = [word.replace("/opt/ringraft", str(target)) for word in entry]
-    said = subprocess.run([*command, "--version"], capture_output=True, text=True, check=True, timeout=60, cwd=tmp_path)
-    assert ringraft.__version__ in said.stdout
+    completed = subprocess.run(
+        [*command, "--version"], capture_output=True, text=True, check=True, timeout=60, cwd=tmp_path
+    )
+    assert ringraft.__version__ in completed.stdout

@@ -1,4 +1,4 @@
-"""What an operator reads: advice for each machine, differences of list and cluster, tables that fit."""
+"""The fleet commands' output: advice per host, differences between host list and cluster, and tables."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ def test_the_most_urgent_advice_is_given(changed: dict[str, Any], expected: str)
 @pytest.mark.parametrize(
     "kind, expected", [("timeout", "UNREACHABLE"), ("host_key", "CHECK KEY"), ("disk_full", "DISK FULL")]
 )
-def test_a_machine_that_could_not_be_looked_at(kind: str, expected: str) -> None:
+def test_advice_for_a_host_whose_probe_failed(kind: str, expected: str) -> None:
     assert advice(Result("n1", "why", kind), "1.0-a") == expected
 
 
-def test_the_usual_release_is_that_of_most() -> None:
+def test_the_reference_release_is_the_one_that_most_hosts_run() -> None:
     assert newest_release(["a", "b", "b", None]) == "b"
     assert newest_release([None]) is None
 
@@ -73,19 +73,19 @@ def status(leader: str | None, voters: tuple[str, ...], peers: tuple[str, ...], 
     }  # fmt: skip
 
 
-def test_where_list_and_cluster_agree_there_is_nothing_to_say() -> None:
+def test_no_differences_if_host_list_and_cluster_agree() -> None:
     listed = [host("n1"), host("n2"), host("w1")]
-    told = {"n1": status("n1", ("n1", "n2"), ("n1", "n2", "w1"))}
-    assert differences(listed, told) == []
+    statuses = {"n1": status("n1", ("n1", "n2"), ("n1", "n2", "w1"))}
+    assert differences(listed, statuses) == []
 
 
-def test_differences_are_sentences() -> None:
+def test_each_difference_has_a_message() -> None:
     listed = [host("n1"), host("n2"), host("w1")]
-    told = {
+    statuses = {
         "n1": status("n1", ("n1", "n9"), ("n1", "n9", "w7")),
         "n2": status("n2", ("n1", "n9"), ("n1",), cluster="d"),
     }
-    assert differences(listed, told) == [
+    assert differences(listed, statuses) == [
         "nodes report different leaders: n1, n2",
         "nodes belong to different clusters: c, d",
         "n2 is a voter in the host list, but not in the cluster",
@@ -98,12 +98,12 @@ def test_differences_are_sentences() -> None:
     assert differences([host("n1")], {"n1": status(None, ("n1",), ("n1",))}) == ["there is no leader"]
 
 
-def test_a_file_is_not_cut(capsys: pytest.CaptureFixture[str]) -> None:
+def test_redirected_output_is_not_truncated(capsys: pytest.CaptureFixture[str]) -> None:
     print_results([Result("n1", "because " * 40, "unhealthy", 3.0)], as_json=False, more={})
     assert "because " * 39 in capsys.readouterr().out
 
 
-def test_nat_is_told_by_the_two_addresses() -> None:
+def test_nat_is_detected_from_differing_addresses() -> None:
     row = survey_row(Result("n1", "", facts={**facts(), "advice": "OK"}))
     assert dict(zip(SURVEY, row, strict=True))["?NAT"] == "yes"
 
@@ -112,7 +112,7 @@ SCRIPTS = sorted([*(ROOT / "bin").glob("*_p2p*.py"), ROOT / "bin" / "update_all_
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
-def test_each_script_is_a_command_of_the_group(script: Path, tmp_path: Path) -> None:
+def test_each_script_runs_a_fleet_subcommand(script: Path, tmp_path: Path) -> None:
     text = script.read_text()
     (verb,) = re.findall(r'-m ringraft fleet (\w+) "\$@"', text)
     assert verb in fleet.commands
@@ -121,8 +121,8 @@ def test_each_script_is_a_command_of_the_group(script: Path, tmp_path: Path) -> 
     shutil.copy(script, copy)
     (tmp_path / "environment.sh").write_text("python=echo\n")
     for runner in (["sh"], [sys.executable], []):
-        said = subprocess.run([*runner, str(copy), "--nodes", "a b"], capture_output=True, text=True, check=True)
-        assert said.stdout == f"-m ringraft fleet {verb} --nodes a b\n"
+        completed = subprocess.run([*runner, str(copy), "--nodes", "a b"], capture_output=True, text=True, check=True)
+        assert completed.stdout == f"-m ringraft fleet {verb} --nodes a b\n"
     assert f"`bin/{script.name}` | `ringraft fleet {verb}`" in (ROOT / "docs" / "fleet.md").read_text()
 
 
@@ -130,7 +130,7 @@ def test_there_are_the_seven_scripts() -> None:
     assert len(SCRIPTS) == 7
 
 
-def test_every_option_that_the_documentation_names_is_one() -> None:
+def test_every_documented_option_exists() -> None:
     known = {
         option for command in fleet.commands.values() for p in command.params for option in (*p.opts, *p.secondary_opts)
     }
@@ -138,17 +138,17 @@ def test_every_option_that_the_documentation_names_is_one() -> None:
     assert named - known == set()
 
 
-def test_earlier_options_are_taken_or_refused_with_a_reason(tmp_path: Path) -> None:
+def test_legacy_options_are_accepted_or_refused_with_a_reason(tmp_path: Path) -> None:
     hosts = tmp_path / "hosts.yaml"
     hosts.write_text("voters: [n1]\nnodes: {n1: {host: 127.0.0.1, port: 1}}\n")
     common = ["--hosts", str(hosts), "--known-hosts", str(tmp_path / "none"), "--connect-timeout", "1"]
 
-    def said(*words: str) -> subprocess.CompletedProcess[str]:
+    def run_fleet(*words: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "ringraft", "fleet", *words, *common]
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
-    looked = said("local", "--nodes", "n1", "--max-concurrent", "3", "-v", "--issues-only")
-    assert (looked.returncode, "ssh-keyscan -p 1 127.0.0.1" in looked.stdout) == (1, True), looked
-    refused = said("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
+    local = run_fleet("local", "--nodes", "n1", "--max-concurrent", "3", "-v", "--issues-only")
+    assert (local.returncode, "ssh-keyscan -p 1 127.0.0.1" in local.stdout) == (1, True), local
+    refused = run_fleet("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
     assert (refused.returncode, "key_file in the hosts file" in refused.stderr) == (2, True), refused
     assert "every update keeps the quorum" in refused.stderr

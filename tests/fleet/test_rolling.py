@@ -1,4 +1,4 @@
-"""Real machines: deployments, updates under load, a release that does not run, and every command of the docs."""
+"""Deployments on test machines with real SSH: updates under load, broken releases, and the documented commands."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from tests.fleet.releases import BROKEN, outcome, prepare, release_options
 
 WHY_NOT = missing()
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
-SICK = {
+EXITS_BEFORE_READY = {
     "ringraft/node/process.py": "\n\ndef print_ready(*_: object) -> None:\n    import os\n\n    os._exit(3)\n",
 }
-"""Starts well enough to join the others, and dies when it should say that it is ready."""
+"""A patch that makes a node join the cluster and then exit just before it reports that it is ready."""
 
 
 @pytest.fixture
@@ -39,20 +39,20 @@ def alone(tmp_path: Path) -> Iterator[Machines]:
         machines.close()
 
 
-def test_a_release_that_does_not_run_is_put_back_and_a_lost_machine_restored(alone: Machines) -> None:
-    """One machine, so that it is quick: a deployment, an update that fails, a backup that another one begins with."""
+def test_a_broken_release_is_rolled_back_and_a_lost_machine_restored(alone: Machines) -> None:
+    """Uses one machine for speed: deploy, fail an update, and then restore the machine from a backup."""
     alone.write_hosts(["n1"])
     options = release_options(alone)
-    said = alone.fleet("deploy", "--wheel", str(make_wheel(alone.directory, "7.0.0")), *options, "--json")
-    assert said.returncode == 0, said
+    completed = alone.fleet("deploy", "--wheel", str(make_wheel(alone.directory, "7.0.0")), *options, "--json")
+    assert completed.returncode == 0, completed
     first = alone.running("n1")
     assert first is not None and first.startswith("7.0.0-")
     (secret,) = [path for path in (alone.disk("n1") / "etc").iterdir() if path.name == "secret"]
     assert secret.stat().st_mode & 0o777 == 0o600
     bad = make_wheel(alone.directory, "7.0.1", BROKEN)
-    said = alone.fleet("update", "--wheel", str(bad), *options, "--json")
-    assert said.returncode == 1
-    result = outcome(said)["n1"]
+    completed = alone.fleet("update", "--wheel", str(bad), *options, "--json")
+    assert completed.returncode == 1
+    result = outcome(completed)["n1"]
     assert result["kind"] == "unhealthy"
     assert result["detail"].startswith(f"rolled back to {first}: the node exited:")
     assert result["detail"].endswith("RuntimeError: this release is broken")
@@ -61,7 +61,7 @@ def test_a_release_that_does_not_run_is_put_back_and_a_lost_machine_restored(alo
 
 
 @pytest.mark.long
-def test_a_machine_that_was_given_a_key_takes_signed_releases_only(alone: Machines) -> None:
+def test_a_host_with_a_release_key_accepts_only_signed_releases(alone: Machines) -> None:
     alone.write_hosts(["n1"])
     options = release_options(alone)
     source, secret = options[:4], options[4:]
@@ -74,19 +74,19 @@ def test_a_machine_that_was_given_a_key_takes_signed_releases_only(alone: Machin
     ringraft("key")
     first, second = (ringraft("build", "--wheel", str(make_wheel(alone.directory, version)), *source)
                      for version in ("7.0.0", "7.0.1"))  # fmt: skip
-    said = alone.fleet("deploy", "--release", first, "--release-key", "release.key.pub", *secret, "--json")
-    assert said.returncode == 0, said
+    completed = alone.fleet("deploy", "--release", first, "--release-key", "release.key.pub", *secret, "--json")
+    assert completed.returncode == 0, completed
     running = alone.running("n1")
     assert running == Path(first).stem
-    said = alone.fleet(
+    completed = alone.fleet(
         "update", "--wheel", str(alone.directory / "ringraft-7.0.1-py3-none-any.whl"), *options, "--json"
     )
-    assert said.returncode == 1
-    assert "is not signed" in outcome(said)["n1"]["detail"]
+    assert completed.returncode == 1
+    assert "is not signed" in outcome(completed)["n1"]["detail"]
     whole = (alone.directory / second).read_bytes()
     (alone.directory / second).write_bytes(whole[:-1] + b"x")
-    said = alone.fleet("update", "--release", second, *secret, "--json")
-    assert "has an invalid signature" in outcome(said)["n1"]["detail"]
+    completed = alone.fleet("update", "--release", second, *secret, "--json")
+    assert "has an invalid signature" in outcome(completed)["n1"]["detail"]
     assert alone.running("n1") == running
     (alone.directory / second).write_bytes(whole)
     assert alone.fleet("update", "--release", second, *secret).returncode == 0
@@ -104,15 +104,15 @@ def four(tmp_path: Path) -> Iterator[Machines]:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_updates_under_load_fail_no_write_and_a_bad_one_goes_back(four: Machines) -> None:
+def test_updates_under_load_fail_no_write_and_a_bad_one_is_rolled_back(four: Machines) -> None:
     four.write_hosts(["n1", "n2", "n3"])
     options = release_options(four)
-    said = four.fleet("deploy", "--wheel", str(make_wheel(four.directory, "7.0.0")), *options, "--json")
-    assert said.returncode == 0, said
+    completed = four.fleet("deploy", "--wheel", str(make_wheel(four.directory, "7.0.0")), *options, "--json")
+    assert completed.returncode == 0, completed
     voters = ("n1", "n2", "n3")
     before = {name: four.running(name) for name in four.names}
     assert len(set(before.values())) == 1
-    assert (four.disk("w1") / "etc" / "secret").read_text().startswith("rrt_"), "the secret is the voters'"
+    assert (four.disk("w1") / "etc" / "secret").read_text().startswith("rrt_"), "only voters get the cluster secret"
     addresses = ",".join(f"{four.address(name)}:8770" for name in voters)
     load = four.operator_starts(
         sys.executable,
@@ -122,22 +122,22 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_goes_back(four: Machines
         str(four.directory / "tls" / "ca.pem"),
     )
     try:
-        said = four.fleet("update", "--wheel", str(make_wheel(four.directory, "7.0.1")), *options, "--json", "-v")
-        assert said.returncode == 0, said
+        completed = four.fleet("update", "--wheel", str(make_wheel(four.directory, "7.0.1")), *options, "--json", "-v")
+        assert completed.returncode == 0, completed
         after = {name: str(four.running(name)) for name in four.names}
         assert all(release.startswith("7.0.1-") for release in after.values())
-        stopped = re.findall(r"^(\w+): stopping$", said.stderr, re.MULTILINE)
-        (hands_over,) = re.findall(r"^(\w+): transferring leadership to", said.stderr, re.MULTILINE)
+        stopped = re.findall(r"^(\w+): stopping$", completed.stderr, re.MULTILINE)
+        (old_leader,) = re.findall(r"^(\w+): transferring leadership to", completed.stderr, re.MULTILINE)
         assert stopped[0] == "w1"
         assert sorted(stopped[1:]) == sorted(voters)
-        assert stopped[-1] == hands_over
-        # The worker is left out so that the sick release meets a voter.
-        sick = make_wheel(four.directory, "7.0.2", SICK)
-        said = four.fleet(
-            "update", "--wheel", str(sick), *options, "--json", "--skip-non-voters", "--health-timeout", "20"
+        assert stopped[-1] == old_leader
+        # Skip the worker, so that the failing release is tried on a voter.
+        failing = make_wheel(four.directory, "7.0.2", EXITS_BEFORE_READY)
+        completed = four.fleet(
+            "update", "--wheel", str(failing), *options, "--json", "--skip-non-voters", "--health-timeout", "20"
         )
-        assert said.returncode == 1
-        result = outcome(said)
+        assert completed.returncode == 1
+        result = outcome(completed)
         assert sorted(str(host["kind"]) for host in result.values()) == [
             "None",
             "not_reached",
@@ -148,8 +148,8 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_goes_back(four: Machines
             "rolled back to 7.0.1-"
         )
         assert {name: four.running(name) for name in four.names} == after
-        said = four.fleet("rollback", "--json")
-        assert said.returncode == 0, said
+        completed = four.fleet("rollback", "--json")
+        assert completed.returncode == 0, completed
         assert {name: four.running(name) for name in four.names} == before
         written, _ = load.communicate("", timeout=60)
     finally:
@@ -166,27 +166,27 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_goes_back(four: Machines
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_a_lost_voter_is_replaced_and_a_lost_cluster_restored(four: Machines) -> None:
-    """By deploying again: to a voter that is new in the list, to one that came back empty, then to all of them."""
+    """Deploys to a newly listed voter, then to a voter that lost its disk, and then restores all from a backup."""
     three, directory = four.names[:3], four.directory
     four.write_hosts(three)
     options = [*release_options(four), "--wheel", str(make_wheel(directory, "7.0.0")), "--json"]
     assert four.fleet("deploy", "--nodes", ",".join(three), *options).returncode == 0
     four.write_hosts(four.names)
-    said = four.fleet("deploy", *options)
-    assert said.returncode == 0, said
+    completed = four.fleet("deploy", *options)
+    assert completed.returncode == 0, completed
     lose(four, "n3")
-    said = four.fleet("deploy", *options)
-    assert said.returncode == 0, said
-    started = {name for name, host in outcome(said).items() if host["detail"].startswith("started")}
+    completed = four.fleet("deploy", *options)
+    assert completed.returncode == 0, completed
+    started = {name for name, host in outcome(completed).items() if host["detail"].startswith("started")}
     assert started == {"n3"}
-    told = json.loads(four.fleet("check", "--json").stdout)
-    assert told["differences"] == []
-    assert {host["health"]["body"]["role"] for host in told["hosts"]} == {"leader", "follower"}
+    report = json.loads(four.fleet("check", "--json").stdout)
+    assert report["differences"] == []
+    assert {host["health"]["body"]["role"] for host in report["hosts"]} == {"leader", "follower"}
     restore(four, *options)
 
 
 def restore(machines: Machines, *options: str) -> None:
-    """Add an item, make a backup, lose the data of every machine, and have the items back."""
+    """Add an item, create a backup, delete every machine's data, and check that a restore brings the items back."""
 
     def ringraft(*words: str) -> str:
         where = ["--addr", f"{machines.address('n1')}:8770", "--token-file", "secret", "--ca-file", "tls/ca.pem"]
@@ -203,8 +203,8 @@ def restore(machines: Machines, *options: str) -> None:
     for name in machines.names:
         kill(machines, name)
         shutil.rmtree(machines.disk(name) / "data")
-    said = machines.fleet(*again)
-    assert said.returncode == 0, said
+    completed = machines.fleet(*again)
+    assert completed.returncode == 0, completed
     assert '"kept"' in items
     assert ringraft("work", "list", "--json") == items
 
@@ -214,7 +214,7 @@ def kill(machines: Machines, name: str) -> None:
 
 
 def lose(machines: Machines, name: str) -> None:
-    """A machine's node and its disk."""
+    """Kill a machine's node and erase its disk."""
     kill(machines, name)
     for path in machines.disk(name).iterdir():
         shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
@@ -222,7 +222,7 @@ def lose(machines: Machines, name: str) -> None:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Iterator[Machines]:
-    """Three machines with the prefix of the documentation, and a checkout to stand in."""
+    """Three machines with the documented prefix, and a copy of the checkout as the operator's working directory."""
     prefix = Path("/opt/ringraft")
     if prefix.exists():
         pytest.skip("/opt/ringraft exists here and is not the test's")
@@ -247,8 +247,8 @@ def checkout(tmp_path: Path) -> Iterator[Machines]:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_every_command_of_the_documentation_does_what_it_says(checkout: Machines) -> None:
-    """They run as they stand, but for machines without network (``--wheels``) and this test's own interpreter."""
+def test_every_documented_fleet_command_works(checkout: Machines) -> None:
+    """The commands run as documented, except for ``--wheels`` (no network) and the use of this test's interpreter."""
     expected = {
         "ringraft fleet check --issues-only": "leader n",
         "ringraft fleet check": "the hosts file matches the cluster",
@@ -262,15 +262,15 @@ def test_every_command_of_the_documentation_does_what_it_says(checkout: Machines
     lines = listed("docs/fleet.md")
     assert set(expected) <= set(lines)
     for line in lines:
-        said = run_documented(checkout, line)
-        assert said.returncode == 0, (line, said.stdout, said.stderr)
-        assert expected.get(line, "") in said.stdout, (line, said.stdout, said.stderr)
+        completed = run_documented(checkout, line)
+        assert completed.returncode == 0, (line, completed.stdout, completed.stderr)
+        assert expected.get(line, "") in completed.stdout, (line, completed.stdout, completed.stderr)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_a_secure_cluster_on_three_hosts_in_five_commands(checkout: Machines) -> None:
-    """The first ones of ``docs/secure.md``; the machines are listed and their keys known."""
+    """Runs the first five commands of ``docs/secure.md``, given a host list and a known-hosts file."""
     directory = checkout.directory
     checkout.write_hosts(["n1", "n2", "n3"])
     os.replace(directory / "hosts.yaml", directory / "config" / "distributed_hosts.yaml")
@@ -280,22 +280,22 @@ def test_a_secure_cluster_on_three_hosts_in_five_commands(checkout: Machines) ->
     program = f"{sys.executable} -m ringraft"
     for line in (authority, secret, deploy, f"{export.replace('10.0.0.', '10.77.0.')}; {status}"):
         if line == deploy:
-            said = run_documented(checkout, line)
+            completed = run_documented(checkout, line)
         else:
-            said = checkout.as_operator("sh", "-c", re.sub(r"\bringraft (?=tls|status)", f"{program} ", line))
-        assert said.returncode == 0, (line, said.stdout, said.stderr)
-    assert re.search(r"^n3 +(leader|follower)", said.stdout, re.MULTILINE), said.stdout
+            completed = checkout.as_operator("sh", "-c", re.sub(r"\bringraft (?=tls|status)", f"{program} ", line))
+        assert completed.returncode == 0, (line, completed.stdout, completed.stderr)
+    assert re.search(r"^n3 +(leader|follower)", completed.stdout, re.MULTILINE), completed.stdout
     keys = {(checkout.disk(name) / "etc" / "node.pem").read_text() for name in checkout.names}
     assert len(keys) == 3
-    assert not list((directory / "disks").rglob("ca.key")), "it stays with the operator"
+    assert not list((directory / "disks").rglob("ca.key")), "the CA key stays on the operator's machine"
 
 
 def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess[str]:
-    """One line, as a user would type it in the checkout."""
+    """Run one documented command line, as a user would in the checkout."""
     directory = machines.directory
-    if line == "git pull":  # what it would bring: another version
-        said = directory / "ringraft" / "__init__.py"
-        said.write_text(said.read_text().replace(ringraft.__version__, "7.9.9"))
+    if line == "git pull":  # Simulate the pull by changing the version.
+        init_file = directory / "ringraft" / "__init__.py"
+        init_file.write_text(init_file.read_text().replace(ringraft.__version__, "7.9.9"))
         return subprocess.CompletedProcess(line, 0, "", "")
     if line.startswith("ssh-keyscan"):
         lines = [line.replace("198.51.100.10", machines.address(name)) for name in machines.names]
@@ -308,7 +308,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]
         if words[1] in ("deploy", "update", "repair", "build") and "--release" not in words:
             words += ["--wheels", str(directory / "wheels")]
-        if words[1] == "local":  # on a machine itself
+        if words[1] == "local":  # This command runs on a host, not on the operator's machine.
             program = f"{machines.prefix}/current/venv/bin/python"
             secret = ["--token-file", f"{machines.prefix}/etc/secret", "--ca-file", f"{machines.prefix}/etc/ca.pem"]
             text = machines.on("n1", program, "-I", "-m", "ringraft", *words, *secret)

@@ -1,4 +1,4 @@
-"""Real ``sshd`` processes: a machine that hangs, one that refuses, another's key, a full disk, no Python."""
+"""SSH failures: a timeout, a refused connection or login, a wrong host key, a full disk, and no Python."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         made.close()
 
 
-def kinds(said: subprocess.CompletedProcess[str]) -> dict[str, str | None]:
-    return {host["node_id"]: host["kind"] for host in json.loads(said.stdout)["hosts"]}
+def kinds(completed: subprocess.CompletedProcess[str]) -> dict[str, str | None]:
+    return {host["node_id"]: host["kind"] for host in json.loads(completed.stdout)["hosts"]}
 
 
 @needs_machines
-def test_each_machine_fails_for_itself_and_by_its_name(machines: Machines) -> None:
+def test_each_host_reports_its_own_kind_of_failure(machines: Machines) -> None:
     lines = machines.known_hosts.read_text().splitlines()
     ok_key = lines[0].split()[1:]
     forged = [
@@ -47,45 +47,45 @@ def test_each_machine_fails_for_itself_and_by_its_name(machines: Machines) -> No
     known.write_text("\n".join(forged) + "\n")
     machines.cut("silent")
     try:
-        said = machines.fleet("status", "--json", "--known-hosts", str(known), "--connect-timeout", "3")
+        completed = machines.fleet("status", "--json", "--known-hosts", str(known), "--connect-timeout", "3")
     finally:
-        machines.mend("silent")
-    assert kinds(said) == {"ok": None, "silent": "timeout", "other": "host_key", "full": None}
-    by_name = {host["node_id"]: host for host in json.loads(said.stdout)["hosts"]}
+        machines.restore_link("silent")
+    assert kinds(completed) == {"ok": None, "silent": "timeout", "other": "host_key", "full": None}
+    by_name = {host["node_id"]: host for host in json.loads(completed.stdout)["hosts"]}
     assert "ssh-keyscan -p 22 10.77.0.3 >>" in by_name["other"]["detail"]
     assert by_name["other"]["advice"] == "CHECK KEY"
     assert by_name["silent"]["took_s"] < 6
     assert by_name["ok"]["advice"] == "DEPLOY"
-    assert said.returncode == 1
+    assert completed.returncode == 1
 
 
 @needs_machines
-def test_without_known_hosts_nothing_is_entered(machines: Machines) -> None:
-    said = machines.fleet("status", "--json", "--nodes", "ok", "--known-hosts", str(machines.directory / "none"))
-    assert kinds(said) == {"ok": "host_key"}
+def test_login_is_refused_without_a_known_hosts_file(machines: Machines) -> None:
+    completed = machines.fleet("status", "--json", "--nodes", "ok", "--known-hosts", str(machines.directory / "none"))
+    assert kinds(completed) == {"ok": "host_key"}
 
 
 @needs_machines
-def test_a_stranger_is_not_let_in(machines: Machines) -> None:
-    said = machines.fleet("status", "--json", "--nodes", "ok", "--user", "nobody")
-    assert kinds(said) == {"ok": "denied"}
+def test_an_unauthorised_user_is_reported_as_denied(machines: Machines) -> None:
+    completed = machines.fleet("status", "--json", "--nodes", "ok", "--user", "nobody")
+    assert kinds(completed) == {"ok": "denied"}
 
 
 @needs_machines
-def test_without_python_it_says_which_were_tried(machines: Machines) -> None:
-    said = machines.fleet("status", "--json", "--nodes", "ok", "--python", "python2.7")
-    assert kinds(said) == {"ok": "python"}
-    assert "python2.7" in json.loads(said.stdout)["hosts"][0]["detail"]
+def test_missing_python_error_lists_the_interpreters_tried(machines: Machines) -> None:
+    completed = machines.fleet("status", "--json", "--nodes", "ok", "--python", "python2.7")
+    assert kinds(completed) == {"ok": "python"}
+    assert "python2.7" in json.loads(completed.stdout)["hosts"][0]["detail"]
 
 
 @needs_machines
-def test_a_full_disk_is_called_so_and_nothing_half_is_left(machines: Machines) -> None:
-    """A tmpfs of 1 MiB lies below the prefix, and something fills it."""
+def test_a_full_disk_is_reported_and_leaves_no_partial_file(machines: Machines) -> None:
+    """The prefix is on a tmpfs of 1 MiB that is almost full."""
     machines.inside_mounts("full", "mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(machines.prefix))
     machines.inside_mounts("full", "sh", "-c", f"head -c 1040000 /dev/zero >{machines.prefix}/ballast; :")
-    said = machines.fleet("status", "--json", "--nodes", "full")
-    assert kinds(said) == {"full": "disk_full"}
-    assert json.loads(said.stdout)["hosts"][0]["advice"] == "DISK FULL"
+    completed = machines.fleet("status", "--json", "--nodes", "full")
+    assert kinds(completed) == {"full": "disk_full"}
+    assert json.loads(completed.stdout)["hosts"][0]["advice"] == "DISK FULL"
     left = machines.inside_mounts("full", "find", str(machines.prefix), "-type", "f").split()
     assert left == [f"{machines.prefix}/ballast"]
 
@@ -100,14 +100,14 @@ def access(tmp_path: Path) -> Access:
     return Access("/opt/ringraft", known, "root", None, 0.5)
 
 
-async def test_a_closed_port_is_called_refused(tmp_path: Path) -> None:
+async def test_a_closed_port_is_reported_as_refused(tmp_path: Path) -> None:
     with pytest.raises(HostFailed, match="port is the SSH port") as failed:
         await connect(local(free_ports(1)[0]), access(tmp_path))
     assert failed.value.kind is Kind.REFUSED
 
 
-async def test_who_accepts_and_says_nothing_is_given_up(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:  # the kernel accepts; nobody reads or answers
+async def test_a_silent_server_is_reported_as_a_timeout(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:  # The kernel accepts the connection, but nothing responds.
         with pytest.raises(HostFailed, match=r"did not respond within 0\.5 s") as failed:
             await connect(local(server.getsockname()[1]), access(tmp_path))
     assert failed.value.kind is Kind.TIMEOUT

@@ -1,4 +1,4 @@
-"""The unit under a real systemd: it starts, is hardened, comes back after a kill, is updated and rolled back."""
+"""The unit under a real systemd: start, hardening, restart after a kill, update and rollback."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.fleet.releases import BROKEN, outcome, release_options
 
 PYTHON = "/usr/bin/python3"
 SITE = "/srv/packages"
-"""Where the machine sees this test's packages: outside of what the unit hides."""
+"""The mount point of this test's packages on the machine, outside the paths that the unit hides."""
 
 
 def why_not() -> str | None:
@@ -41,7 +41,7 @@ pytestmark = [
 
 
 class Booted(Machines):
-    """Machines that run systemd, on a copy-on-write view of this one's root file system."""
+    """Machines that boot systemd on a copy-on-write overlay of the local root file system."""
 
     def _serve(self, name: str, space: str) -> str:
         base = self.directory / "roots" / name
@@ -71,17 +71,17 @@ class Booted(Machines):
         return key.with_suffix(".pub").read_text()
 
     def shell(self, name: str, *words: str) -> str:
-        """What a command prints on a machine, entered as an operator would."""
+        """Run a command on a machine over SSH and return its stdout."""
         options = ["-i", str(self.key), "-o", f"UserKnownHostsFile={self.known_hosts}", "-o", "BatchMode=yes"]
-        said = self.as_operator("ssh", *options, f"root@{self.address(name)}", *words)
-        assert said.returncode == 0, said
-        return said.stdout.strip()
+        completed = self.as_operator("ssh", *options, f"root@{self.address(name)}", *words)
+        assert completed.returncode == 0, completed
+        return completed.stdout.strip()
 
     def close(self) -> None:
         for process in self._sshd:
             if process.poll() is None:
                 process.terminate()
-                time.sleep(0.5)  # it takes the second one as "at once"
+                time.sleep(0.5)  # systemd-nspawn stops at once on a second SIGTERM.
                 process.terminate()
                 try:
                     process.wait(20)
@@ -111,8 +111,8 @@ def booted(tmp_path: Path) -> Iterator[Booted]:
 def test_the_unit_runs_under_systemd(booted: Booted) -> None:
     booted.write_hosts(["n1"])
     options = release_options(booted)
-    said = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *options, "--json")
-    assert said.returncode == 0, said
+    completed = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *options, "--json")
+    assert completed.returncode == 0, completed
     (seen,) = json.loads(booted.fleet("status", "--json").stdout)["hosts"]
     assert (seen["has_unit"], seen["advice"]) == (True, "OK")
     assert seen["current"].startswith("7.0.0-")
@@ -127,18 +127,18 @@ def test_the_unit_runs_under_systemd(booted: Booted) -> None:
     assert (status["NoNewPrivs"].strip(), int(status["CapBnd"], 16), status["Seccomp"].strip()) == ("1", 0, "2")
     assert booted.shell("n1", "ls", "/var/lib/ringraft/cluster.json")
     assert booted.shell("n1", "stat", "-c", "%a", f"{booted.prefix}/etc/secret") == "600"
-    # Killed, it is back by itself.
+    # systemd restarts a killed node.
     booted.shell("n1", "kill", "-9", pid)
     until_s = time.monotonic() + 30
     while show("MainPID") in (pid, "0"):
         assert time.monotonic() < until_s
-    said = booted.fleet("update", "--wheel", str(make_wheel(booted.directory, "7.0.1")), *options, "--json")
-    assert said.returncode == 0, said
-    assert outcome(said)["n1"]["detail"].startswith("runs 7.0.1-")
+    completed = booted.fleet("update", "--wheel", str(make_wheel(booted.directory, "7.0.1")), *options, "--json")
+    assert completed.returncode == 0, completed
+    assert outcome(completed)["n1"]["detail"].startswith("runs 7.0.1-")
     bad = make_wheel(booted.directory, "7.0.2", BROKEN)
-    said = booted.fleet("update", "--wheel", str(bad), *options, "--json", "--health-timeout", "15")
-    assert said.returncode == 1
-    assert outcome(said)["n1"]["detail"].startswith("rolled back to 7.0.1-")
+    completed = booted.fleet("update", "--wheel", str(bad), *options, "--json", "--health-timeout", "15")
+    assert completed.returncode == 1
+    assert outcome(completed)["n1"]["detail"].startswith("rolled back to 7.0.1-")
     (seen,) = json.loads(booted.fleet("status", "--json").stdout)["hosts"]
     assert (seen["advice"], seen["health"]["body"]["version"]) == ("OK", "7.0.1")
 
@@ -155,14 +155,14 @@ echo "home $HOME"
 
 
 def test_a_workers_unit_prepares_the_driver_as_root_and_runs_ordinary_programs(booted: Booted) -> None:
-    """NVIDIA's tools are stand-ins that note how they were called."""
+    """NVIDIA's tools are replaced by stubs that record their calls."""
     for name in ("nvidia-smi", "nvidia-modprobe", "modprobe"):
         tool = f"/usr/local/sbin/{name}"
         booted.shell("n1", f"printf %s {shlex.quote(NVIDIA_TOOL)} >{tool} && chmod +x {tool}")
     executors = {"build": {"command": ["sh", "-c", PROGRAM]}}
     booted.write_hosts(["n1"], {"node": {"roles": ["voter", "worker"]}, "worker": {"executors": executors}})
-    said = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted))
-    assert said.returncode == 0, said
+    completed = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted))
+    assert completed.returncode == 0, completed
     assert booted.shell("n1", "cat", "/var/log/nvidia-calls").splitlines() == [
         f"{call} uid=0 NoNewPrivs:\t0" for call in ("nvidia-smi -L", "modprobe nvidia-uvm", "nvidia-modprobe -u -c 0")
     ]

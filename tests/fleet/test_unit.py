@@ -1,4 +1,4 @@
-"""The systemd unit: systemd itself finds nothing wrong with it, and rates its exposure."""
+"""The systemd unit passes ``systemd-analyze verify`` and has a low exposure score."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from ringraft.fleet.unit import unit_text
 
 ANALYZE = shutil.which("systemd-analyze")
 EXPOSURE_MAX = {True: 2.0, False: 3.0}
-"""Of 10, which is a unit without any of it; a worker's programs need devices and code made while they run."""
+"""Maximum exposure score by ``only_votes``; an unhardened unit scores about 10. Workers need GPUs and JIT compilation.
+"""
 
 
 @pytest.mark.skipif(ANALYZE is None, reason="no systemd-analyze here")
 @pytest.mark.parametrize("only_votes", [True, False])
-def test_systemd_takes_it_and_finds_little_exposed(tmp_path: Path, only_votes: bool) -> None:
+def test_the_unit_verifies_and_has_a_low_exposure_score(tmp_path: Path, only_votes: bool) -> None:
     prefix = tmp_path / "opt"
     python = prefix / "current" / "venv" / "bin" / "python"
     python.parent.mkdir(parents=True)
@@ -38,7 +39,7 @@ def test_systemd_takes_it_and_finds_little_exposed(tmp_path: Path, only_votes: b
     assert float(found.group(1)) <= EXPOSURE_MAX[only_votes], rated.stdout
 
 
-def test_the_secret_is_a_credential_and_only_where_there_is_one() -> None:
+def test_the_secret_is_passed_as_a_systemd_credential_if_there_is_one() -> None:
     text = unit_text("/opt/ringraft", only_votes=True, has_secret=True)
     assert "LoadCredential=secret:/opt/ringraft/etc/secret" in text
     assert "--set auth.secret_file=${CREDENTIALS_DIRECTORY}/secret" in text
@@ -46,7 +47,7 @@ def test_the_secret_is_a_credential_and_only_where_there_is_one() -> None:
     assert "--set auth.token_file=$" in unit_text("/opt/ringraft", only_votes=False, has_secret=True, has_token=True)
 
 
-def test_a_workers_unit_has_nothing_that_keeps_it_from_its_gpus() -> None:
+def test_a_workers_unit_does_not_block_gpu_access() -> None:
     """These settings imply a list of allowed devices, in some version of systemd or in all."""
     lines = unit_text("/opt/ringraft", only_votes=False, has_secret=True).splitlines()
     names = {line.partition("=")[0] for line in lines}

@@ -1,4 +1,4 @@
-"""A rolling update on machines that are played: order, stops, going back. No SSH, no waiting."""
+"""Deployments and rolling updates on simulated hosts: restart order, stopping on failure, and rollback."""
 
 from __future__ import annotations
 
@@ -14,260 +14,262 @@ from ringraft.fleet.deploy import Deployment, deploy
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
-from tests.fleet.fake_hosts import NEW, OLD, Played, Stage
+from tests.fleet.fake_hosts import NEW, OLD, FakeFleet, FakeRemote
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Stage:
-    return Stage(tmp_path, "n1", "n2", "n3", "w1", "w2", "w3")
+def fleet(tmp_path: Path) -> FakeFleet:
+    return FakeFleet(tmp_path, "n1", "n2", "n3", "w1", "w2", "w3")
 
 
-async def test_everyone_has_it_before_anyone_is_restarted_and_voters_go_one_by_one(stage: Stage) -> None:
-    results = await stage.update()
+async def test_all_hosts_install_before_any_restart_and_voters_restart_one_by_one(fleet: FakeFleet) -> None:
+    results = await fleet.update()
     assert all(result.is_ok for result in results.values())
-    assert stage.running == dict.fromkeys(stage.running, NEW)
-    assert [line.split()[1] for line in stage.done[:6]] == ["install"] * 6
-    assert sorted(stage.restarts[:2]) == ["w1", "w2"]
-    assert stage.restarts[2:] == ["w3", "n2", "n3", "n1"]
-    assert stage.done.index("n1 hands over to n2") < stage.done.index("n1 stop")
-    assert [line for line in stage.done if "lock" in line][0::6] == ["lock /lease/request", "lock /lease/release"]
+    assert fleet.running == dict.fromkeys(fleet.running, NEW)
+    assert [line.split()[1] for line in fleet.done[:6]] == ["install"] * 6
+    assert sorted(fleet.restarts[:2]) == ["w1", "w2"]
+    assert fleet.restarts[2:] == ["w3", "n2", "n3", "n1"]
+    assert fleet.done.index("n1 transfers leadership to n2") < fleet.done.index("n1 stop")
+    assert [line for line in fleet.done if "lock" in line][0::6] == ["lock /lease/request", "lock /lease/release"]
 
 
-async def test_a_machine_that_cannot_take_it_stops_it_before_any_restart(stage: Stage) -> None:
-    stage.faults[("w3", "put")] = Kind.DISK_FULL
-    results = await stage.update()
+async def test_a_failed_installation_stops_the_update_before_any_restart(fleet: FakeFleet) -> None:
+    fleet.faults[("w3", "put")] = Kind.DISK_FULL
+    results = await fleet.update()
     assert results["w3"].kind == "disk_full"
     assert {results[name].kind for name in results if name != "w3"} == {"not_reached"}
-    assert stage.restarts == []
+    assert fleet.restarts == []
 
 
-async def test_a_sick_node_goes_back_settings_too_and_the_rest_is_left_alone(stage: Stage) -> None:
-    stage.sick.add(("n2", NEW))
-    results = await stage.update()
+async def test_an_unhealthy_node_is_rolled_back_with_its_settings_and_the_update_stops(fleet: FakeFleet) -> None:
+    fleet.unhealthy.add(("n2", NEW))
+    results = await fleet.update()
     assert results["n2"].kind == "unhealthy"
-    assert "rolled back to 1.0-old: it says: broken" in results["n2"].detail
-    assert stage.running == {"n1": OLD, "n2": OLD, "n3": OLD, "w1": NEW, "w2": NEW, "w3": NEW}
-    assert stage.settings["n2"] == "old settings"
-    assert stage.settings["w1"] != "old settings"
+    assert "rolled back to 1.0-old: the node is broken" in results["n2"].detail
+    assert fleet.running == {"n1": OLD, "n2": OLD, "n3": OLD, "w1": NEW, "w2": NEW, "w3": NEW}
+    assert fleet.settings["n2"] == "old settings"
+    assert fleet.settings["w1"] != "old settings"
     assert (results["n1"].kind, results["n3"].kind, results["w1"].kind) == ("not_reached", "not_reached", None)
 
 
-async def test_a_rollback_never_goes_to_what_did_not_run(stage: Stage) -> None:
-    """The release before the present one is the one that ran, not the one that was tried meanwhile."""
-    await stage.update()
-    stage.leader = "n1"  # so that n2 is the first
-    stage.sick.add(("n2", "1.2-bad"))
-    bad = dataclasses.replace(stage.release, release_id="1.2-bad")
-    assert "rolled back to 1.1-new" in (await stage.update(release=bad, options={"skips_workers": True}))["n2"].detail
-    results = await stage.update(release=None, options={"skips_workers": True})
+async def test_a_rollback_never_targets_a_release_that_failed(fleet: FakeFleet) -> None:
+    """The rollback target is the last release that ran, not one that was tried and failed."""
+    await fleet.update()
+    fleet.leader = "n1"  # n2 is then restarted first.
+    fleet.unhealthy.add(("n2", "1.2-bad"))
+    bad = dataclasses.replace(fleet.release, release_id="1.2-bad")
+    assert "rolled back to 1.1-new" in (await fleet.update(release=bad, options={"skips_workers": True}))["n2"].detail
+    results = await fleet.update(release=None, options={"skips_workers": True})
     assert all(result.is_ok for result in results.values())
-    assert {stage.running[name] for name in ("n1", "n2", "n3")} == {OLD}
+    assert {fleet.running[name] for name in ("n1", "n2", "n3")} == {OLD}
 
 
 @pytest.mark.parametrize("verb", ["switch", "configure", "start"])
-async def test_a_node_that_was_stopped_is_not_left_lying(stage: Stage, verb: str) -> None:
-    """Whatever fails between its end and its start, once, it runs what it ran before."""
-    stage.once[("n2", verb)] = Kind.DISK_FULL
-    results = await stage.update()
+async def test_a_stopped_node_is_restarted_if_a_later_step_fails(fleet: FakeFleet, verb: str) -> None:
+    """If a step between stop and start fails once, the node runs its previous release again."""
+    fleet.once[("n2", verb)] = Kind.DISK_FULL
+    results = await fleet.update()
     assert results["n2"].kind == "disk_full"
-    assert stage.running["n2"] == OLD
-    assert stage.settings["n2"] == "old settings"
+    assert fleet.running["n2"] == OLD
+    assert fleet.settings["n2"] == "old settings"
 
 
-async def test_one_that_is_sick_on_both_says_so(stage: Stage) -> None:
-    stage.sick |= {("w1", NEW), ("w1", OLD)}
-    results = await stage.update(options={"batch_size": 1})
+async def test_a_failed_rollback_is_reported(fleet: FakeFleet) -> None:
+    fleet.unhealthy |= {("w1", NEW), ("w1", OLD)}
+    results = await fleet.update(options={"batch_size": 1})
     assert "rolling back to 1.0-old failed too" in results["w1"].detail
-    assert stage.restarts == ["w1", "w1"]
+    assert fleet.restarts == ["w1", "w1"]
 
 
-async def test_no_voter_is_stopped_while_another_is_away(stage: Stage) -> None:
-    stage.running["n3"] = None
-    results = await stage.update()
-    # n2 comes first, and without n3 the majority would go with it.
+async def test_no_voter_is_stopped_while_another_is_down(fleet: FakeFleet) -> None:
+    fleet.running["n3"] = None
+    results = await fleet.update()
+    # n2 is restarted first. With n3 down, that would lose the majority.
     assert results["n2"].kind == "quorum"
     assert "n3 is down or behind" in results["n2"].detail
-    assert stage.running["n2"] == OLD
+    assert fleet.running["n2"] == OLD
 
 
-async def test_no_voter_is_stopped_while_another_lacks_the_log(stage: Stage) -> None:
-    stage.behind["n3"] = 100_000
-    results = await stage.update()
+async def test_no_voter_is_stopped_while_another_is_behind(fleet: FakeFleet) -> None:
+    fleet.behind["n3"] = 100_000
+    results = await fleet.update()
     assert results["n2"].kind == "quorum"
-    assert not {"n1", "n2", "n3"} & set(stage.restarts)
+    assert not {"n1", "n2", "n3"} & set(fleet.restarts)
 
 
-async def test_who_leads_is_not_stopped_when_nobody_takes_over(stage: Stage) -> None:
-    stage.transfers = False
-    results = await stage.update()
+async def test_the_leader_is_not_stopped_if_the_leadership_transfer_fails(fleet: FakeFleet) -> None:
+    fleet.transfers = False
+    results = await fleet.update()
     assert results["n1"].kind == "quorum"
     assert "leadership stays" in results["n1"].detail
-    assert stage.running["n1"] == OLD
+    assert fleet.running["n1"] == OLD
 
 
-async def test_two_updates_at_once_are_refused(stage: Stage) -> None:
-    stage.lock_held = True
-    results = await stage.update()
-    assert stage.restarts == []
+async def test_two_updates_at_once_are_refused(fleet: FakeFleet) -> None:
+    fleet.lock_held = True
+    results = await fleet.update()
+    assert fleet.restarts == []
     assert any("ops-other-1 holds it" in result.detail for result in results.values())
 
 
-async def test_a_repeat_restarts_nobody(stage: Stage) -> None:
-    await stage.update()
-    before = len(stage.restarts)
-    results = await stage.update()
-    assert len(stage.restarts) == before
+async def test_repeating_an_update_restarts_no_node(fleet: FakeFleet) -> None:
+    await fleet.update()
+    before = len(fleet.restarts)
+    results = await fleet.update()
+    assert len(fleet.restarts) == before
     assert all(result.is_ok and "already" in result.detail for result in results.values())
 
 
-async def test_rollback_brings_each_to_what_it_had(stage: Stage) -> None:
-    await stage.update()
-    results = await stage.update(release=None)
+async def test_rollback_returns_each_host_to_its_previous_release(fleet: FakeFleet) -> None:
+    await fleet.update()
+    results = await fleet.update(release=None)
     assert all(result.is_ok for result in results.values())
-    assert set(stage.running.values()) == {OLD}
+    assert set(fleet.running.values()) == {OLD}
 
 
-async def test_voters_or_the_others_can_be_left_out(stage: Stage) -> None:
-    await stage.update(options={"skips_voters": True})
-    assert sorted(stage.restarts) == ["w1", "w2", "w3"]
-    stage.done.clear()
-    await stage.update(options={"skips_workers": True})
-    assert sorted(stage.restarts) == ["n1", "n2", "n3"]
+async def test_voters_or_workers_can_be_skipped(fleet: FakeFleet) -> None:
+    await fleet.update(options={"skips_voters": True})
+    assert sorted(fleet.restarts) == ["w1", "w2", "w3"]
+    fleet.done.clear()
+    await fleet.update(options={"skips_workers": True})
+    assert sorted(fleet.restarts) == ["n1", "n2", "n3"]
 
 
-async def test_one_at_a_time_does_not_wait_for_itself(stage: Stage) -> None:
-    """While one host is worked on, the voters are asked."""
-    stage.concurrency = 1
+async def test_a_concurrency_of_one_does_not_deadlock(fleet: FakeFleet) -> None:
+    """Updating one host queries the voters, which must not wait for the only concurrency slot."""
+    fleet.concurrency = 1
     async with asyncio.timeout(5):
-        results = await stage.update()
+        results = await fleet.update()
     assert all(result.is_ok for result in results.values())
 
 
-async def test_a_machine_is_entered_once_and_again_only_when_its_connection_broke(stage: Stage) -> None:
-    entered: list[str] = []
+async def test_a_connection_is_reused_until_it_breaks(fleet: FakeFleet) -> None:
+    connected: list[str] = []
     faults = {"n3": [Kind.UNREACHABLE]}
 
-    async def connect(host: Host) -> Played:
-        entered.append(host.name)
+    async def connect(host: Host) -> FakeRemote:
+        connected.append(host.name)
         await asyncio.sleep(0)
-        return Played(stage, host.name)
+        return FakeRemote(fleet, host.name)
 
-    async def look(host: Host) -> Result:
+    async def query(host: Host) -> Result:
         await pool.remote(host)
         if faults.get(host.name):
             raise HostFailed(faults[host.name].pop(), "broke")
-        raise HostFailed(Kind.UNHEALTHY, "its node is away")
+        raise HostFailed(Kind.UNHEALTHY, "the node is down")
 
-    pool = HostPool(connect, 10, lambda name, said: None, "/opt/ringraft")
-    await asyncio.gather(pool.each(stage.hosts, look), pool.each(stage.hosts, look))
-    await pool.each(stage.hosts, look)
-    assert sorted(entered) == sorted([host.name for host in stage.hosts] + ["n3"])
+    pool = HostPool(connect, 10, lambda name, message: None, "/opt/ringraft")
+    await asyncio.gather(pool.each(fleet.hosts, query), pool.each(fleet.hosts, query))
+    await pool.each(fleet.hosts, query)
+    assert sorted(connected) == sorted([host.name for host in fleet.hosts] + ["n3"])
 
 
-async def test_a_broken_connection_is_no_reason_to_go_back(stage: Stage) -> None:
-    """Nobody knows what became of the node; whoever comes next looks."""
-    stage.faults[("n2", "health")] = Kind.UNREACHABLE
-    results = await stage.update()
+async def test_a_broken_connection_causes_no_rollback(fleet: FakeFleet) -> None:
+    """The node's state is unknown, so the update leaves it for the next run to probe."""
+    fleet.faults[("n2", "health")] = Kind.UNREACHABLE
+    results = await fleet.update()
     assert results["n2"].kind == "unreachable"
-    assert stage.restarts[-1] == "n2"
-    assert stage.current["n2"] == NEW
+    assert fleet.restarts[-1] == "n2"
+    assert fleet.current["n2"] == NEW
 
 
-async def test_deploying_never_restarts_what_runs(stage: Stage) -> None:
-    stage.running["w1"] = None
-    stage.faults[("w2", "connect")] = Kind.REFUSED
-    async with stage.pool() as pool:
-        plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, None, 1.0)
-        results = {result.name: result for result in await deploy(pool, stage.hosts, plan)}
-    assert stage.restarts == []
-    assert stage.running["w1"] == NEW
-    assert stage.running["n1"] == OLD
+async def test_deploy_never_restarts_a_running_node(fleet: FakeFleet) -> None:
+    fleet.running["w1"] = None
+    fleet.faults[("w2", "connect")] = Kind.REFUSED
+    async with fleet.pool() as pool:
+        plan = Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0)
+        results = {result.name: result for result in await deploy(pool, fleet.hosts, plan)}
+    assert fleet.restarts == []
+    assert fleet.running["w1"] == NEW
+    assert fleet.running["n1"] == OLD
     assert results["n1"].detail == "runs 1.0-old; use ringraft fleet update to change it"
     assert results["w2"].kind == "refused"
     assert results["w3"].is_ok
 
 
-async def test_a_voter_that_lost_its_data_joins_the_others(stage: Stage) -> None:
-    """As one of the list it would look for the cluster that the list founds, which may be another one by now."""
-    stage.running |= {"n2": None, "n3": None}
-    stage.emptied = {"n2"}
-    stage.behind = {"n1": 0, "n2": 0, "n3": 0}
-    async with stage.pool() as pool:
-        plan = Deployment(Cluster(stage.hosts, {"node.roles": ["voter", "worker"]}, ()), stage.release, None, 1.0)
-        assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
-    told = {name: yaml.safe_load(stage.settings[name]) for name in ("n2", "n3")}
-    assert told["n2"]["cluster"] == {"voters": {}, "join": ["n1:8770", "n3:8770"]}
-    assert told["n2"]["node"]["roles"] == ["voter", "worker"], "as the list has it"
-    assert "cluster" not in told["n3"]
+async def test_a_voter_that_lost_its_data_joins_the_others(fleet: FakeFleet) -> None:
+    """As a configured voter it would bootstrap from the host list, which may no longer match the cluster."""
+    fleet.running |= {"n2": None, "n3": None}
+    fleet.emptied = {"n2"}
+    fleet.behind = {"n1": 0, "n2": 0, "n3": 0}
+    async with fleet.pool() as pool:
+        plan = Deployment(Cluster(fleet.hosts, {"node.roles": ["voter", "worker"]}, ()), fleet.release, None, 1.0)
+        assert all(result.is_ok for result in await deploy(pool, fleet.hosts, plan))
+    settings = {name: yaml.safe_load(fleet.settings[name]) for name in ("n2", "n3")}
+    assert settings["n2"]["cluster"] == {"voters": {}, "join": ["n1:8770", "n3:8770"]}
+    assert settings["n2"]["node"]["roles"] == ["voter", "worker"], "the roles come from the host list"
+    assert "cluster" not in settings["n3"]
 
 
-async def test_nodes_that_run_and_do_not_answer_keep_speaking_as_they_do(stage: Stage, tmp_path: Path) -> None:
-    stage.faults = {(name, "ask"): Kind.TIMEOUT for name in ("n1", "n2", "n3")}
+async def test_running_nodes_that_do_not_respond_keep_their_scheme(fleet: FakeFleet, tmp_path: Path) -> None:
+    fleet.faults = {(name, "ask"): Kind.TIMEOUT for name in ("n1", "n2", "n3")}
     plan = Deployment(
-        Cluster(stage.hosts, {}, ()), stage.release, None, 1.0, certificates=Certificates(tmp_path / "tls")
+        Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0, certificates=Certificates(tmp_path / "tls")
     )
-    voters = stage.hosts[:3]
-    async with stage.pool() as pool:
+    voters = fleet.hosts[:3]
+    async with fleet.pool() as pool:
         assert all(result.is_ok for result in await deploy(pool, voters, plan))
-    assert all("insecure_transport: true" in stage.settings[host.name] for host in voters)
-    stage.running = dict.fromkeys(stage.running)
-    async with stage.pool() as pool:
+    assert all("insecure_transport: true" in fleet.settings[host.name] for host in voters)
+    fleet.running = dict.fromkeys(fleet.running)
+    async with fleet.pool() as pool:
         assert all(result.is_ok for result in await deploy(pool, voters, plan))
-    assert all("cert_file" in stage.settings[host.name] for host in voters), "nobody would be left alone"
+    assert all("cert_file" in fleet.settings[host.name] for host in voters), (
+        "with all nodes stopped, the cluster can switch to TLS"
+    )
 
 
-async def test_a_worker_of_an_earlier_deployment_without_tls_is_told_of_and_then_updated(
-    stage: Stage, tmp_path: Path
+async def test_a_running_worker_without_tls_is_reported_by_deploy_and_fixed_by_update(
+    fleet: FakeFleet, tmp_path: Path
 ) -> None:
-    stage.running |= {"n1": None, "n2": None, "n3": None, "w2": None}
+    fleet.running |= {"n1": None, "n2": None, "n3": None, "w2": None}
     certificates = Certificates(tmp_path / "tls")
-    plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, None, 1.0, certificates=certificates)
-    async with stage.pool() as pool:
-        results = {result.name: result for result in await deploy(pool, stage.hosts, plan)}
+    plan = Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0, certificates=certificates)
+    async with fleet.pool() as pool:
+        results = {result.name: result for result in await deploy(pool, fleet.hosts, plan)}
     assert [name for name, result in results.items() if not result.is_ok] == ["w1", "w3"]
     assert "runs without TLS" in results["w1"].detail
     assert "fleet update" in results["w1"].detail
-    assert (stage.settings["w1"], stage.running["w1"]) == ("old settings", OLD)
-    stage.sick.add(("w1", NEW))
-    results = await stage.update(certificates=certificates)
-    assert results["w1"].detail == "rolled back to 1.0-old: it says: broken", "and is asked as it then speaks"
-    stage.sick.clear()
-    results = await stage.update(certificates=certificates)
+    assert (fleet.settings["w1"], fleet.running["w1"]) == ("old settings", OLD)
+    fleet.unhealthy.add(("w1", NEW))
+    results = await fleet.update(certificates=certificates)
+    assert results["w1"].detail == "rolled back to 1.0-old: the node is broken", "it is probed without TLS again"
+    fleet.unhealthy.clear()
+    results = await fleet.update(certificates=certificates)
     assert {name: result.detail for name, result in results.items() if not result.is_ok} == {}
-    assert stage.running == dict.fromkeys(stage.running, NEW)
-    assert stage.speaks_tls == set(stage.running)
+    assert fleet.running == dict.fromkeys(fleet.running, NEW)
+    assert fleet.uses_tls == set(fleet.running)
 
 
-async def test_a_token_from_before_tls_is_replaced(stage: Stage, tmp_path: Path) -> None:
-    """It was shown for all to read, and without a certificate no voter can be asked whether it is still good."""
-    stage.running = dict.fromkeys(stage.running)
-    stage.secrets = dict.fromkeys(("w1", "w2", "w3"), "rrt_of_another_cluster")
+async def test_a_token_from_before_tls_is_replaced(fleet: FakeFleet, tmp_path: Path) -> None:
+    """The old token was sent in clear text, and cannot be checked with a voter before the host has a certificate."""
+    fleet.running = dict.fromkeys(fleet.running)
+    fleet.secrets = dict.fromkeys(("w1", "w2", "w3"), "rrt_of_another_cluster")
     certificates = Certificates(tmp_path / "tls")
-    plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, "the-secret\n", 1.0, certificates=certificates)
+    plan = Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, "the-secret\n", 1.0, certificates=certificates)
     for _ in range(2):
-        async with stage.pool() as pool:
-            assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
-        assert {name: stage.secrets[name] for name in ("w1", "w2", "w3")} == stage.tokens
-    assert len([said for said in stage.told if "created its token" in said]) == 3, "once each"
+        async with fleet.pool() as pool:
+            assert all(result.is_ok for result in await deploy(pool, fleet.hosts, plan))
+        assert {name: fleet.secrets[name] for name in ("w1", "w2", "w3")} == fleet.tokens
+    assert len([message for message in fleet.progress if "created its token" in message]) == 3, "one token per worker"
 
 
-async def test_the_secret_goes_to_voters_and_a_token_of_its_own_to_each_worker(stage: Stage) -> None:
+async def test_the_secret_goes_to_voters_and_a_token_of_its_own_to_each_worker(fleet: FakeFleet) -> None:
     async def run(settings: dict[str, str]) -> dict[str, str]:
-        async with stage.pool() as pool:
-            plan = Deployment(Cluster(stage.hosts, settings, ()), stage.release, "the-secret\n", 1.0)
-            assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
-        return dict(stage.secrets)
+        async with fleet.pool() as pool:
+            plan = Deployment(Cluster(fleet.hosts, settings, ()), fleet.release, "the-secret\n", 1.0)
+            assert all(result.is_ok for result in await deploy(pool, fleet.hosts, plan))
+        return dict(fleet.secrets)
 
-    stage.running = dict.fromkeys(stage.running)
-    stage.secrets["w1"] = "the-secret"  # as earlier deployments left it
+    fleet.running = dict.fromkeys(fleet.running)
+    fleet.secrets["w1"] = "the-secret"  # Older deployments gave workers the secret.
     first = await run({})
     assert {first[name] for name in ("n1", "n2", "n3")} == {"the-secret"}
     workers = ("w1", "w2", "w3")
-    assert {name: first[name] for name in workers} == stage.tokens
-    assert "token_file: /opt/ringraft/etc/secret" in stage.settings["w1"]
-    assert "secret_file: /opt/ringraft/etc/secret" in stage.settings["n1"]
-    assert await run({}) == first, "a token that is good stays"
-    del stage.tokens["w2"]
+    assert {name: first[name] for name in workers} == fleet.tokens
+    assert "token_file: /opt/ringraft/etc/secret" in fleet.settings["w1"]
+    assert "secret_file: /opt/ringraft/etc/secret" in fleet.settings["n1"]
+    assert await run({}) == first, "a valid token is kept"
+    del fleet.tokens["w2"]
     again = await run({})
-    assert {name for name in first if again[name] != first[name]} == {"w2"}, "it was revoked"
-    assert set((await run({"membership.mode": "swim"})).values()) == {"the-secret"}, "SWIM alone needs it everywhere"
+    assert {name for name in first if again[name] != first[name]} == {"w2"}, "a revoked token is replaced"
+    assert set((await run({"membership.mode": "swim"})).values()) == {"the-secret"}, "swim mode needs it on all nodes"

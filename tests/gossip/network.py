@@ -1,4 +1,4 @@
-"""Many pure cores on one virtual clock: every message is dumped, parsed and delivered, or not."""
+"""A simulated network of gossip cores on a virtual clock. Messages are encoded, and may be lost or duplicated."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ class Network:
             self.start(node_id)
 
     def start(self, node_id: str) -> None:
-        """A node (again), with nothing but its incarnation."""
+        """Start or restart a node with empty state and its current incarnation."""
         self.down.discard(node_id)
         self.nodes[node_id] = Gossip(node_id, self.incarnations[node_id], random.Random(self.rng.random()))
         self._at(self.now_s + self.rng.uniform(0, TICK_S), lambda: self._tick(node_id, self.nodes[node_id]))
         self.nodes[node_id].publish({"resources": {"cpu_percent": 0.0}}, self.now_s)
 
     def restart(self, node_id: str) -> None:
-        """A node goes and comes back in its next incarnation."""
+        """Restart a node with the next incarnation."""
         self.incarnations[node_id] += 1
         self.start(node_id)
 
     def run(self, seconds: float, until: Callable[[], bool] | None = None) -> float:
-        """Let time pass; how long it took until ``until`` held (looked at after each step)."""
+        """Advance the clock by ``seconds``, or until ``until`` returns True. Return the time that passed."""
         begun_s, end_s = self.now_s, self.now_s + seconds
         while self._due and self._due[0][0] <= end_s:
             self.now_s, _, step = heapq.heappop(self._due)
@@ -60,11 +60,11 @@ class Network:
         return seconds
 
     def agree(self) -> bool:
-        """Every running node holds the same versions."""
+        """Return True if all running nodes hold the same versions."""
         return len({node.summary() for n, node in self.nodes.items() if n not in self.down}) == 1
 
     def contents(self, node_id: str) -> dict[str, Mapping[str, Any]]:
-        """What each node knows of ``node_id``."""
+        """Return each running node's copy of the entry of ``node_id``."""
         return {n: node.content(node_id) for n, node in self.nodes.items() if n not in self.down}
 
     def _at(self, when_s: float, step: Callable[[], None]) -> None:
@@ -79,7 +79,7 @@ class Network:
         self._at(self.now_s + TICK_S, lambda: self._tick(node_id, node))
 
     def _copies(self, one: str, other: str) -> list[float]:
-        """When a message arrives, if at all, and again."""
+        """Return the arrival times of a message: none if it is lost, and two if it is duplicated."""
         if one in self.down or other in self.down or (one, other) in self.cut or self.rng.random() < self.loss:
             return []
         count = 2 if self.rng.random() < self.twice else 1

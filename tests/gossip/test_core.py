@@ -1,4 +1,4 @@
-"""Gossip as a pure core: it converges, it is bounded, and old or foreign words change nothing."""
+"""The gossip core converges, keeps its size limits, and ignores stale or forged entries."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ from tests.gossip.network import Network
 
 
 def core(node_id: str = "n1", *others: str, incarnation: int = 1) -> Gossip:
-    """One node that knows itself and ``others``, all in incarnation 1."""
+    """Return a node whose members are itself and ``others``. The others have incarnation 1."""
     gossip = Gossip(node_id, incarnation, random.Random(1))
     gossip.set_members({node_id: incarnation, **dict.fromkeys(others, 1)}, 0.0)
     gossip.publish({"addresses": [f"{node_id}:1"]}, 0.0)
     return gossip
 
 
-def said(node_id: str, incarnation: int, sequence: int, **content: Any) -> Message:
-    """A message with one entry, from somebody else."""
+def entry_message(node_id: str, incarnation: int, sequence: int, **content: Any) -> Message:
+    """Return a message from a third node that carries one entry of ``node_id``."""
     entry = Entry(node_id, Version(incarnation, sequence), content or {"addresses": [f"{node_id}:{sequence}"]})
     return Message("n9", 1, entries=(entry,))
 
 
-def test_news_reaches_every_node_within_moments() -> None:
+def test_a_change_reaches_every_node_within_two_seconds() -> None:
     network = Network(20)
     network.run(60)
     network.nodes["n3"].publish({"models": {"hex8": "v2"}}, network.now_s)
@@ -59,7 +59,7 @@ def test_one_change_spreads_to_200_nodes_in_seconds() -> None:
     assert took_s < 5.0
 
 
-def test_load_reaches_everybody_before_the_next_refresh() -> None:
+def test_load_reaches_every_node_within_two_intervals() -> None:
     network = Network(30)
     network.run(130)
     for number in range(600):
@@ -88,11 +88,12 @@ STEPS = st.lists(
 @given(
     steps=STEPS, seed=st.integers(0, 2**32), loss=st.sampled_from([0.0, 0.2, 0.5]), twice=st.sampled_from([0.0, 0.3])
 )
-def test_everybody_ends_with_what_each_said_last(
+def test_all_nodes_converge_on_each_nodes_last_publication(
     steps: list[tuple[str, str, int]], seed: int, loss: float, twice: float
 ) -> None:
     network = Network(len(NAMES), seed, loss=loss, twice=twice)
-    last: dict[str, dict[str, Any]] = {}  # The naive model: what each node said last in its present life.
+    # The reference model: each node's last publication in its current incarnation.
+    last: dict[str, dict[str, Any]] = {}
     for verb, node_id, number in steps:
         match verb:
             case "publish":
@@ -119,90 +120,90 @@ def test_everybody_ends_with_what_each_said_last(
         assert set(map(json.dumps, network.contents(node_id).values())) == {json.dumps(wanted)}
 
 
-def test_an_older_word_changes_nothing() -> None:
+def test_an_older_version_is_ignored() -> None:
     gossip = core("n1", "n2")
-    gossip.receive(said("n2", 1, 5), 0.0)
+    gossip.receive(entry_message("n2", 1, 5), 0.0)
     before = gossip.summary()
     for sequence in (1, 4, 5):
-        gossip.receive(said("n2", 1, sequence, models={"m": "old"}), 1.0)
+        gossip.receive(entry_message("n2", 1, sequence, models={"m": "old"}), 1.0)
     assert gossip.summary() == before
     assert gossip.content("n2") == {"addresses": ["n2:5"]}
 
 
 def test_a_replayed_old_incarnation_changes_nothing() -> None:
     gossip = core("n1", "n2")
-    gossip.receive(said("n2", 1, 900), 0.0)
+    gossip.receive(entry_message("n2", 1, 900), 0.0)
     gossip.set_members({"n1": 1, "n2": 2}, 1.0)
-    assert gossip.content("n2") == {}, "what the last life said counts no longer"
-    gossip.receive(said("n2", 1, 901), 2.0)
+    assert gossip.content("n2") == {}, "the previous incarnation's entry is dropped"
+    gossip.receive(entry_message("n2", 1, 901), 2.0)
     assert gossip.content("n2") == {}
-    gossip.receive(said("n2", 2, 1), 3.0)
+    gossip.receive(entry_message("n2", 2, 1), 3.0)
     assert gossip.content("n2") == {"addresses": ["n2:1"]}
     assert gossip.figures.refused == 1
 
 
-def test_nobody_is_made_up() -> None:
+def test_entries_of_unknown_nodes_or_incarnations_are_ignored() -> None:
     gossip = core("n1", "n2")
-    gossip.receive(said("ghost", 1, 1), 0.0)
-    gossip.receive(said("n2", 2**52, 1), 0.0)
+    gossip.receive(entry_message("ghost", 1, 1), 0.0)
+    gossip.receive(entry_message("n2", 2**52, 1), 0.0)
     assert set(gossip.entries()) == {"n1"}
     answer = gossip.receive(Message("n2", 1, versions={"ghost": Version(1, 1), "n2": Version(7, 1)}), 0.0)
     assert answer.want == ()
 
 
-def test_a_node_that_was_never_heard_is_believed_in_any_incarnation() -> None:
+def test_any_incarnation_is_accepted_while_a_members_incarnation_is_unknown() -> None:
     gossip = core("n1")
     gossip.set_members({"n1": 1, "n2": 0}, 0.0)
-    gossip.receive(said("n2", 6, 1), 0.0)
+    gossip.receive(entry_message("n2", 6, 1), 0.0)
     assert gossip.content("n2") == {"addresses": ["n2:1"]}
     gossip.set_members({"n1": 1, "n2": 4}, 1.0)
     assert gossip.content("n2") == {}
 
 
-def test_a_node_goes_above_what_was_made_up_in_its_name() -> None:
+def test_a_node_refutes_a_forged_entry_with_a_higher_version() -> None:
     gossip = core("n1", "n2")
-    gossip.receive(said("n1", 1, 70, addresses=["evil:1"]), 0.0)
+    gossip.receive(entry_message("n1", 1, 70, addresses=["evil:1"]), 0.0)
     assert gossip.content("n1") == {"addresses": ["n1:1"]}
     assert gossip.entries()["n1"].entry.version == Version(1, 71)
     gossip.receive(Message("n2", 1, versions={"n1": Version(1, SEQUENCE_MAX)}), 0.0)
     assert gossip.entries()["n1"].entry.version == Version(1, SEQUENCE_MAX)
-    gossip.receive(said("n1", 9, 1, addresses=["evil:1"]), 0.0)
+    gossip.receive(entry_message("n1", 9, 1, addresses=["evil:1"]), 0.0)
     assert gossip.content("n1") == {"addresses": ["n1:1"]}
     assert gossip.figures.disputed == 2
 
 
-def test_a_worker_that_speaks_for_others_is_not_heard() -> None:
+def test_a_workers_request_cannot_carry_other_nodes_entries() -> None:
     gossip = core("n1", "n2", "n3")
     entries = tuple(Entry(n, Version(1, 1), {"models": {"m": n}}) for n in ("n2", "n3"))
     gossip.receive(Message("n2", 1, entries=entries), 0.0, relays=False)
     assert set(gossip.entries()) == {"n1", "n2"}
 
 
-def test_a_worker_that_answers_for_others_is_not_heard_whatever_name_it_gives() -> None:
+def test_a_workers_response_cannot_carry_other_nodes_entries_under_any_sender_name() -> None:
     gossip = core("n1", "n2", "n3")
     entries = tuple(Entry(n, Version(1, 1), {"models": {"m": n}}) for n in ("n2", "n3"))
     versions = {"n2": Version(1, 2), "n3": Version(1, 2)}
     (following,) = gossip.answered("n2", Message("n3", 1, entries=entries, versions=versions), 0.0, relays=False)
     assert set(gossip.entries()) == {"n1", "n2"}
-    assert following.message.want == ("n2",), "what it would not be believed is not asked for"
+    assert following.message.want == ("n2",), "only the worker's own entry is requested"
 
 
-def test_a_worker_does_not_use_up_the_versions_of_another_node() -> None:
+def test_a_worker_cannot_exhaust_another_nodes_sequence_numbers() -> None:
     gossip = core("n1", "n2")
-    made_up = Message("n2", 1, versions={"n1": Version(1, SEQUENCE_MAX)})
-    gossip.receive(made_up, 0.0, relays=False)
-    gossip.answered("n2", made_up, 0.0, relays=False)
+    forged = Message("n2", 1, versions={"n1": Version(1, SEQUENCE_MAX)})
+    gossip.receive(forged, 0.0, relays=False)
+    gossip.answered("n2", forged, 0.0, relays=False)
     assert gossip.entries()["n1"].entry.version == Version(1, 1)
 
 
-def test_a_higher_incarnation_of_ones_own_starts_its_sequence_anew() -> None:
+def test_a_new_incarnation_restarts_the_sequence() -> None:
     gossip = core("n1")
     gossip.publish({"addresses": ["n1:2"]}, 1.0)
     gossip.raise_incarnation(5, 2.0)
     assert gossip.entries()["n1"].entry.version == Version(5, 1)
 
 
-def test_digests_come_first_and_an_equal_summary_ends_it() -> None:
+def test_anti_entropy_sends_a_summary_first_and_stops_if_it_matches() -> None:
     one, other = core("n1", "n2"), core("n2", "n1")
     (send,) = [s for s in one.tick(1000.0, ["n2"]) if s.message.summary]
     assert send.message.entries == ()
@@ -239,24 +240,24 @@ def test_a_message_stays_within_its_limit_and_the_rest_follows() -> None:
     assert other.summary() == one.summary()
 
 
-def test_what_a_node_says_of_itself_is_bounded() -> None:
+def test_a_nodes_own_entry_is_trimmed_to_the_size_limit() -> None:
     gossip = core("n1")
     gossip.publish({"addresses": ["n1:1"], "files": {f"{n:064x}": 1 for n in range(1000)}}, 1.0)
     assert gossip.content("n1") == {"addresses": ["n1:1"]}
     assert content_bytes(gossip.content("n1")) <= ENTRY_BYTES_MAX
 
 
-def test_who_has_a_file_is_known() -> None:
+def test_holders_lists_the_nodes_that_advertise_a_file() -> None:
     gossip = core("n1", "n2", "n3")
-    gossip.receive(said("n3", 1, 1, files={"a" * 64: 10}), 0.0)
-    gossip.receive(said("n2", 1, 1, files={"a" * 64: 10}), 0.0)
+    gossip.receive(entry_message("n3", 1, 1, files={"a" * 64: 10}), 0.0)
+    gossip.receive(entry_message("n2", 1, 1, files={"a" * 64: 10}), 0.0)
     assert gossip.holders("a" * 64) == ["n2", "n3"]
     assert gossip.holders("b" * 64) == []
 
 
 def test_ages_travel_as_durations() -> None:
     gossip = core("n1", "n2")
-    message = said("n2", 1, 1)
+    message = entry_message("n2", 1, 1)
     gossip.receive(replace(message, entries=(replace(message.entries[0], age_s=40.0),)), 100.0)
     (_, row) = gossip.peers(105.0)
     assert row["age_s"] == 45.0
@@ -302,7 +303,7 @@ def test_a_bad_message_is_refused(body: Any) -> None:
         ),
     )
 )
-def test_whatever_is_parsed_can_be_taken(body: Any) -> None:
+def test_every_message_that_parses_can_be_processed(body: Any) -> None:
     gossip = core("n1", "n2")
     try:
         message = parse(body)
@@ -311,5 +312,5 @@ def test_whatever_is_parsed_can_be_taken(body: Any) -> None:
     assert len(dump(gossip.receive(message, 1.0))) <= gossip.message_bytes_max
 
 
-def test_gossip_has_no_word_for_leading_or_voting() -> None:
+def test_gossip_has_no_field_for_leadership_or_votes() -> None:
     assert set(CONTENT) == {"resources", "gpus", "addresses", "files", "models", "speeds"}

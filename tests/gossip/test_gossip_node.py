@@ -1,4 +1,4 @@
-"""Gossip at a node: who may speak, what a bad body gets, what it can never change, what a restart finds."""
+"""Gossip on a node: authorisation, invalid bodies, state that gossip cannot change, and saved peers."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ TOKENS = {
 
 
 def set_members(node: FakeNode, *others: str) -> None:
-    """Let gossip know these members, as the membership would."""
+    """Set the gossip core's members, as the membership would."""
     node.gossip._core.set_members({"n1": 1, **dict.fromkeys(others, 1)}, 0.0)
 
 
-async def test_what_is_said_is_kept_and_listed() -> None:
+async def test_a_received_entry_is_stored_and_listed() -> None:
     async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         models = {"hex8": f"2 {'ab' * 32}", "hex7": "of another form"}
@@ -72,7 +72,7 @@ async def test_only_nodes_may_gossip(token: str | None, expected: int) -> None:
         assert status == expected
 
 
-async def test_a_worker_speaks_for_itself_only() -> None:
+async def test_a_worker_token_can_publish_only_its_own_entry() -> None:
     async with one_node(credentials=Credentials(SECRET, TOKENS)) as node, ApiClient(node, "worker-token") as asker:
         set_members(node, "n2", "n3")
         status, _, _ = await asker.post("/gossip", {**OWN, "sender": "n3"})
@@ -111,7 +111,7 @@ async def test_a_bad_body_is_refused_and_changes_nothing(raw: bytes, expected: s
         assert node.gossip._core.summary() == before
 
 
-async def test_another_cluster_is_not_heard() -> None:
+async def test_gossip_from_another_cluster_is_refused() -> None:
     async with one_node() as node, ApiClient(node) as asker:
         set_members(node, "n2")
         status, body, _ = await asker.post("/gossip", {**OWN, "cluster_id": "c-other", "entries": [ENTRY]})
@@ -127,8 +127,8 @@ async def test_a_forged_message_changes_nothing(fault: str) -> None:
     signed = signer.sign(Principal("n2", Role.PEER, "n2"), sender="n2", to=to, request_id="r", method="POST",
                          target="/gossip", body=raw)  # fmt: skip
     if fault == "bit":
-        version, said, mac, guests = signed.split(".")
-        signed = ".".join((version, said, mac[:-1] + ("0" if mac[-1] != "0" else "1"), guests))
+        version, claims, mac, guests = signed.split(".")
+        signed = ".".join((version, claims, mac[:-1] + ("0" if mac[-1] != "0" else "1"), guests))
     async with one_node() as node, ApiClient(node, None) as asker:
         set_members(node, "n2")
         sent = raw.replace(b"evil", b"EVIL") if fault == "body" else raw
@@ -181,7 +181,7 @@ async def test_poisoned_gossip_changes_neither_voters_nor_leader_nor_members_nor
 
 
 async def save_peers(kept: SavedPeers) -> None:
-    """Nothing is kept."""
+    """Discard the peers."""
 
 
 def member(node_id: str, role: str) -> Member:
@@ -189,7 +189,7 @@ def member(node_id: str, role: str) -> Member:
 
 
 @pytest.mark.parametrize("is_guest", [False, True])
-async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters_only(is_guest: bool) -> None:
+async def test_workers_cannot_forward_entries_and_a_token_holder_contacts_only_voters(is_guest: bool) -> None:
     asked, speaks_of = set(), {"n2": "w2", "w2": "w3", "w3": "n2"}
 
     class Gossips:
@@ -211,12 +211,12 @@ async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters
     assert [node_id for node_id in speaks_of if gossip.content(node_id)] == ["w2"]
 
 
-def test_where_a_voter_is_nobody_else_says() -> None:
-    """Whoever is taken for one is shown credentials."""
+def test_a_voters_address_is_never_taken_from_gossip() -> None:
+    """Nodes send credentials to voters, so a forged voter address would leak them."""
 
     class Nowhere:
         async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-            raise NoResponse("nobody is asked here")
+            raise NoResponse("this test sends no requests")
 
     members = {"w1": member("w1", "worker"), "n2": member("n2", "voter"), "n3": member("n3", "voter")}
     members["w1"] = replace(members["w1"], addresses=("w1.example:1", "n3.example:1"))
@@ -235,7 +235,7 @@ def test_where_a_voter_is_nobody_else_says() -> None:
     assert "203.0.113.9:1" in book.addresses_of("w1")
 
 
-async def test_kept_peers_are_found_after_a_restart(tmp_path: Path) -> None:
+async def test_saved_peers_are_loaded_after_a_restart(tmp_path: Path) -> None:
     peers = PeersFile(tmp_path)
     assert peers.saved == {}
     kept = {"n1": {"addresses": ["10.0.0.1:8770"], "votes": True}, "w1": {"addresses": ["10.0.0.9:1"], "votes": False}}
@@ -245,6 +245,6 @@ async def test_kept_peers_are_found_after_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"n1":{}}', b'{"n1":{"addresses":["x"],"votes":true}}', b"\xff"])
-def test_kept_peers_that_cannot_be_read_are_ignored(tmp_path: Path, raw: bytes) -> None:
+def test_an_unreadable_peers_file_is_ignored(tmp_path: Path, raw: bytes) -> None:
     (tmp_path / PEERS_FILE).write_bytes(raw)
     assert PeersFile(tmp_path).saved == {}

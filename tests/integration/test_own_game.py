@@ -11,7 +11,7 @@ import yaml
 from tests.forking import clean_environment
 from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
-from tests.tls.kit import Vault
+from tests.tls.kit import CertificateDirectory
 
 pytestmark = pytest.mark.timeout(400)
 SECRET = "s" * 32
@@ -31,7 +31,7 @@ else:
 
 class Secured(Cluster):
     def __init__(self, directory):
-        self.vault = Vault(directory / "tls")
+        self.vault = CertificateDirectory(directory / "tls")
         self.vault.issue("n1")
         secret = self.private(directory / "secret", SECRET)
         tls = ssl.create_default_context(cafile=self.vault.ca_file)

@@ -1,4 +1,4 @@
-"""Voters and guests over a transport that lives in memory."""
+"""Heartbeats between voters and workers over an in-memory transport."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -62,7 +62,7 @@ def voter(net, node_id, **fields):
     return membership
 
 
-def guest(net, incarnations=None, learned=None, cluster_id="c", **fields):
+def worker(net, incarnations=None, learned=None, cluster_id="c", **fields):
     async def learn(cluster_id, founding_id):
         learned.append((cluster_id, founding_id))
 
@@ -94,7 +94,7 @@ def states(membership):
     return {node_id: member.state for node_id, member in membership.members().items()}
 
 
-async def test_voters_hear_each_other():
+async def test_voters_see_each_other_alive():
     net = Net()
     n1, n2, n3 = (voter(net, node_id) for node_id in VOTERS)
     async with running(n1, n2, n3):
@@ -129,10 +129,10 @@ async def test_a_voter_that_falls_silent_is_dead_and_comes_back():
     assert MemberState.SUSPECT in seen
 
 
-async def test_a_guest_finds_the_leader_and_every_voter_hears_of_it():
+async def test_a_worker_finds_the_leader_and_every_voter_learns_of_the_worker():
     net = Net()
     n1, n2, n3 = (voter(net, node_id) for node_id in VOTERS)
-    w1 = guest(net)
+    w1 = worker(net)
     async with running(n1, n2, n3, w1):
         await eventually(lambda: w1.leader() == Leader("n1", "http://h:1", 4))
         await eventually(lambda: net.sent[-20:].count(("w1", "h:1")) > 0)
@@ -143,11 +143,11 @@ async def test_a_guest_finds_the_leader_and_every_voter_hears_of_it():
         assert set(states(w1).values()) == {MemberState.ALIVE}
 
 
-async def test_a_guest_turns_to_another_voter_when_its_own_is_gone():
+async def test_a_worker_switches_to_another_voter_when_its_voter_fails():
     net = Net()
     n2, n3 = voter(net, "n2"), voter(net, "n3")
     net.leader = Leader(None, None)
-    w1 = guest(net)
+    w1 = worker(net)
     async with running(n2, n3, w1):
         await eventually(lambda: w1.silent_s() is not None)
         (target,) = {address for sender, address in net.sent if sender == "w1"}
@@ -156,41 +156,41 @@ async def test_a_guest_turns_to_another_voter_when_its_own_is_gone():
         await eventually(lambda: "w1" in survivor.members() and survivor.members()["w1"].reachable_via == "direct")
 
 
-async def test_a_guest_knows_no_leader_once_nobody_answers():
+async def test_a_worker_knows_no_leader_once_no_voter_responds():
     net = Net()
     n2 = voter(net, "n2")
-    w1 = guest(net)
+    w1 = worker(net)
     async with running(n2, w1):
         await eventually(lambda: w1.leader().node_id == "n1")
         net.cut.update(VOTERS.values())
         await eventually(lambda: w1.leader() == Leader(None, None, 4))
 
 
-async def test_a_guest_learns_its_cluster_once_and_is_refused_by_another():
+async def test_a_worker_learns_its_cluster_once_and_is_refused_by_another():
     net = Net()
     n2 = voter(net, "n2")
     learned = []
-    w1 = guest(net, learned=learned, cluster_id=None)
+    w1 = worker(net, learned=learned, cluster_id=None)
     async with running(n2, w1):
         await eventually(lambda: learned)
         await asyncio.sleep(0.05)
         assert learned == [("c", None)]
-    stranger = guest(net, cluster_id="other")
+    stranger = worker(net, cluster_id="other")
     async with running(n2, stranger):
         await asyncio.sleep(0.05)
         assert stranger.leader() == Leader(None, None)
 
 
-async def test_a_guest_takes_no_other_cluster_of_the_same_id_for_its_own():
+async def test_a_worker_rejects_a_cluster_with_the_same_id_but_another_bootstrap_id():
     net = Net()
     n2 = voter(net, "n2")
     learned = []
     founding = {"founding_id": None}
     heard, n2.heartbeat = n2.heartbeat, lambda body: heard(body) | founding
-    w1 = guest(net, learned=learned)
+    w1 = worker(net, learned=learned)
     async with running(n2, w1):
         await eventually(lambda: w1.leader().node_id == "n1")
-        assert learned == [], "the log says nothing yet"
+        assert learned == [], "the cluster has no bootstrap id yet"
         founding["founding_id"] = "f1"
         await eventually(lambda: learned == [("c", "f1")])
         founding["founding_id"] = "f2"
@@ -201,17 +201,17 @@ async def test_a_guest_takes_no_other_cluster_of_the_same_id_for_its_own():
         assert learned == [("c", "f1")]
 
 
-async def test_a_wiped_guest_takes_a_higher_incarnation():
+async def test_a_wiped_worker_takes_a_higher_incarnation():
     net = Net()
     n2 = voter(net, "n2")
-    old = guest(net, incarnation=7)
+    old = worker(net, incarnation=7)
     async with running(n2):
         await old.start()
         await eventually(lambda: "w1" in n2.members())
         await old.stop()
         assert states(n2)["w1"] is MemberState.LEFT
         incarnations = Incarnations()
-        new = guest(net, incarnations=incarnations)
+        new = worker(net, incarnations=incarnations)
         new._own = Report("w1", "another directory", 1, ("worker",), ("h:9",), "0")
         async with running(new):
             await eventually(lambda: states(n2)["w1"] is MemberState.ALIVE)
@@ -219,9 +219,9 @@ async def test_a_wiped_guest_takes_a_higher_incarnation():
             assert n2.members()["w1"].incarnation == 8
 
 
-async def test_only_a_voter_passes_on_whom_it_heard():
+async def test_forwarded_reports_are_accepted_only_from_voters():
     net = Net()
-    n2, w1 = voter(net, "n2"), guest(net)
+    n2, w1 = voter(net, "n2"), worker(net)
     await w1.stop()
     own = {
         "cluster_id": "c", "data_id": "d", "incarnation": 1, "roles": [], "addresses": [],
@@ -247,7 +247,7 @@ async def test_the_view_is_sent_only_when_it_changed():
 
 
 @pytest.mark.parametrize(
-    ("fault", "said"),
+    ("fault", "expected"),
     [
         ({"node_id": 5}, "node_id"),
         ({"incarnation": -1}, "incarnation"),
@@ -260,22 +260,22 @@ async def test_the_view_is_sent_only_when_it_changed():
         ({"cluster_id": 7}, "cluster_id"),
     ],
 )
-async def test_a_malformed_heartbeat_is_refused_by_field(fault, said):
+async def test_a_malformed_heartbeat_is_refused_by_field(fault, expected):
     n2 = voter(Net(), "n2")
     body = {
         "cluster_id": "c", "node_id": "w1", "data_id": "d", "incarnation": 1, "roles": [], "addresses": [],
         "version": "0", "resources": {}, "gpus": [], "left": False, "view": None, "heard": [],
     }  # fmt: skip
-    with pytest.raises(BadHeartbeat, match=said):
+    with pytest.raises(BadHeartbeat, match=expected):
         n2.heartbeat({**body, **fault})
 
 
-async def test_a_guest_takes_no_heartbeats():
-    answer = guest(Net()).heartbeat({})
+async def test_a_worker_refuses_heartbeats():
+    answer = worker(Net()).heartbeat({})
     assert (answer["accepted"], answer["reason"]) == (False, "not_a_voter")
 
 
-async def test_heartbeats_follow_the_voters():
+async def test_heartbeat_targets_follow_changes_of_the_voters():
     net = Net()
     membership = voter(net, "n1")
     await membership.start()
@@ -291,7 +291,7 @@ async def test_heartbeats_follow_the_voters():
         await membership.stop()
 
 
-def test_a_restarted_voter_gives_the_worker_with_leases_time_to_be_heard():
+def test_a_restarted_voter_waits_for_the_worker_that_holds_leases():
     clock = ManualClock()
     n1 = VoterMembership(
         own=report("n1", "h:1"),

@@ -1,4 +1,4 @@
-"""Heartbeats over HTTP: an answer that is no answer costs a little memory and says why."""
+"""Heartbeats over HTTP: an oversized or malformed response is rejected with the reason."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from ringraft.reach.address_book import AddressBook
 
 
 @pytest.mark.parametrize(
-    ("raw", "told"), [(b"x" * 3000, "more than 1000 bytes"), (b"[" * 900, "127.0.0.1"), (b"[]", "object")]
+    ("raw", "expected"), [(b"x" * 3000, "more than 1000 bytes"), (b"[" * 900, "127.0.0.1"), (b"[]", "object")]
 )
-async def test_an_answer_without_end_or_sense_is_left(monkeypatch: pytest.MonkeyPatch, raw: bytes, told: str) -> None:
+async def test_an_oversized_or_malformed_response_is_rejected(
+    monkeypatch: pytest.MonkeyPatch, raw: bytes, expected: str
+) -> None:
     monkeypatch.setattr(http, "ANSWER_BYTES_MAX", 1000)
 
     async def answer(request: web.Request) -> web.StreamResponse:
         stream = web.StreamResponse(headers={"Content-Type": "application/json"})
-        stream.enable_chunked_encoding()  # so that no length is said
+        stream.enable_chunked_encoding()  # The response then has no Content-Length.
         await stream.prepare(request)
         await stream.write(raw)
         return stream
@@ -30,5 +32,5 @@ async def test_an_answer_without_end_or_sense_is_left(monkeypatch: pytest.Monkey
     app.router.add_route("*", "/{path:.*}", answer)
     async with TestServer(app) as server, aiohttp.ClientSession() as session:
         transport = http.HttpTransport(session, lambda: None, AddressBook(SystemClock().monotonic_s))
-        with pytest.raises(Unreachable, match=told):
+        with pytest.raises(Unreachable, match=expected):
             await transport.send(f"127.0.0.1:{server.port}", {}, timeout_s=5)

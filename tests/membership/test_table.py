@@ -1,4 +1,4 @@
-"""Verdicts from silence, with a turned clock."""
+"""The member table: node statuses from heartbeats and their absence, with explicit times."""
 
 import pytest
 
@@ -29,17 +29,17 @@ def test_silence_makes_a_node_suspect_and_then_dead(table):
     assert state(table, "w1", 105.1) is MemberState.DEAD
 
 
-def test_changes_are_told_once(table):
+def test_each_change_is_reported_once(table):
     (new,) = table.receive(report(), now_s=100)
     assert (new.member.node_id, new.before) == ("w1", None)
     assert table.receive(report(), now_s=101) == []
-    told = [c for now in (102, 104, 105, 110, 111) for c in table.review(now) if c.member.node_id == "w1"]
-    assert [c.member.state for c in told] == [MemberState.SUSPECT, MemberState.DEAD]
+    changes = [c for now in (102, 104, 105, 110, 111) for c in table.review(now) if c.member.node_id == "w1"]
+    assert [c.member.state for c in changes] == [MemberState.SUSPECT, MemberState.DEAD]
     (back,) = table.receive(report(), now_s=112)
     assert (back.member.state, back.before) == (MemberState.ALIVE, MemberState.DEAD)
 
 
-def test_nobody_is_dead_before_this_node_has_listened(table):
+def test_no_node_is_dead_during_the_startup_grace_period(table):
     table.receive(report(), now_s=1)
     assert state(table, "w1", 9.9) is MemberState.SUSPECT
     assert state(table, "n2", 9.9) is MemberState.SUSPECT
@@ -48,12 +48,12 @@ def test_nobody_is_dead_before_this_node_has_listened(table):
     assert [c.member.node_id for c in table.review(10.1)] == ["w1", "n2"]
 
 
-def test_a_configured_voter_is_known_before_it_is_heard(table):
+def test_a_configured_voter_is_listed_before_its_first_report(table):
     voter = table.members(0)["n2"]
     assert (voter.incarnation, voter.addresses, voter.last_seen_s) == (0, ("h:2",), None)
 
 
-def test_who_said_goodbye_has_left_until_it_starts_again(table):
+def test_a_node_that_left_stays_left_until_it_restarts(table):
     table.receive(report(), now_s=100)
     table.receive(report(left=True), now_s=101)
     table.receive(report(), now_s=101.1)
@@ -80,7 +80,7 @@ def test_a_wiped_directory_learns_which_incarnation_to_exceed(table):
     assert not isinstance(table.receive(report(incarnation=4, data_id="new"), now_s=121), Refusal)
 
 
-def test_the_newest_hearing_counts_whoever_heard(table):
+def test_the_newest_report_wins_whether_direct_or_forwarded(table):
     table.receive(report(), now_s=100)
     table.receive(report(), now_s=104, age_s=0.5, relayed=True)
     member = table.members(104)["w1"]
@@ -89,7 +89,7 @@ def test_the_newest_hearing_counts_whoever_heard(table):
     assert table.members(104.1)["w1"].last_seen_s == pytest.approx(0.6)
 
 
-def test_a_voter_is_passed_on_by_who_heard_it_itself(table):
+def test_a_voters_report_is_forwarded_only_if_it_arrived_directly(table):
     table.receive(report("n2"), now_s=100)
     table.receive(report("n2"), now_s=103, relayed=True)
     assert [(r.node_id, age) for r, age in table.relays(104, 10)] == [("n2", 4)]
@@ -98,14 +98,14 @@ def test_a_voter_is_passed_on_by_who_heard_it_itself(table):
     assert table.relays(106, 10) == []
 
 
-def test_an_old_word_from_another_brings_nobody_back(table):
+def test_an_old_forwarded_report_does_not_revive_a_node(table):
     table.receive(report(), now_s=100)
     (suspected,) = [change for change in table.review(103) if change.member.node_id == "w1"]
     assert suspected.member.state is MemberState.SUSPECT
     assert table.receive(report(), now_s=103.1, age_s=3, relayed=True) == []
 
 
-def test_the_newest_are_passed_on_first(table):
+def test_the_newest_reports_are_forwarded_first(table):
     table.receive(report("w1"), now_s=100)
     table.receive(report("w2"), now_s=101)
     assert [(r.node_id, age) for r, age in table.relays(102, 10)] == [("w2", 1), ("w1", 2)]
@@ -128,13 +128,13 @@ def test_the_order_of_the_timers_is_checked():
     assert Timers.derive(heartbeat_s=1, peer_timeout_s=5, startup_grace_s=0).grace_s == 5
 
 
-def test_a_voters_priority_is_what_it_says_itself(table):
+def test_a_voters_priority_comes_from_its_own_report(table):
     assert table.members(0)["n2"].priority is None
     table.receive(report("n2", priority=7), now_s=1)
     assert table.members(1)["n2"].priority == 7
 
 
-def test_voters_that_come_and_go_are_followed(table):
+def test_the_table_follows_added_and_removed_voters(table):
     table.follow({"n1": "h:1", "n3": "h:3"})
     assert set(table.members(100)) == {"n1", "n3"}
     assert state(table, "n3", 5) is MemberState.SUSPECT
@@ -163,7 +163,7 @@ def test_a_restart_and_a_successor_of_a_worker_that_left_are_accepted_at_once(ta
     assert table.receive(report(incarnation=3, data_id="new"), now_s=101.1)[0].member.state is MemberState.ALIVE
 
 
-def test_a_voter_that_heard_the_losing_clone_follows_the_other_voters(table):
+def test_a_forwarded_report_replaces_a_clone_that_fell_silent(table):
     table.receive(report(data_id="loser"), now_s=100)
     table.receive(report(data_id="winner"), now_s=106, relayed=True)
     assert state(table, "w1", 106) is MemberState.ALIVE

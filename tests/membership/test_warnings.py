@@ -1,11 +1,11 @@
-"""A warning that repeats is said once."""
+"""A repeated warning is logged once."""
 
 import logging
 
 from ringraft.membership.warnings import SUBJECTS_MAX, DedupedWarnings
 
 
-def test_only_news_is_a_warning(caplog):
+def test_only_a_changed_message_is_logged_as_a_warning(caplog):
     once, log = DedupedWarnings(), logging.getLogger("once")
     with caplog.at_level(logging.DEBUG):
         for reason in ("stale", "stale", "foreign"):

@@ -1,4 +1,4 @@
-"""Circuits, reputations, back-off, and which of a node's addresses is asked first."""
+"""Circuit breakers, address scores, back-off, and the order in which a node's addresses are tried."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringraft.reach.reputation import HALF_LIFE_S, NEUTRAL, Reputation, quality
 from tests.breadth import examples
 
 
-class Turned:
+class FakeClock:
     """A clock that is set by hand."""
 
     def __init__(self) -> None:
@@ -28,12 +28,12 @@ class Turned:
 
 
 @pytest.fixture
-def clock() -> Turned:
-    return Turned()
+def clock() -> FakeClock:
+    return FakeClock()
 
 
 @pytest.fixture
-def book(clock: Turned) -> AddressBook:
+def book(clock: FakeClock) -> AddressBook:
     return AddressBook(clock, random.Random(1))
 
 
@@ -56,7 +56,7 @@ def test_a_circuit_opens_after_failures_in_a_row_and_lets_one_probe_through() ->
     assert breaker.circuit(OPEN_S) is Circuit.HALF_OPEN
     assert breaker.admits(OPEN_S)
     assert not breaker.admits(OPEN_S), "one probe at a time"
-    assert breaker.admits(OPEN_S + PROBE_S), "a probe that nobody reports on blocks no other"
+    assert breaker.admits(OPEN_S + PROBE_S), "a probe without an outcome expires"
     breaker.succeeded()
     assert breaker.circuit(OPEN_S) is Circuit.CLOSED
 
@@ -84,7 +84,7 @@ def test_a_success_closes_an_open_circuit_at_once(book: AddressBook) -> None:
 
 
 class CircuitAgainstModel(RuleBasedStateMachine):
-    """Whatever happens: at most one probe is out, and an open circuit is never open for ever."""
+    """Checks that at most one probe is in flight, and that a circuit never stays open for ever."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -133,7 +133,7 @@ TestCircuit = CircuitAgainstModel.TestCase
 TestCircuit.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 
 
-def test_a_name_decays_to_neutral() -> None:
+def test_a_score_decays_to_neutral() -> None:
     reputation = Reputation(0.0)
     for _ in range(20):
         reputation.note(0.0, 0.0)
@@ -159,39 +159,39 @@ def test_a_pause_is_never_shorter_than_asked_for_nor_longer_than_the_cap(
     ("header", "seconds"),
     [("2", 2.0), ("0.5", 0.5), ("-1", 0.0), ("soon", 0.0), ("nan", 0.0), ("inf", 0.0), ("1e9", 3600.0)],
 )
-def test_retry_after_is_read_with_care(header: str, seconds: float) -> None:
+def test_retry_after_is_validated_and_capped(header: str, seconds: float) -> None:
     assert retry_after_s({"Retry-After": header}) == seconds
     assert retry_after_s({}, {"retry_after_s": header}) == seconds
 
 
-def test_nobody_is_left_out_and_the_silent_go_last(book: AddressBook) -> None:
+def test_an_open_circuit_goes_last_but_is_not_dropped(book: AddressBook) -> None:
     fail(book, "a:1")
     assert book.order(["a:1", "b:1", "c:1"]) == ["b:1", "c:1", "a:1"]
-    assert book.order(["a:1"]) == ["a:1"], "whoever has one address to ask may ask it"
+    assert book.order(["a:1"]) == ["a:1"], "the only address is returned even if its circuit is open"
 
 
-def test_the_leader_goes_first_whatever_its_name_is_worth(book: AddressBook) -> None:
+def test_the_leader_goes_first_regardless_of_its_score(book: AddressBook) -> None:
     for _ in range(10):
         book.succeeded("b:1", 0.001)
     book.failed("a:1")
     assert book.order(["a:1", "b:1"]) == ["b:1", "a:1"]
     assert book.order(["a:1", "b:1"], first="a:1") == ["a:1", "b:1"]
     fail(book, "a:1")
-    assert book.order(["a:1", "b:1"], first="a:1") == ["b:1", "a:1"], "it is asked still, when the others do not answer"
+    assert book.order(["a:1", "b:1"], first="a:1") == ["b:1", "a:1"], "an open circuit goes last, but is still tried"
 
 
-def test_one_caller_has_the_probe_of_a_half_open_circuit(book: AddressBook, clock: Turned) -> None:
+def test_one_caller_has_the_probe_of_a_half_open_circuit(book: AddressBook, clock: FakeClock) -> None:
     fail(book, "a:1")
     clock.now_s += OPEN_S
     assert book.order(["a:1", "b:1"], first="a:1")[0] == "a:1"
-    assert book.order(["a:1", "b:1"], first="a:1")[0] == "b:1", "the others do not wait behind a probe"
+    assert book.order(["a:1", "b:1"], first="a:1")[0] == "b:1", "other callers avoid it during the probe"
 
 
-def test_what_answers_is_asked_before_what_does_not_or_is_unknown(book: AddressBook) -> None:
+def test_a_responsive_address_goes_before_unknown_and_failing_ones(book: AddressBook) -> None:
     book.failed("a:1")
     book.succeeded("c:1")
     assert book.order(["a:1", "b:1", "c:1"]) == ["c:1", "b:1", "a:1"]
-    assert book.order(["x:1", "y:1"]) == ["x:1", "y:1"], "equals keep the order given"
+    assert book.order(["x:1", "y:1"]) == ["x:1", "y:1"], "ties keep their order"
 
 
 def test_the_address_of_a_node_that_works_is_remembered(book: AddressBook) -> None:
@@ -209,7 +209,7 @@ def test_the_address_of_a_node_that_works_is_remembered(book: AddressBook) -> No
     assert book.best("10.0.0.1:8770") == "10.0.0.1:8770"
 
 
-def test_nobody_takes_over_a_node_by_naming_its_address(book: AddressBook) -> None:
+def test_a_node_cannot_take_over_another_nodes_address(book: AddressBook) -> None:
     book.learn("n1", ["10.0.0.1:8770"])
     book.learn("evil", ["203.0.113.9:1", "10.0.0.1:8770"])
     assert book.best("10.0.0.1:8770") == "10.0.0.1:8770"
@@ -217,7 +217,7 @@ def test_nobody_takes_over_a_node_by_naming_its_address(book: AddressBook) -> No
     assert book.addresses_of("n1") == ["10.0.0.1:8770"]
 
 
-def test_a_tailnet_address_is_preferred_when_both_sides_have_one(clock: Turned) -> None:
+def test_a_tailnet_address_is_preferred_when_both_sides_have_one(clock: FakeClock) -> None:
     addresses = ["192.0.2.1:8770", "100.100.1.2:8770", "[fd7a:115c:a1e0::5]:8770"]
     outside, inside = AddressBook(clock), AddressBook(clock, has_tailnet=True)
     outside.learn("n1", addresses)
@@ -239,7 +239,7 @@ def test_a_tailnet_address_is_preferred_when_both_sides_have_one(clock: Turned) 
         ("node.ts.net:1", False),
     ],
 )
-def test_a_tailnet_is_told_by_its_range(address: str, found: bool) -> None:
+def test_a_tailnet_address_is_recognised_by_its_range(address: str, found: bool) -> None:
     assert is_tailnet(address) is found
     assert by_preference([address], has_tailnet=True) == [address]
 
@@ -261,12 +261,12 @@ def test_a_tailnet_is_told_by_its_range(address: str, found: bool) -> None:
         ("192.0.2.1:0", "port 0"),
     ],
 )
-def test_an_address_that_others_cannot_use_says_why(address: str, reason: str) -> None:
+def test_an_unreachable_address_has_a_reason(address: str, reason: str) -> None:
     assert reason in (unreachable_reason(address) or "")
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1:8770", "[2001:db8::1]:8770", "node-1:8770", "100.64.0.1:8770"])
-def test_an_address_that_others_may_use_is_taken(address: str) -> None:
+def test_a_reachable_address_is_accepted(address: str) -> None:
     assert unreachable_reason(address) is None
 
 
@@ -276,7 +276,7 @@ def test_the_book_is_bounded(book: AddressBook, monkeypatch: pytest.MonkeyPatch)
     fail(book, "a:1")
     for number in range(5):
         book.succeeded(f"b:{number}")
-    assert book.circuit("a:1") is Circuit.CLOSED, "forgotten, so unknown"
+    assert book.circuit("a:1") is Circuit.CLOSED, "an evicted address counts as closed"
     assert set(book.views()) == set()
     fail(book, "c:1")
     assert book.views()["c:1"]["circuit"] == "open"
@@ -284,5 +284,5 @@ def test_the_book_is_bounded(book: AddressBook, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("url", ["http://h:1", "h:1", "https://h:1/"])
-def test_an_address_is_known_without_its_scheme(url: str) -> None:
+def test_strip_scheme_returns_host_and_port(url: str) -> None:
     assert strip_scheme(url) == "h:1"

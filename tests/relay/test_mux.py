@@ -1,4 +1,4 @@
-"""Many requests over one connection, frame by frame."""
+"""The relay's multiplexer, tested frame by frame."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from ringraft.relay.wire import (
 )
 from tests.breadth import examples
 
-ASKED = {"method": "GET", "target": "/health", "headers": {}, "principal": ["admin", "admin", None]}
-ANSWERED = {"status": 200, "headers": {"Content-Type": "text/plain"}}
+REQUEST_HEAD = {"method": "GET", "target": "/health", "headers": {}, "principal": ["admin", "admin", None]}
+RESPONSE_HEAD = {"status": 200, "headers": {"Content-Type": "text/plain"}}
 CHUNK = b"x" * CHUNK_BYTES
 
 
 class Pair:
-    """Both ends of a connection, and a record of what travelled."""
+    """Both ends of a connection, and a trace of the frames between them."""
 
-    def __init__(self, streams_max: int = 4, asker_max: int | None = None) -> None:
-        self.asks = Mux(opens=True, streams_max=asker_max or streams_max)
-        self.answers = Mux(opens=False, streams_max=streams_max)
+    def __init__(self, streams_max: int = 4, client_max: int | None = None) -> None:
+        self.client = Mux(opens=True, streams_max=client_max or streams_max)
+        self.server = Mux(opens=False, streams_max=streams_max)
         self.trace: list[str] = []
 
-    def carry(self) -> str:
-        """Send all that may be sent: what travelled, in order."""
+    def deliver(self) -> str:
+        """Deliver all frames that may be sent, and return their trace."""
         self.trace.clear()
-        while self._one(self.asks, self.answers, ">") or self._one(self.answers, self.asks, "<"):
+        while self._one(self.client, self.server, ">") or self._one(self.server, self.client, "<"):
             pass
         return " ".join(self.trace)
 
@@ -55,134 +55,138 @@ class Pair:
 
 def test_a_request_and_its_answer() -> None:
     pair = Pair()
-    one = pair.asks.open(ASKED)
-    pair.asks.put(one, b"body")
-    pair.asks.end(one)
-    assert pair.carry() == ">1:open >1:data4 >1:end"
-    assert pair.answers.head(one) == ASKED
-    assert (pair.answers.take(one), pair.answers.is_peer_done(one)) == (b"body", True)
-    pair.answers.answer(one, ANSWERED)
-    pair.answers.put(one, b"fine")
-    pair.answers.end(one)
-    pair.answers.forget(one)
-    assert pair.carry() == "<1:head <1:data4 <1:end"
-    assert (pair.asks.head(one), pair.asks.take(one), pair.asks.is_peer_done(one)) == (ANSWERED, b"fine", True)
-    pair.asks.forget(one)
-    assert (len(pair.asks), len(pair.answers), pair.carry()) == (0, 0, "")
+    one = pair.client.open(REQUEST_HEAD)
+    pair.client.put(one, b"body")
+    pair.client.end(one)
+    assert pair.deliver() == ">1:open >1:data4 >1:end"
+    assert pair.server.head(one) == REQUEST_HEAD
+    assert (pair.server.take(one), pair.server.is_peer_done(one)) == (b"body", True)
+    pair.server.answer(one, RESPONSE_HEAD)
+    pair.server.put(one, b"fine")
+    pair.server.end(one)
+    pair.server.forget(one)
+    assert pair.deliver() == "<1:head <1:data4 <1:end"
+    assert (pair.client.head(one), pair.client.take(one), pair.client.is_peer_done(one)) == (
+        RESPONSE_HEAD,
+        b"fine",
+        True,
+    )
+    pair.client.forget(one)
+    assert (len(pair.client), len(pair.server), pair.deliver()) == (0, 0, "")
 
 
 def answer_with(pair: Pair, number: int, chunks: int) -> None:
-    """The answer's head and as much of its body as there is room for."""
-    pair.answers.answer(number, ANSWERED)
+    """Send a response head and as much of the body as flow control allows."""
+    pair.server.answer(number, RESPONSE_HEAD)
     fill(pair, number, chunks)
 
 
 def fill(pair: Pair, number: int, chunks: int) -> int:
     sent = 0
-    while sent < chunks and pair.answers.room(number) >= CHUNK_BYTES:
-        pair.answers.put(number, CHUNK)
-        pair.carry()
+    while sent < chunks and pair.server.room(number) >= CHUNK_BYTES:
+        pair.server.put(number, CHUNK)
+        pair.deliver()
         sent += 1
     return sent
 
 
-def test_a_reader_that_stands_still_is_sent_no_more_than_its_window() -> None:
+def test_a_stalled_reader_is_sent_no_more_than_its_window() -> None:
     pair = Pair()
-    one = pair.asks.open(ASKED)
-    pair.asks.end(one)
-    pair.carry()
-    pair.answers.answer(one, ANSWERED)
+    one = pair.client.open(REQUEST_HEAD)
+    pair.client.end(one)
+    pair.deliver()
+    pair.server.answer(one, RESPONSE_HEAD)
     assert fill(pair, one, 100) == WINDOW_BYTES // CHUNK_BYTES + 1, "the window, and one chunk that waits"
-    assert pair.answers.room(one) == 0
-    assert pair.asks.take(one) is not None
-    assert pair.carry() == "", "half a window of credit is given at once, not every byte"
-    assert pair.asks.take(one) is not None
-    assert pair.carry() == f">1:credit{WINDOW_BYTES // 2} <1:data{CHUNK_BYTES}"
+    assert pair.server.room(one) == 0
+    assert pair.client.take(one) is not None
+    assert pair.deliver() == "", "credit is granted only after half a window is read"
+    assert pair.client.take(one) is not None
+    assert pair.deliver() == f">1:credit{WINDOW_BYTES // 2} <1:data{CHUNK_BYTES}"
 
 
-def test_bodies_take_turns_and_a_small_answer_passes_large_ones() -> None:
+def test_bodies_are_sent_round_robin_so_a_small_response_is_not_delayed() -> None:
     pair = Pair()
-    large, other, small = (pair.asks.open(ASKED) for _ in range(3))
+    large, other, small = (pair.client.open(REQUEST_HEAD) for _ in range(3))
     for number in (large, other, small):
-        pair.asks.end(number)
-    pair.carry()
+        pair.client.end(number)
+    pair.deliver()
     for number in (large, other):
-        pair.answers.answer(number, ANSWERED)
-        pair.answers.put(number, CHUNK)
-    pair.answers.answer(small, ANSWERED)
-    pair.answers.put(small, b"ok")
-    pair.answers.end(small)
-    sent = pair.carry().split()
-    assert sent[:3] == ["<1:head", "<2:head", "<3:head"], "heads wait for no body"
+        pair.server.answer(number, RESPONSE_HEAD)
+        pair.server.put(number, CHUNK)
+    pair.server.answer(small, RESPONSE_HEAD)
+    pair.server.put(small, b"ok")
+    pair.server.end(small)
+    sent = pair.deliver().split()
+    assert sent[:3] == ["<1:head", "<2:head", "<3:head"], "response heads go before all body chunks"
     assert sent[3:] == [f"<1:data{CHUNK_BYTES}", f"<2:data{CHUNK_BYTES}", "<3:data2", "<3:end"]
 
 
-def test_who_gives_up_is_heard_of_by_the_other() -> None:
+def test_a_reset_reaches_the_other_end() -> None:
     pair = Pair()
-    one = pair.asks.open(ASKED)
-    pair.carry()
-    pair.asks.forget(one)
-    assert pair.carry() == ">1:reset"
+    one = pair.client.open(REQUEST_HEAD)
+    pair.deliver()
+    pair.client.forget(one)
+    assert pair.deliver() == ">1:reset"
     with pytest.raises(Reset, match="was cancelled"):
-        pair.answers.take(one)
-    pair.answers.forget(one)
-    assert len(pair.answers) == 0
-    two = pair.asks.open(ASKED)
-    pair.carry()
-    pair.answers.reset(two, "broken here")
-    pair.carry()
+        pair.server.take(one)
+    pair.server.forget(one)
+    assert len(pair.server) == 0
+    two = pair.client.open(REQUEST_HEAD)
+    pair.deliver()
+    pair.server.reset(two, "broken here")
+    pair.deliver()
     with pytest.raises(Reset, match="broken here"):
-        pair.asks.head(two)
+        pair.client.head(two)
 
 
-def test_an_answer_before_the_end_of_the_request_ends_it() -> None:
+def test_an_early_response_ends_the_request() -> None:
     pair = Pair()
-    one = pair.asks.open(ASKED)
+    one = pair.client.open(REQUEST_HEAD)
     for _ in range(WINDOW_BYTES // CHUNK_BYTES + 1):
-        pair.asks.put(one, CHUNK)
-        pair.carry()
-    pair.answers.answer(one, ANSWERED)
-    pair.answers.end(one)
-    pair.carry()
-    assert pair.asks.is_peer_done(one)
-    pair.asks.forget(one)
-    assert pair.carry() == ">1:reset"
-    pair.answers.forget(one)
-    assert (len(pair.asks), len(pair.answers)) == (0, 0)
+        pair.client.put(one, CHUNK)
+        pair.deliver()
+    pair.server.answer(one, RESPONSE_HEAD)
+    pair.server.end(one)
+    pair.deliver()
+    assert pair.client.is_peer_done(one)
+    pair.client.forget(one)
+    assert pair.deliver() == ">1:reset"
+    pair.server.forget(one)
+    assert (len(pair.client), len(pair.server)) == (0, 0)
 
 
-def test_no_more_streams_than_may_be() -> None:
+def test_the_stream_limit_is_enforced_at_both_ends() -> None:
     pair = Pair(streams_max=2)
-    first = pair.asks.open(ASKED)
-    pair.asks.open(ASKED)
+    first = pair.client.open(REQUEST_HEAD)
+    pair.client.open(REQUEST_HEAD)
     with pytest.raises(Full):
-        pair.asks.open(ASKED)
-    pair.asks.forget(first)
-    third = pair.asks.open(ASKED)
-    pair.carry()
-    assert pair.answers.head(third) == ASKED, "one that was given up makes room at once"
-    strange = Pair(streams_max=1, asker_max=2)
-    strange.asks.open(ASKED)
-    second = strange.asks.open(ASKED)
-    strange.carry()
+        pair.client.open(REQUEST_HEAD)
+    pair.client.forget(first)
+    third = pair.client.open(REQUEST_HEAD)
+    pair.deliver()
+    assert pair.server.head(third) == REQUEST_HEAD, "a cancelled stream frees its slot at once"
+    strange = Pair(streams_max=1, client_max=2)
+    strange.client.open(REQUEST_HEAD)
+    second = strange.client.open(REQUEST_HEAD)
+    strange.deliver()
     with pytest.raises(Reset, match="1 requests are already in flight"):
-        strange.asks.head(second)
+        strange.client.head(second)
 
 
 @pytest.mark.parametrize(
     "frames",
     [
         [Frame(1, Kind.DATA, b"x")],
-        [Frame(2, Kind.OPEN, ASKED)],
-        [Frame(1, Kind.OPEN, ASKED), Frame(1, Kind.OPEN, ASKED)],
-        [Frame(1, Kind.OPEN, ASKED), Frame(1, Kind.HEAD, ANSWERED)],
-        [Frame(1, Kind.OPEN, ASKED), Frame(1, Kind.END), Frame(1, Kind.DATA, b"x")],
-        [Frame(1, Kind.OPEN, ASKED), Frame(1, Kind.END), Frame(1, Kind.END)],
-        [Frame(1, Kind.OPEN, ASKED), *[Frame(1, Kind.DATA, CHUNK)] * 5],
-        [Frame(1, Kind.OPEN, ASKED), Frame(1, Kind.CREDIT, 1)],
+        [Frame(2, Kind.OPEN, REQUEST_HEAD)],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), Frame(1, Kind.OPEN, REQUEST_HEAD)],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), Frame(1, Kind.HEAD, RESPONSE_HEAD)],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), Frame(1, Kind.END), Frame(1, Kind.DATA, b"x")],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), Frame(1, Kind.END), Frame(1, Kind.END)],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), *[Frame(1, Kind.DATA, CHUNK)] * 5],
+        [Frame(1, Kind.OPEN, REQUEST_HEAD), Frame(1, Kind.CREDIT, 1)],
     ],
 )  # fmt: skip
-def test_an_end_that_breaks_the_rules_is_not_spoken_to(frames: list[Frame]) -> None:
+def test_a_protocol_violation_raises_bad_frame(frames: list[Frame]) -> None:
     mux = Mux(opens=False, streams_max=4)
     for frame in frames[:-1]:
         mux.receive(frame)
@@ -192,11 +196,11 @@ def test_an_end_that_breaks_the_rules_is_not_spoken_to(frames: list[Frame]) -> N
 
 def test_bytes_before_the_head_of_an_answer_are_refused() -> None:
     mux = Mux(opens=True, streams_max=4)
-    mux.open(ASKED)
+    mux.open(REQUEST_HEAD)
     with pytest.raises(BadFrame):
         mux.receive(Frame(1, Kind.DATA, b"x"))
     with pytest.raises(BadFrame):
-        mux.receive(Frame(1, Kind.OPEN, ASKED))
+        mux.receive(Frame(1, Kind.OPEN, REQUEST_HEAD))
 
 
 @pytest.mark.parametrize(
@@ -214,64 +218,64 @@ def test_bytes_before_the_head_of_an_answer_are_refused() -> None:
         msgpack.packb([1, "data", "text"]),
         msgpack.packb([1, "data", b"x" * (CHUNK_BYTES + 1)]),
         msgpack.packb([1, "credit", WINDOW_BYTES + 1]),
-        msgpack.packb([1, "open", ANSWERED]),
-        msgpack.packb([1, "open", {**ASKED, "target": "http://127.0.0.1/"}]),
-        msgpack.packb([1, "open", {**ASKED, "headers": {"a": 1}}]),
-        msgpack.packb([1, "open", {**ASKED, "more": 1}]),
-        msgpack.packb([1, "open", {**ASKED, "principal": ["a", "admin"]}]),
-        msgpack.packb([1, "head", {**ANSWERED, "status": 101}]),
-        msgpack.packb([1, "head", ASKED]),
+        msgpack.packb([1, "open", RESPONSE_HEAD]),
+        msgpack.packb([1, "open", {**REQUEST_HEAD, "target": "http://127.0.0.1/"}]),
+        msgpack.packb([1, "open", {**REQUEST_HEAD, "headers": {"a": 1}}]),
+        msgpack.packb([1, "open", {**REQUEST_HEAD, "more": 1}]),
+        msgpack.packb([1, "open", {**REQUEST_HEAD, "principal": ["a", "admin"]}]),
+        msgpack.packb([1, "head", {**RESPONSE_HEAD, "status": 101}]),
+        msgpack.packb([1, "head", REQUEST_HEAD]),
         b"x" * (FRAME_BYTES_MAX + 1),
     ],
 )  # fmt: skip
-def test_what_is_no_frame_is_told_apart(raw: bytes) -> None:
+def test_a_malformed_frame_is_rejected(raw: bytes) -> None:
     with pytest.raises(BadFrame):
         parse(raw)
 
 
-def test_heads_are_bounded_before_they_travel() -> None:
+def test_an_oversized_head_is_refused_before_sending() -> None:
     mux = Mux(opens=True, streams_max=4)
     large = {str(number): "x" * 8000 for number in range(1 + HEAD_BYTES_MAX // 8000)}
     with pytest.raises(ValueError, match="too large"):
-        mux.open({**ASKED, "headers": large})
+        mux.open({**REQUEST_HEAD, "headers": large})
     with pytest.raises(ValueError, match="too large"):
-        mux.open({**ASKED, "headers": {str(number): "" for number in range(65)}})
+        mux.open({**REQUEST_HEAD, "headers": {str(number): "" for number in range(65)}})
 
 
 @settings(max_examples=examples(60), deadline=None)
 @given(st.integers(0, 2**32), st.integers(1, 5))
-def test_whatever_the_order_every_body_arrives_whole_and_nothing_stays(seed: int, streams: int) -> None:
+def test_every_body_arrives_intact_in_any_interleaving_and_no_stream_leaks(seed: int, streams: int) -> None:
     rng = random.Random(seed)
     pair = Pair(streams_max=8)
-    bodies = {pair.asks.open(ASKED): rng.randbytes(rng.randrange(1, 6 * CHUNK_BYTES)) for _ in range(streams)}
+    bodies = {pair.client.open(REQUEST_HEAD): rng.randbytes(rng.randrange(1, 6 * CHUNK_BYTES)) for _ in range(streams)}
     wanted, got = dict(bodies), dict.fromkeys(bodies, b"")
     left: dict[int, deque[bytes]] = {}
     for number, body in bodies.items():
-        pair.asks.end(number)
+        pair.client.end(number)
         parts = [body[at : at + 40_000] for at in range(0, len(body), 40_000)]
         left[number] = deque(parts)
-    pair.carry()
+    pair.deliver()
     for number in bodies:
-        pair.answers.answer(number, ANSWERED)
+        pair.server.answer(number, RESPONSE_HEAD)
     while wanted:
         number = rng.choice(list(wanted))
         match rng.randrange(4):
-            case 0 if left.get(number) and pair.answers.room(number) >= 40_000:
-                pair.answers.put(number, left[number].popleft())
+            case 0 if left.get(number) and pair.server.room(number) >= 40_000:
+                pair.server.put(number, left[number].popleft())
             case 1 if number in left and not left[number]:
                 del left[number]
-                pair.answers.end(number)
-                pair.answers.forget(number)
+                pair.server.end(number)
+                pair.server.forget(number)
             case 2:
-                frame = pair.answers.next_frame()
+                frame = pair.server.next_frame()
                 if frame is not None:
-                    pair.asks.receive(parse(frame.raw()))
+                    pair.client.receive(parse(frame.raw()))
             case 3:
-                got[number] += pair.asks.take(number) or b""
-                if pair.asks.is_peer_done(number):
-                    pair.asks.forget(number)
+                got[number] += pair.client.take(number) or b""
+                if pair.client.is_peer_done(number):
+                    pair.client.forget(number)
                     assert got[number] == wanted.pop(number)
-        while (frame := pair.asks.next_frame()) is not None:
-            pair.answers.receive(parse(frame.raw()))
-    pair.carry()
-    assert (len(pair.asks._streams), len(pair.answers._streams)) == (0, 0)
+        while (frame := pair.client.next_frame()) is not None:
+            pair.server.receive(parse(frame.raw()))
+    pair.deliver()
+    assert (len(pair.client._streams), len(pair.server._streams)) == (0, 0)

@@ -1,4 +1,4 @@
-"""A worker behind a real NAT: an address of its own, everything outgoing masqueraded, nothing let in."""
+"""A worker behind a real NAT, with a private address, masqueraded outbound traffic and no inbound connections."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ table ip dead {
 ECHO = {"t-echo": {"command": [sys.executable, "-c", "print('made behind the NAT')"]}}
 
 
-class Home:
-    """Voters on a switch, and w1 in a network behind a router on it."""
+class NatNetwork:
+    """A test network: voters on a switch, and the worker w1 behind a NAT router on that switch."""
 
     def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
         self.folder = folder
@@ -125,9 +125,9 @@ class Home:
         return self.nodes.nodes[name]
 
     async def refused(self) -> int:
-        """Packets that the router's wall dropped."""
-        on_change = await self.hosts["router"].call("nft", "list", "counter", "ip", "wall", "refused")
-        return int(on_change.partition("packets ")[2].split()[0])
+        """Return the number of packets that the router's firewall dropped."""
+        counter = await self.hosts["router"].call("nft", "list", "counter", "ip", "wall", "refused")
+        return int(counter.partition("packets ")[2].split()[0])
 
 
 class Client:
@@ -138,7 +138,7 @@ class Client:
         self._headers = {"Authorization": f"Bearer {token}"}
 
     async def ask(self, node: str, path: str, **options: Any) -> tuple[int, bytes, Mapping[str, str]]:
-        """Status, body and headers; status 0 when the node does not answer."""
+        """Return a response's status, body and headers. The status is 0 if the node does not respond."""
         headers = {**self._headers, **options.pop("headers", {})}
         method = options.pop("method", "GET")
         try:
@@ -150,7 +150,7 @@ class Client:
             return 0, b"", {}
 
     async def until(self, node: str, path: str, status: int = 200, *, within_s: float = 30.0) -> bytes:
-        """The body of the first answer with this status."""
+        """Repeat a request until the response has this status, and return its body."""
         found: tuple[int, bytes, Mapping[str, str]] = (0, b"", {})
         try:
             async with asyncio.timeout(within_s):
@@ -162,33 +162,35 @@ class Client:
 
 
 @pytest.fixture
-async def home(tmp_path: Path) -> AsyncIterator[Home]:
+async def home(tmp_path: Path) -> AsyncIterator[NatNetwork]:
     async with AsyncExitStack() as stack:
-        made = Home(tmp_path, stack)
+        made = NatNetwork(tmp_path, stack)
         made.make()
         yield made
 
 
 @pytest.fixture
-async def client(home: Home) -> AsyncIterator[Client]:
+async def client(home: NatNetwork) -> AsyncIterator[Client]:
     await home.start(worker_advertises=f"{ROUTER}:{PORT}")
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=10)) as session:
         yield Client(session, home.token)
 
 
-async def test_a_worker_behind_nat_is_reached_whatever_dies(home: Home, client: Client) -> None:
-    await every_voter_gets_through(home, client)
-    await the_holder_dies_and_then_the_line(home, client)
+async def test_a_worker_behind_nat_stays_reachable_after_voter_and_link_failures(
+    home: NatNetwork, client: Client
+) -> None:
+    await check_every_voter_reaches_the_worker(home, client)
+    await check_voter_and_link_failures(home, client)
 
 
-async def every_voter_gets_through(home: Home, client: Client) -> None:
+async def check_every_voter_reaches_the_worker(home: NatNetwork, client: Client) -> None:
     for voter in VOTERS:
         await client.until(voter, "/relay/to/w1/health")
-        # The voter that holds the connection knows at once, and says so with the next heartbeat like the others.
+        # The relaying voter knows at once, but every voter shows it only after the next heartbeat.
         async with asyncio.timeout(10):
             while b'"reachable_via":"relay"' not in await client.until(voter, "/peers"):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
-    assert await home.refused() > 0, "a voter did try the address that the worker named, and the wall held"
+    assert await home.refused() > 0, "the firewall blocked a direct connection to the worker"
 
     content = secrets.token_bytes(600_000)
     sha256 = hashlib.sha256(content).hexdigest()
@@ -211,14 +213,14 @@ async def holder(client: Client, asked: str) -> str:
     return str(own["holder"])
 
 
-async def the_holder_dies_and_then_the_line(home: Home, client: Client) -> None:
+async def check_voter_and_link_failures(home: NatNetwork, client: Client) -> None:
     dead = await holder(client, "n1")
     home.node(dead).kill()
     living = sorted(VOTERS.keys() - {dead})
     for voter in living:
         await client.until(voter, "/relay/to/w1/health")
     assert await holder(client, living[0]) in living
-    # No end is told: the line is silent, and both ends have to find out.
+    # Drop all packets without closing the connection, so both ends must detect the failure by timeout.
     home.hosts["router"].run("nft", "-f", "-", given=DEAD)
     for voter in living:
         await client.until(voter, "/relay/to/w1/health", 503)

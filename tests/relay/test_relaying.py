@@ -1,4 +1,4 @@
-"""What a relay gives to whom, what bounds it, and what it does not connect to."""
+"""Relayed requests: authorisation, limits, and the addresses that a relay refuses to connect to."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TOKENS = {"reader-token-of-some-length": READER, "worker-token-of-some-length": 
 
 
 class Members:
-    """The voters as the cluster has them, and whoever else a test names."""
+    """A membership with the cluster's voters plus the members that a test adds."""
 
     def __init__(self, node: FakeNode, *others: Member) -> None:
         self._voters = node.membership
@@ -49,7 +49,7 @@ def worker(node_id: str, address: str, relay: str = "") -> Member:
 async def pair(
     serve: Serve | None = None, **overrides: Any
 ) -> AsyncIterator[tuple[FakeNode, FakeNode, FakeNode, Tunnel]]:
-    """Voters n1 and n2, and w1, whose connection n1 holds; ``serve`` answers over it instead of w1."""
+    """Start voters n1 and n2, and worker w1 with a relay connection to n1. ``serve`` replaces w1's request handler."""
     cluster = FakeCluster()
     credentials = Credentials(SECRET, TOKENS)
     n1 = await cluster.add_node("n1", credentials=credentials, **overrides)
@@ -58,7 +58,7 @@ async def pair(
     cluster.lead("n1")
     for node, holder in ((n1, "n1"), (n2, "n1")):
         node.membership = Members(node, worker("w1", "203.0.113.7:1", relay=holder))
-    outgoing = dialler(w1, lambda: [RelayVoter("n1", n1.url.removeprefix("http://"))], serve)
+    outgoing = make_tunnel(w1, lambda: [RelayVoter("n1", n1.url.removeprefix("http://"))], serve)
     running = asyncio.create_task(outgoing.run())
     try:
         await until(lambda: len(n1.app[RELAY].holder) == 1)
@@ -69,7 +69,7 @@ async def pair(
         await cluster.close()
 
 
-def dialler(node: FakeNode, voters: Callable[[], list[RelayVoter]], serve: Serve | None = None) -> Tunnel:
+def make_tunnel(node: FakeNode, voters: Callable[[], list[RelayVoter]], serve: Serve | None = None) -> Tunnel:
     answering = Responder(
         node.client,
         own_url=node.url,
@@ -93,11 +93,11 @@ def dialler(node: FakeNode, voters: Callable[[], list[RelayVoter]], serve: Serve
     )
 
 
-# Who may what.
+# Authorisation.
 
 
 @pytest.mark.parametrize("target", ["w1", "n2"])
-async def test_the_callers_role_is_the_one_that_counts(target: str) -> None:
+async def test_a_relayed_request_has_the_callers_role(target: str) -> None:
     async with (
         pair() as (n1, n2, w1, _),
         ApiClient(n1, "reader-token-of-some-length") as reader,
@@ -114,7 +114,7 @@ async def test_the_callers_role_is_the_one_that_counts(target: str) -> None:
         assert other.shutdowns == []
 
 
-async def test_what_administrators_ask_through_a_relay_is_in_the_audit_log() -> None:
+async def test_relayed_admin_requests_are_in_the_audit_log() -> None:
     async with pair() as (_, n2, w1, _), ApiClient(n2) as admin:
         for target, body in (("w1", {"level": "INFO"}), ("n1", {"level": "INFO"}), ("w1", {"token": "s3cr3t"})):
             await admin.post(f"/relay/to/{target}/admin/loglevel", body)
@@ -132,8 +132,8 @@ async def test_what_administrators_ask_through_a_relay_is_in_the_audit_log() -> 
         assert w1.shutdowns == []
 
 
-async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> None:
-    """The node checks again: here the voter lets everybody through."""
+async def test_the_target_node_authorises_a_relayed_request_itself() -> None:
+    """The test bypasses the voter's check, so the target node must refuse the request."""
     async with pair() as (n1, _, w1, _), ApiClient(n1, "reader-token-of-some-length") as reader:
         link = n1.app[RELAY].holder.link("w1")
         assert link is not None
@@ -151,7 +151,7 @@ async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> 
         assert (await reader.get("/relay/to/w1/status"))[0] == 200
 
 
-async def test_only_a_nodes_own_credential_connects_in_its_name() -> None:
+async def test_a_relay_connection_needs_the_nodes_own_credential() -> None:
     async with pair() as (n1, _, _, _), ApiClient(n1, "worker-token-of-some-length") as asker:
         n1.membership.others["w2"] = worker("w2", "203.0.113.8:1")
         status, body, _ = await asker.get("/relay/connect?node_id=w2&incarnation=1")
@@ -160,10 +160,10 @@ async def test_only_a_nodes_own_credential_connects_in_its_name() -> None:
         assert (await asker.get("/relay/connect?node_id=w1&incarnation=1"))[0] == 403
 
 
-# Bounds.
+# Limits.
 
 
-async def test_a_voter_holds_no_more_connections_than_it_may() -> None:
+async def test_a_voter_enforces_its_relay_connection_limit() -> None:
     async with pair(**{"relay.connections_max": "1"}) as (n1, _, _, _), ApiClient(n1) as asker:
         n1.membership.others["w2"] = worker("w2", "203.0.113.8:1")
         status, body, headers = await asker.get("/relay/connect?node_id=w2&incarnation=1&always=true")
@@ -171,7 +171,7 @@ async def test_a_voter_holds_no_more_connections_than_it_may() -> None:
         assert "relay.connections_max" in body["detail"] and "Retry-After" in headers
 
 
-async def test_more_requests_at_once_than_may_be_are_refused_and_the_rest_goes_on() -> None:
+async def test_requests_over_the_stream_limit_are_refused_and_later_ones_succeed() -> None:
     async with pair(**{"relay.streams_max": "2"}) as (n1, _, _, _), ApiClient(n1) as asker:
         link = n1.app[RELAY].holder.link("w1")
         assert link is not None
@@ -185,7 +185,7 @@ async def test_more_requests_at_once_than_may_be_are_refused_and_the_rest_goes_o
         assert (await asker.get("/relay/to/w1/status"))[0] == 200
 
 
-async def test_a_node_that_says_nothing_does_not_hold_its_caller_for_ever() -> None:
+async def test_a_request_to_a_silent_node_times_out() -> None:
     async def hangs(stream: Stream) -> None:
         await asyncio.Event().wait()
 
@@ -193,10 +193,10 @@ async def test_a_node_that_says_nothing_does_not_hold_its_caller_for_ever() -> N
         status, body, _ = await asker.get("/relay/to/w1/status")
         assert (status, body["code"], body["outcome"]) == (503, "unreachable", "not_applied")
         status, body, _ = await asker.post("/relay/to/w1/admin/shutdown", {})
-        assert (status, body["code"], body["outcome"]) == (504, "commit_unknown", "unknown"), "it may have been done"
+        assert (status, body["code"], body["outcome"]) == (504, "commit_unknown", "unknown"), "it may have been applied"
 
 
-async def test_an_answer_that_breaks_off_is_no_whole_answer() -> None:
+async def test_an_aborted_response_is_an_error_for_the_caller() -> None:
     is_seen = asyncio.Event()
 
     async def breaks(stream: Stream) -> None:
@@ -213,7 +213,7 @@ async def test_an_answer_that_breaks_off_is_no_whole_answer() -> None:
                 await answer.content.read()
 
 
-async def test_a_caller_that_goes_away_ends_the_request_at_the_node() -> None:
+async def test_a_caller_that_disconnects_cancels_the_request_on_the_node() -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def waits(stream: Stream) -> None:
@@ -232,8 +232,8 @@ async def test_a_caller_that_goes_away_ends_the_request_at_the_node() -> None:
             await ended.wait()
 
 
-async def test_a_slow_caller_holds_up_its_own_answer_only() -> None:
-    """The writer stands still once the windows are full, and another request is served meanwhile."""
+async def test_a_slow_caller_delays_only_its_own_response() -> None:
+    """The writer blocks once the flow-control windows are full, and other requests are still served."""
     written = 0
 
     async def floods(stream: Stream) -> None:
@@ -258,12 +258,12 @@ async def test_a_slow_caller_holds_up_its_own_answer_only() -> None:
             assert 0 < written < 32 * 1024 * 1024
 
 
-# Who connects, and to whom.
+# Opening and replacing relay connections.
 
 
-async def test_a_newer_life_of_a_node_takes_the_place_of_the_older() -> None:
+async def test_a_newer_incarnation_replaces_the_older_connection() -> None:
     class Quiet:
-        """A connection on which nothing comes until it is closed."""
+        """A WebSocket that receives nothing until it is closed."""
 
         def __init__(self) -> None:
             self.closed = asyncio.Event()
@@ -293,7 +293,7 @@ async def test_a_newer_life_of_a_node_takes_the_place_of_the_older() -> None:
     assert (len(holder), holder.link("w1")) == (0, None)
 
 
-async def test_the_voter_that_leads_is_asked_last_and_a_silent_one_after_it() -> None:
+async def test_followers_are_preferred_to_the_leader_and_the_leader_to_failing_voters() -> None:
     book = AddressBook(lambda: 0.0)
     voters = [RelayVoter("n1", "a:1", leads=True), RelayVoter("n2", "b:1"), RelayVoter("n3", "c:1")]
     async with aiohttp.ClientSession() as session:
@@ -312,10 +312,10 @@ async def test_the_voter_that_leads_is_asked_last_and_a_silent_one_after_it() ->
 
 
 async def _never(stream: Stream) -> None:
-    raise AssertionError("nobody asks")
+    raise AssertionError("this test sends no requests")
 
 
-async def test_pauses_grow_while_nobody_answers_and_are_drawn_at_random() -> None:
+async def test_reconnect_delays_grow_and_have_jitter() -> None:
     async with aiohttp.ClientSession() as session:
         outgoing = Tunnel(
             session, voters=list, query=dict, credential=lambda voter, target: {}, serve=_never,
@@ -328,17 +328,17 @@ async def test_pauses_grow_while_nobody_answers_and_are_drawn_at_random() -> Non
         assert outgoing.status()["last_fault"].startswith("n1 at 127.0.0.1:1")
 
 
-async def test_a_node_that_a_voter_reaches_keeps_no_connection() -> None:
+async def test_a_directly_reachable_node_keeps_no_relay_connection() -> None:
     async with pair() as (n1, _, w1, _):
         n1.membership.others["w1"] = worker("w1", w1.url.removeprefix("http://"))
-        outgoing = dialler(w1, list)
+        outgoing = make_tunnel(w1, list)
         outgoing._query = lambda: {"node_id": "w1", "incarnation": "1"}
         pause_s = await outgoing.once(RelayVoter("n1", n1.url.removeprefix("http://")))
         assert 30 <= pause_s <= 90
         assert outgoing.status()["reachable_via"] == Via.DIRECT
 
 
-# What is not connected to.
+# Refused addresses.
 
 
 @pytest.mark.parametrize(
@@ -349,7 +349,7 @@ async def test_a_node_that_a_voter_reaches_keeps_no_connection() -> None:
         "[::ffff:10.0.0.7]:1", "192.168.1.1:1", "[fd00::1]:1", "100.64.0.1:1", "no address", "http://1.2.3.4:1",
     ],
 )  # fmt: skip
-async def test_a_voter_with_a_public_address_connects_to_no_hidden_ones(address: str) -> None:
+async def test_a_voter_with_a_public_address_refuses_internal_addresses(address: str) -> None:
     with pytest.raises(AddressRefused):
         await AddressGuard(["8.8.8.8:8770"], ()).checked(address)
 
@@ -360,7 +360,7 @@ async def test_a_link_local_address_is_refused_on_any_network(own: str) -> None:
         await AddressGuard([own], ()).checked("169.254.169.254:80")
 
 
-async def test_which_addresses_are_connected_to() -> None:
+async def test_the_guard_allows_public_configured_and_same_network_addresses() -> None:
     assert await AddressGuard(["8.8.8.8:1"], ()).checked("9.9.9.9:8770") == "9.9.9.9:8770"
     assert await AddressGuard(["8.8.8.8:1"], ["10.0.0.0/8"]).checked("10.0.0.7:1") == "10.0.0.7:1"
     assert await AddressGuard(["10.0.0.1:1"], ()).checked("192.168.0.7:1") == "192.168.0.7:1"
@@ -369,7 +369,7 @@ async def test_which_addresses_are_connected_to() -> None:
         await AddressGuard(["10.0.0.1:1"], ()).checked("127.0.0.1:1")
 
 
-async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:
+async def test_a_response_from_another_service_is_not_passed_on() -> None:
     asked: list[str] = []
 
     async def other(request: web.Request) -> web.Response:
@@ -384,13 +384,15 @@ async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:
         assert (status, body["code"]) == (503, "unreachable")
         assert "secrets" not in str(body)
         status, body, _ = await asker.get("/relay/connect?node_id=w2&incarnation=1")
-        assert (status, body["code"]) == (400, "bad_json"), "it is not reached there, so a connection is wanted"
+        assert (status, body["code"]) == (400, "bad_json"), (
+            "w2 is not at that address, so the voter expects a WebSocket"
+        )
         n1.membership.others["w3"] = worker("w3", "0.0.0.0:1")
         assert (await asker.get("/relay/to/w3/status"))[1]["code"] == "forbidden"
         assert asked == ["GET /status", "GET /livez"]
 
 
-async def test_no_chain_is_longer_than_the_holder() -> None:
+async def test_a_request_is_forwarded_to_the_relaying_voter_at_most_once() -> None:
     async with pair() as (n1, n2, _, _), ApiClient(n2) as asker:
         status, body, headers = await asker.get("/relay/to/w1/whoami")
         assert (status, headers["X-Ringraft-Served-By"], body["role"]) == (200, "w1", "admin")
@@ -402,7 +404,7 @@ async def test_no_chain_is_longer_than_the_holder() -> None:
         assert (status, body["code"]) == (503, "unreachable")
 
 
-def test_paths_mean_one_thing_only() -> None:
+def test_ambiguous_paths_are_rejected() -> None:
     assert segments("/work/item/a%20b") == ["work", "item", "a b"]
     for strange in (
         "",

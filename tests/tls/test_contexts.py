@@ -1,4 +1,4 @@
-"""What a node makes of its certificate's files, at the start and when they change."""
+"""Loading a node's TLS files at start-up, and reloading them when they change."""
 
 from __future__ import annotations
 
@@ -10,20 +10,22 @@ import pytest
 
 from ringraft.tls.contexts import FLIGHTS_MAX, Contexts, Files, TlsFault
 from ringraft.tls.names import PeerIdentity, peer_identity, server_name
-from tests.tls.kit import Vault
+from tests.tls.kit import CertificateDirectory
 
 
 @pytest.fixture
-def vault(tmp_path: Path) -> Vault:
-    return Vault(tmp_path / "tls")
+def vault(tmp_path: Path) -> CertificateDirectory:
+    return CertificateDirectory(tmp_path / "tls")
 
 
-def files(vault: Vault, name: str = "n1", *, votes: bool = True, hosts: tuple[str, ...] = ("127.0.0.1",)) -> Files:
+def files(
+    vault: CertificateDirectory, name: str = "n1", *, votes: bool = True, hosts: tuple[str, ...] = ("127.0.0.1",)
+) -> Files:
     return Files(*vault.paths(name), vault.ca_file, "n1", votes, hosts)
 
 
 def shown(server: ssl.SSLContext, client: ssl.SSLContext, name: str) -> tuple[Any, Any]:
-    """What the two sides of a connection are shown."""
+    """Run a handshake in memory, and return the certificates that the client and the server received."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = client.wrap_bio(back, there, server_hostname=name), server.wrap_bio(there, back, server_side=True)
     for _ in range(FLIGHTS_MAX):
@@ -35,7 +37,7 @@ def shown(server: ssl.SSLContext, client: ssl.SSLContext, name: str) -> tuple[An
     return sides[0].getpeercert(), sides[1].getpeercert()
 
 
-def test_both_sides_learn_who_the_other_is_and_what_it_may(vault: Vault) -> None:
+def test_both_sides_learn_the_peers_node_id_and_role(vault: CertificateDirectory) -> None:
     vault.issue("n1")
     vault.issue("W.1_a-b", is_voter=False, as_file="w")
     voter = Contexts(files(vault))
@@ -46,7 +48,7 @@ def test_both_sides_learn_who_the_other_is_and_what_it_may(vault: Vault) -> None
     assert peer_identity(None) is None
 
 
-def test_a_node_called_like_a_host_is_not_that_host(vault: Vault) -> None:
+def test_a_node_named_like_a_host_cannot_impersonate_that_host(vault: CertificateDirectory) -> None:
     vault.issue("example.com", as_file="n1")
     vault.issue("n2")
     server = Contexts(Files(*vault.paths("n1"), vault.ca_file, "example.com", True, ())).server
@@ -55,7 +57,7 @@ def test_a_node_called_like_a_host_is_not_that_host(vault: Vault) -> None:
         shown(server, client, "example.com")
 
 
-def test_an_id_that_no_certificate_can_have_is_asked_for_in_vain(vault: Vault) -> None:
+def test_verification_fails_for_a_node_id_that_is_no_valid_dns_name(vault: CertificateDirectory) -> None:
     vault.issue("n1")
     contexts = Contexts(files(vault))
     for node_id in ("a..b", "a."):
@@ -63,7 +65,9 @@ def test_an_id_that_no_certificate_can_have_is_asked_for_in_vain(vault: Vault) -
             shown(contexts.server, contexts.client, server_name(node_id))
 
 
-def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vault: Vault, tmp_path: Path) -> None:
+def test_an_invalid_certificate_is_refused_at_start_with_the_next_step(
+    vault: CertificateDirectory, tmp_path: Path
+) -> None:
     vault.issue("n2")
     with pytest.raises(
         TlsFault, match=r"Hostname mismatch.*n1.*; create a new certificate with: ringraft tls cert n1 --host 127"
@@ -78,7 +82,7 @@ def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vau
     vault.issue("n1")
     with pytest.raises(TlsFault, match=r"not valid for '10.0.0.1'; create .* n1 --host 10.0.0.1"):
         Contexts(files(vault, hosts=("10.0.0.1",)))
-    other = Vault(tmp_path / "other")
+    other = CertificateDirectory(tmp_path / "other")
     with pytest.raises(TlsFault, match="unable to get local issuer certificate"):
         Contexts(Files(*vault.paths("n1"), other.ca_file, "n1", True, ()))
     with pytest.raises(TlsFault, match="not a certificate and its key"):
@@ -87,7 +91,7 @@ def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vau
         Contexts(Files(*vault.paths("n1"), tmp_path / "nothing", "n1", True, ()))
 
 
-async def test_another_certificate_is_used_once_all_its_files_are_there(vault: Vault) -> None:
+async def test_a_new_certificate_is_loaded_once_all_its_files_are_in_place(vault: CertificateDirectory) -> None:
     vault.issue("n1")
     contexts = Contexts(files(vault))
     first = contexts.server
@@ -96,17 +100,17 @@ async def test_another_certificate_is_used_once_all_its_files_are_there(vault: V
     vault.paths("n1")[1].write_bytes(old_key)
     for _ in range(3):
         await contexts.reload()
-    assert contexts.server is first, "a key that does not fit takes no place"
+    assert contexts.server is first, "a mismatched key is not loaded"
     vault.paths("n1")[1].write_bytes(made.key)
     await contexts.reload()
-    assert contexts.server is first, "it may still be being written"
+    assert contexts.server is first, "a file that has just changed is not loaded yet"
     await contexts.reload()
     assert contexts.server is not first
     assert 1.9 < contexts.days_left < 2.1
 
 
-async def test_a_key_that_could_not_be_read_is_read_once_the_node_may(
-    vault: Vault, monkeypatch: pytest.MonkeyPatch
+async def test_an_unreadable_key_is_loaded_once_its_permissions_change(
+    vault: CertificateDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refused(context: ssl.SSLContext, files: Files) -> None:
         raise TlsFault("Permission denied")
@@ -125,8 +129,8 @@ async def test_a_key_that_could_not_be_read_is_read_once_the_node_may(
     assert contexts.server is not first
 
 
-async def test_a_certificate_that_ends_soon_is_warned_of_once_a_day(
-    vault: Vault, caplog: pytest.LogCaptureFixture
+async def test_an_expiring_certificate_causes_one_warning_a_day(
+    vault: CertificateDirectory, caplog: pytest.LogCaptureFixture
 ) -> None:
     vault.issue("n1", days=29)
     contexts = Contexts(files(vault))

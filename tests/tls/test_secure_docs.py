@@ -1,4 +1,4 @@
-"""The commands of ``docs/secure.md`` that one types by hand, on three addresses of this machine."""
+"""Runs the manual set-up commands of ``docs/secure.md`` on three loopback addresses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ END_S = 60.0
 
 
 class Shell:
-    """Types commands as they stand, but for the addresses; a node is left running."""
+    """Runs documented commands with their addresses replaced by loopback ones. Nodes run in the background."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -41,7 +41,7 @@ class Shell:
         self.nodes: list[subprocess.Popen[str]] = []
 
     def here(self, line: str) -> str:
-        """10.0.0.1:8770 is 127.0.0.2 and a free port."""
+        """Map documented addresses to local ones: 10.0.0.1:8770 becomes 127.0.0.2 with a free port."""
         line = re.sub(r"\b10\.0\.0\.(\d)", lambda found: f"127.0.0.{int(found[1]) + 1}", line)
         return line.replace(":8770", f":{self.port}")
 
@@ -83,7 +83,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is one of the commands")
-def test_by_hand_as_documented(shell: Shell) -> None:
+def test_the_documented_manual_setup_works(shell: Shell) -> None:
     _, make, start, join, look, renew = (commands(block) for block in code("docs/secure.md", "bash"))
     for line in make:
         shell.run(line)

@@ -1,4 +1,4 @@
-"""Live clusters that speak TLS: everything works through it, and nobody gets in without the right certificate."""
+"""Live clusters with TLS: all traffic works over it, and connections with a wrong certificate are refused."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from ringraft.consensus.transport.peers import PATH
 from ringraft.tls.channel import TlsChannel, trusting
 from ringraft.tls.contexts import Contexts, Files
 from tests.integration.cluster import Cluster, eventually, fresh
-from tests.tls.kit import Vault
+from tests.tls.kit import CertificateDirectory
 
 SECRET = "a secret of the cluster, for tests only"
 
 
-class Secured:
-    """Three voters and a worker with certificates of ``vault``."""
+class TlsCluster:
+    """Three voters and a worker, with certificates from one test CA."""
 
     def __init__(self, directory: Path) -> None:
-        self.vault = Vault(directory / "tls")
+        self.vault = CertificateDirectory(directory / "tls")
         for name in ("n1", "n2", "n3"):
             self.vault.issue(name)
         self.vault.issue("w1", is_voter=False)
@@ -44,7 +44,7 @@ class Secured:
         )
         self.cluster.headers = {"Authorization": f"Bearer {SECRET}"}
 
-    def start(self) -> Secured:
+    def start(self) -> TlsCluster:
         try:
             self.cluster.start()
             self.cluster.worker("w1", *self.vault.flags("w1"), environment={"RINGRAFT_AUTH__SECRET": SECRET})
@@ -58,39 +58,39 @@ class Secured:
         assert port is not None
         return port
 
-    def channel(self, name: str, vault: Vault | None = None, *, is_voter: bool = True) -> TlsChannel:
-        """How the owner of a certificate speaks that need not be this cluster's."""
+    def channel(self, name: str, vault: CertificateDirectory | None = None, *, is_voter: bool = True) -> TlsChannel:
+        """Return a channel that uses the named certificate, which may come from another CA."""
         vault = vault or self.vault
         return TlsChannel(Contexts(Files(*vault.paths(name), vault.ca_file, name, is_voter, ())))
 
 
 @asynccontextmanager
 async def until_closed() -> AsyncIterator[None]:
-    """What is connected meanwhile is closed at the end: over TLS both sides say good-bye first."""
+    """On exit, wait until the connections opened inside are closed. A TLS shutdown is asynchronous."""
     before = psutil.Process().num_fds()
     yield
     async with asyncio.timeout(30):
-        while psutil.Process().num_fds() > before:  # noqa: ASYNC110 - what is waited for has no event
+        while psutil.Process().num_fds() > before:  # noqa: ASYNC110  # no event signals the close
             await asyncio.sleep(0.01)
 
 
 @asynccontextmanager
-async def speaking() -> AsyncIterator[aiohttp.ClientSession]:
-    """A session whose connections are closed when it is."""
+async def tls_session() -> AsyncIterator[aiohttp.ClientSession]:
+    """A client session that waits on exit until its connections are closed."""
     async with until_closed(), aiohttp.ClientSession() as session:
         yield session
 
 
 @pytest.fixture(scope="module")
-def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
-    made = Secured(tmp_path_factory.mktemp("secured"))
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
+    made = TlsCluster(tmp_path_factory.mktemp("secured"))
     try:
         yield made.start()
     finally:
         made.cluster.close()
 
 
-def test_work_is_done_and_every_address_says_https(secured: Secured) -> None:
+def test_work_completes_and_every_url_is_https(secured: TlsCluster) -> None:
     cluster = secured.cluster
     follower = cluster.followers()[0]
     work_id = cluster.add(follower, work_type="selfplay", board_type="hex5", num_players=2, num_games=1)
@@ -106,7 +106,7 @@ def test_work_is_done_and_every_address_says_https(secured: Secured) -> None:
     assert eventually(lambda: cluster.get(follower, "/relay/to/w1/health").status == 200)
 
 
-async def test_streams_are_encrypted_at_a_voter_and_through_a_worker(secured: Secured) -> None:
+async def test_streams_are_encrypted_at_a_voter_and_through_a_worker(secured: TlsCluster) -> None:
     for name in ("n1", "w1"):
         address = f"127.0.0.1:{secured.port(name)}"
         async with (
@@ -117,13 +117,13 @@ async def test_streams_are_encrypted_at_a_voter_and_through_a_worker(secured: Se
             assert (await stream.call("add", {"work_type": fresh()}))["status"] == "added"
 
 
-def test_who_begins_no_handshake_gives_its_place_back(secured: Secured) -> None:
+def test_a_connection_without_a_handshake_is_closed(secured: TlsCluster) -> None:
     with socket.create_connection(("127.0.0.1", secured.port("n1")), timeout=20) as silent:
         assert silent.recv(1) == b""
 
 
-def answer_of(secured: Secured, speak: Callable[[socket.socket], bytes]) -> bytes:
-    """All that a node says to somebody before it closes the connection; nothing if it just closes it."""
+def answer_of(secured: TlsCluster, speak: Callable[[socket.socket], bytes]) -> bytes:
+    """Connect to n1 and return the response that ``speak`` reads. Empty if the node closes the connection."""
     with socket.create_connection(("127.0.0.1", secured.port("n1")), timeout=10) as plain:
         try:
             return speak(plain)
@@ -145,39 +145,44 @@ def tls_with(context: ssl.SSLContext) -> Callable[[socket.socket], bytes]:
     return speak
 
 
-def test_plain_tcp_is_closed_without_an_answer(secured: Secured) -> None:
+def test_plain_tcp_is_closed_without_an_answer(secured: TlsCluster) -> None:
     assert answer_of(secured, ask_health) == b""
 
 
-def test_who_has_no_certificate_is_heard_as_a_client(secured: Secured) -> None:
+def test_a_client_without_a_certificate_is_served(secured: TlsCluster) -> None:
     assert answer_of(secured, tls_with(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))).startswith(b"HTTP/1.1 ")
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_a_certificate_of_another_authority_or_of_yesterday_is_closed_without_an_answer(
-    secured: Secured, tmp_path: Path, version: ssl.TLSVersion
+def test_a_foreign_or_expired_certificate_is_refused_without_a_response(
+    secured: TlsCluster, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
-    strangers = Vault(tmp_path / "strangers")
+    strangers = CertificateDirectory(tmp_path / "strangers")
     strangers.issue("n2")
     secured.vault.issue("n2", days=-0.01, as_file="expired")
     secured.vault.issue("n2", as_file="good")
-    heard = {}
+    responses = {}
     for vault, name in ((strangers, "n2"), (secured.vault, "expired"), (secured.vault, "good")):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = context.maximum_version = version
         context.load_cert_chain(*vault.paths(name))
-        heard[name] = answer_of(secured, tls_with(context))[:9]
-    assert heard == {"n2": b"", "expired": b"", "good": b"HTTP/1.1 "}
+        responses[name] = answer_of(secured, tls_with(context))[:9]
+    assert responses == {"n2": b"", "expired": b"", "good": b"HTTP/1.1 "}
 
 
-async def greet(secured: Secured, channel: TlsChannel, says: str) -> object:
-    """What a node answers on its connection for voters to one that greets it as ``says``."""
+async def handshake(secured: TlsCluster, channel: TlsChannel, claimed_id: str) -> object:
+    """Send a Raft transport handshake to n1 that claims the node id ``claimed_id``, and return the response."""
     url = f"{secured.cluster.nodes['n1'].url}{PATH}"
-    async with speaking() as session:
+    async with tls_session() as session:
         connecting = session.ws_connect(url, **channel.towards("n1"))
         async with asyncio.timeout(10), connecting as connection:
             status = secured.cluster.get("n1", "/status").ok()
-            hello = {**SUPPORTED_VERSIONS.handshake_fields(), "cluster": status["cluster_id"], "from": says, "to": "n1"}
+            hello = {
+                **SUPPORTED_VERSIONS.handshake_fields(),
+                "cluster": status["cluster_id"],
+                "from": claimed_id,
+                "to": "n1",
+            }
             await connection.send_bytes(msgpack.packb({**hello, "address": "127.0.0.1:1", "nonce": b"n" * 16}))
             answer = msgpack.unpackb(await connection.receive_bytes())
             if "refused" in answer:
@@ -185,28 +190,28 @@ async def greet(secured: Secured, channel: TlsChannel, says: str) -> object:
             return answer
 
 
-async def test_a_voter_is_taken_for_whom_its_certificate_names_only(secured: Secured) -> None:
+async def test_a_voter_cannot_claim_another_id_than_its_certificate_has(secured: TlsCluster) -> None:
     secured.vault.issue("n9")
     channel = secured.channel("n9")
-    assert "nonce" in await greet(secured, channel, "n9")  # type: ignore[operator]
-    assert await greet(secured, channel, "n2") == {
+    assert "nonce" in await handshake(secured, channel, "n9")  # type: ignore[operator]
+    assert await handshake(secured, channel, "n2") == {
         "refused": "the dialling node claims to be 'n2' but presents the certificate of 'n9'"
     }
 
 
-async def test_a_workers_certificate_or_none_is_closed_on_the_connection_for_voters(secured: Secured) -> None:
+async def test_the_raft_connection_refuses_a_worker_certificate_or_none(secured: TlsCluster) -> None:
     channel = secured.channel("w1", is_voter=False)
     with pytest.raises(aiohttp.ServerDisconnectedError):
-        await greet(secured, channel, "w1")
+        await handshake(secured, channel, "w1")
     url = f"{secured.cluster.nodes['n1'].url}{PATH}"
-    async with speaking() as session:
+    async with tls_session() as session:
         with pytest.raises(aiohttp.ServerDisconnectedError):
             await session.ws_connect(url, ssl=trusting(secured.vault.ca_file))
 
 
-async def test_who_answers_for_another_node_is_told_nothing(secured: Secured) -> None:
+async def test_no_request_is_sent_to_a_server_with_another_nodes_certificate(secured: TlsCluster) -> None:
     channel = secured.channel("n2")
-    async with speaking() as session:
+    async with tls_session() as session:
         for name, is_right in (("n1", True), ("n3", False)):
             asking = session.get(secured.cluster.nodes["n1"].url + "/health", **channel.towards(name))
             if is_right:
@@ -217,7 +222,7 @@ async def test_who_answers_for_another_node_is_told_nothing(secured: Secured) ->
 
 
 def serial(port: int, ca_file: Path) -> int:
-    """Which certificate a new connection is shown."""
+    """Return the serial number of the certificate that a new connection receives."""
     with (
         socket.create_connection(("127.0.0.1", port), timeout=10) as plain,
         trusting(ca_file).wrap_socket(plain, server_hostname="127.0.0.1") as wrapped,
@@ -226,22 +231,22 @@ def serial(port: int, ca_file: Path) -> int:
 
 
 async def test_authority_and_certificates_are_changed_under_load_without_a_failed_write(tmp_path: Path) -> None:
-    """In the order of the manual: believe both authorities, show certificates of the new one, forget the old one."""
-    secured = await asyncio.to_thread(Secured(tmp_path).start)
+    """Follows the documented rotation: trust both CAs, install certificates from the new one, drop the old one."""
+    secured = await asyncio.to_thread(TlsCluster(tmp_path).start)
     vault, names = secured.vault, ("n1", "n2", "n3", "w1")
     written: list[str] = []
     client = Client(
         [secured.cluster.nodes[name].url for name in names[:3]],
         token=SECRET,
-        tls=lambda: trusting(vault.ca_file),  # Anew for each request, so that each is a connection of its own.
+        tls=lambda: trusting(vault.ca_file),  # A new context per request forces a new connection.
     )
 
     async def write() -> None:
         while True:
             written.append((await client.post("/work/add", {"work_type": "nobody-does-this"}))["work_id"])
 
-    async def all_have_read(times: int) -> None:
-        """Each node says so itself: nothing else shows what it believes."""
+    async def wait_for_reloads(times: int) -> None:
+        """Wait until each node has logged ``times`` reloads. Only the log shows which CAs a node trusts."""
         logs = [tmp_path / f"{name}.err" for name in names]
         until_s = time.monotonic() + 60
         while min(log.read_text().count("action=tls_read") for log in logs) < times:
@@ -252,16 +257,16 @@ async def test_authority_and_certificates_are_changed_under_load_without_a_faile
     writing = asyncio.create_task(write())
     try:
         vault.renew_authority(keep=vault.made.certificate)
-        await all_have_read(1)
+        await wait_for_reloads(1)
         wanted = {
             x509.load_pem_x509_certificate(vault.issue(name, is_voter=name != "w1").certificate).serial_number
             for name in names
         }
-        await all_have_read(2)
+        await wait_for_reloads(2)
         shown = {await asyncio.to_thread(serial, secured.port(name), vault.ca_file) for name in names}
         assert shown == wanted
         vault.ca_file.write_bytes(vault.made.certificate)
-        await all_have_read(3)
+        await wait_for_reloads(3)
         before = len(written)
         while len(written) < before + 10:
             await asyncio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""``ringraft tls``: what it makes is what TLS wants, and nothing is overwritten by accident."""
+"""``ringraft tls`` creates valid certificates and overwrites nothing by accident."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ringraft.cli.main import ringraft, run_command
 
 
 def tls(capsys: pytest.CaptureFixture[str], *words: str, code: int = 0) -> tuple[str, str]:
-    """Run a verb; what it printed and what it said."""
+    """Run a ``ringraft tls`` subcommand and return its stdout and stderr."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.argv", ["ringraft", "tls", *words])
         with pytest.raises(SystemExit) as ended:
@@ -28,7 +28,7 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "tls"
 
 
-def test_a_certificate_says_whose_it_is_and_its_key_is_nobody_elses(
+def test_a_certificate_has_the_node_identity_and_its_key_is_private(
     here: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tls(capsys, "ca")
@@ -45,7 +45,7 @@ def test_a_certificate_says_whose_it_is_and_its_key_is_nobody_elses(
     made.verify_directly_issued_by(x509.load_pem_x509_certificate((here / "ca.pem").read_bytes()))
 
 
-def test_nothing_is_overwritten_unless_it_is_said(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_files_are_overwritten_only_with_replace(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "create the CA with: ringraft tls ca" in tls(capsys, "cert", "n1", code=2)[1]
     tls(capsys, "ca")
     tls(capsys, "cert", "n1")
@@ -66,7 +66,7 @@ def test_nothing_is_overwritten_unless_it_is_said(here: Path, capsys: pytest.Cap
         (["n1", "--host", "n2.node.ringraft"], "is reserved for node ids"),
     ],
 )
-def test_a_name_that_cannot_stand_in_a_certificate_is_refused(
+def test_a_name_that_is_invalid_in_a_certificate_is_refused(
     here: Path, capsys: pytest.CaptureFixture[str], words: list[str], why: str
 ) -> None:
     tls(capsys, "ca")
@@ -74,13 +74,13 @@ def test_a_name_that_cannot_stand_in_a_certificate_is_refused(
     assert len(list(here.iterdir())) == 2
 
 
-def test_show_fails_when_one_has_ended(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_fails_if_a_certificate_has_expired(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tls(capsys, "ca")
     tls(capsys, "cert", "n1", "--days", "1e-9")
     assert "n1" in tls(capsys, "show", code=1)[0]
 
 
-def test_show_leaves_out_what_is_in_every_certificate(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_omits_the_loopback_names(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tls(capsys, "ca")
     tls(capsys, "cert", "n1", "--host", "10.0.0.1")
     assert tls(capsys, "show", "tls/n1.pem")[0].splitlines()[1].split()[1:] == ["n1", "voter", "365", "10.0.0.1"]

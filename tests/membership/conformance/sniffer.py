@@ -11,11 +11,11 @@ SOON_S = 20.0
 
 
 def sniffed(port: int, enough: int = 10) -> list[bytes]:
-    """Datagrams as they come to ``port`` on loopback."""
+    """Capture ``enough`` UDP datagrams that are sent to ``port`` on loopback."""
     try:
         tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0800))
     except PermissionError:
-        pytest.skip("only root may listen to what others send")
+        pytest.skip("capturing packets needs root")
     found: list[bytes] = []
     with tap:
         tap.bind(("lo", 0))

@@ -1,6 +1,6 @@
-"""What every membership mode promises, held against real processes with short timers.
+"""The guarantees of every membership mode, tested on real processes with short timers.
 
-The times are those of the profile ``lan`` divided by five, the pause of ten seconds included.
+All times are those of the profile ``lan`` divided by five, including the ten-second pause.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ALIVE = {"alive"}
 
 
 class Member:
-    """One ``bench.member``."""
+    """One ``bench.member`` process."""
 
     def __init__(self, fields: dict[str, Any], prefix: tuple[str, ...] = ()) -> None:
         self.fields = fields
@@ -50,7 +50,7 @@ class Member:
         line = self.process.stdout.readline()
         while line and "ready" not in line:
             line = self.process.stdout.readline()
-        assert line, f"it ended with {self.process.wait()}"
+        assert line, f"the process exited with {self.process.wait()}"
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> int:
         self.process.send_signal(number)
@@ -108,12 +108,12 @@ class Group:
             member.process.stdout.close()
 
     def settle(self) -> None:
-        """Until everybody sees everybody, and SWIM met everybody where it runs."""
+        """Wait until all nodes see each other as alive and, if SWIM runs, have joined it."""
         for member in self.members.values():
             eventually(lambda member=member: {m["state"] for m in member.ask("/state")["members"].values()} == ALIVE
                        and len(member.ask("/state")["members"]) == 4)  # fmt: skip
         if self.mode != "http":
-            time.sleep(5 * HEARTBEAT_S)  # Two rounds of joining: what SWIM has not met it cannot judge.
+            time.sleep(5 * HEARTBEAT_S)  # Two join rounds. SWIM cannot detect the failure of a node it has not seen.
 
     def all_see(self, node_id: str, state: str, by: tuple[str, ...], **fields: Any) -> None:
         for name in by:
@@ -123,7 +123,7 @@ class Group:
 def eventually(holds: Callable[[], bool]) -> None:
     until_s = time.monotonic() + SOON_S
     while not holds():
-        assert time.monotonic() < until_s, "did not come true in time"
+        assert time.monotonic() < until_s, "timed out waiting for the condition"
         time.sleep(0.05)
 
 
@@ -140,8 +140,8 @@ def group(request: pytest.FixtureRequest) -> Iterator[Group]:
 REST = ("n1", "n2", "n3")
 
 
-def test_a_life(group: Group) -> None:
-    """Join, crash, restart as a new incarnation, restart at a new address, goodbye; each seen by all voters."""
+def test_voters_see_a_worker_join_crash_restart_and_leave(group: Group) -> None:
+    """All voters see a worker join, crash, restart as a new incarnation, restart at a new address, and leave."""
     worker = group.members["w1"]
     group.all_see("w1", "alive", REST, incarnation=1)
     worker.end(signal.SIGKILL)
@@ -157,7 +157,7 @@ def test_a_life(group: Group) -> None:
     group.all_see("n3", "alive", ("n1", "n2"))
 
 
-def test_a_pause_ends_with_the_same_run_alive(group: Group) -> None:
+def test_a_paused_node_returns_with_the_same_incarnation(group: Group) -> None:
     group.members["n3"].process.send_signal(signal.SIGSTOP)
     time.sleep(10 * HEARTBEAT_S)
     group.all_see("n3", "dead", ("n1", "n2"), incarnation=1)
@@ -167,7 +167,7 @@ def test_a_pause_ends_with_the_same_run_alive(group: Group) -> None:
         group.all_see(other, "alive", ("n3",))
 
 
-def test_a_second_process_of_a_name_changes_nothing(group: Group) -> None:
+def test_a_second_process_with_the_same_node_id_changes_nothing(group: Group) -> None:
     own = group.members["n3"].fields
     second = Member({**own, "rest": f"127.0.0.1:{group.port()}", "swim": f"127.0.0.1:{group.port()}", "data_id": "x"})
     group.members["second"] = second
@@ -178,14 +178,14 @@ def test_a_second_process_of_a_name_changes_nothing(group: Group) -> None:
         time.sleep(0.1)
 
 
-def test_what_was_forged_or_replayed_brings_nobody_back(group: Group) -> None:
+def test_forged_or_replayed_messages_do_not_revive_a_dead_node(group: Group) -> None:
     n1, worker = group.members["n1"], group.members["w1"]
-    heard = sniffed(int(n1.fields["swim"].rpartition(":")[2])) if group.mode != "http" else []
+    captured = sniffed(int(n1.fields["swim"].rpartition(":")[2])) if group.mode != "http" else []
     worker.end(signal.SIGKILL)
     group.all_see("w1", "dead", ("n1",))
     port = int(n1.fields["swim"].rpartition(":")[2])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
-        for datagram in [*heard, *(os.urandom(size) for size in (1, 40, 400)), b"", *heard]:
+        for datagram in [*captured, *(os.urandom(size) for size in (1, 40, 400)), b"", *captured]:
             flipped = bytes([datagram[0] ^ 1]) + datagram[1:] if datagram else b""
             for each in (datagram, flipped):
                 sender.sendto(each, ("127.0.0.1", port))
@@ -200,14 +200,14 @@ def test_what_was_forged_or_replayed_brings_nobody_back(group: Group) -> None:
     group.all_see("n3", "alive", ("n1", "n2"))
     if group.mode != "http":
         counters = n1.ask("/state")["swim"]["counters"]
-        assert heard
+        assert captured
         assert counters["replays_dropped"] >= 1
         assert counters["decrypt_failures"] + counters["decode_errors"] >= 1
 
 
 @contextlib.contextmanager
 def namespace() -> Iterator[tuple[str, ...]]:
-    """A network of its own, where packets may be dropped."""
+    """Create a network namespace in which the test may drop packets."""
     if os.geteuid() != 0 or shutil.which("ip") is None or shutil.which("iptables") is None:
         pytest.skip("needs root, ip and iptables")
     name = f"membership-{os.getpid()}"
@@ -222,8 +222,8 @@ def namespace() -> Iterator[tuple[str, ...]]:
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.long
-def test_one_way_loss_kills_nobody(mode: str) -> None:
-    """Nothing that n1 sends reaches n3, so they have no connection; the others' packets do, and n3's reach n1."""
+def test_one_way_loss_marks_no_node_dead(mode: str) -> None:
+    """Packets from n1 to n3 are dropped, so the two have no TCP connection. All other packets arrive."""
     with namespace() as inside:
         group = Group(mode, inside, hosts=lambda i: f"127.0.0.{10 + i}")
         try:
@@ -240,7 +240,7 @@ def test_one_way_loss_kills_nobody(mode: str) -> None:
 
 
 @pytest.mark.long
-def test_a_node_whose_datagrams_are_lost_is_judged_by_its_heartbeats_in_hybrid_and_dead_in_swim() -> None:
+def test_a_node_without_swim_traffic_is_alive_in_hybrid_mode_and_dead_in_swim_mode() -> None:
     for mode, expected in (("swim", "dead"), ("hybrid", "alive")):
         with namespace() as inside:
             group = Group(mode, inside, hosts=lambda i: f"127.0.0.{i}")
