@@ -46,16 +46,16 @@ async def test_an_archived_item_is_found_whatever_the_case_of_its_id(archive):
     assert await archive.count() == 1
 
 
-async def test_a_disk_that_does_not_read_is_no_fault_of_the_program(archive):
+async def test_a_disk_read_error_is_reported_as_busy(archive):
     def read(connection):
         raise sqlite3.OperationalError("disk I/O error")
 
     with pytest.raises(ArchiveBusy, match="disk I/O error"):
         await archive.read(read)
-    assert await archive.item("game-1") is None, "it counts as no read that waits"
+    assert await archive.item("game-1") is None, "the failed read no longer counts as queued"
 
 
-async def test_what_is_asked_after_the_close_is_refused(tmp_path):
+async def test_operations_after_close_are_refused(tmp_path):
     archive = Archive(tmp_path / "state.db", render_body=json.loads)
     await archive.open()
     closing = asyncio.create_task(archive.close())
@@ -68,7 +68,7 @@ async def test_what_is_asked_after_the_close_is_refused(tmp_path):
         await archive.count()
 
 
-async def test_the_archive_survives_its_process(tmp_path):
+async def test_the_archive_survives_a_restart(tmp_path):
     first = Archive(tmp_path / "state.db", render_body=json.loads)
     await first.open()
     await first.store([item("a")], [], 7)
@@ -80,7 +80,7 @@ async def test_the_archive_survives_its_process(tmp_path):
     await second.close()
 
 
-async def test_history_pages_from_the_newest_end_to_the_oldest(archive):
+async def test_history_is_paged_by_finish_time_newest_first(archive):
     await archive.store([item(f"i{n}", n) for n in range(25)], [], 1)
     seen, cursor = [], None
     while True:
@@ -91,7 +91,7 @@ async def test_history_pages_from_the_newest_end_to_the_oldest(archive):
     assert seen == [f"i{n}" for n in reversed(range(25))]
 
 
-async def test_plans_are_found_without_a_look_at_everything_else(archive):
+async def test_plans_are_found_without_a_full_scan(archive):
     games = [item(f"game-{n}", n) for n in range(50)]
     await archive.store([item("one", 1, work_type="plan"), *games, item("two", 2, work_type="plan")], [], 5)
     steps = []
@@ -113,12 +113,12 @@ async def test_history_is_filtered(archive):
     assert (await archive.history(state="' OR 1=1 --"))[0] == []
 
 
-async def test_a_cursor_of_somebody_else_is_refused(archive):
+async def test_an_invalid_cursor_is_refused(archive):
     with pytest.raises(BadCursor):
         await archive.history(cursor="nonsense")
 
 
-async def test_a_file_that_is_no_database_is_refused_by_name(tmp_path):
+async def test_the_error_for_a_corrupt_database_names_the_file(tmp_path):
     (tmp_path / "state.db").write_bytes(b"something else entirely" * 100)
     with pytest.raises(ArchiveDamaged, match=r"state\.db"):
         await Archive(tmp_path / "state.db", render_body=json.loads).open()
@@ -144,7 +144,7 @@ def machine_of(index, **states):
     return machine
 
 
-async def test_the_backlog_archives_what_became_final(archive):
+async def test_the_backlog_archives_finished_items(archive):
     machine = machine_of(9, a="COMPLETED", b="COMPLETED", c="PENDING")
     backlog = backlog_of(archive, machine)
     backlog.finished(3, "a")
@@ -164,7 +164,7 @@ async def test_a_reopened_item_leaves_the_archive(archive):
     assert await archive.item("a") is None
 
 
-async def test_a_node_that_stops_on_a_full_disk_leaves_the_rest_for_its_next_start(archive):
+async def test_draining_the_backlog_on_a_full_disk_loses_nothing(archive):
     backlog = backlog_of(archive, machine_of(3, a="COMPLETED"))
     backlog.finished(3, "a")
     store = archive.store
@@ -175,7 +175,7 @@ async def test_a_node_that_stops_on_a_full_disk_leaves_the_rest_for_its_next_sta
     archive.store = full
     assert not await backlog.drain(5)
     archive.store = store
-    assert await backlog.drain(5), "nothing of it is lost"
+    assert await backlog.drain(5), "the backlog still has the item"
     assert await archive.item("a") is not None
 
 
@@ -186,7 +186,7 @@ async def test_a_replayed_log_archives_nothing_twice(archive):
     assert len(backlog) == 0
 
 
-async def test_an_installed_image_is_searched_for_what_is_not_archived(archive):
+async def test_an_installed_snapshot_is_scanned_for_unarchived_items(archive):
     states = {f"i{n:04}": "COMPLETED" for n in range(250)} | {"f": "FAILED", "p": "PENDING"}
     machine = machine_of(500, **states)
     backlog = backlog_of(archive, machine)
@@ -200,14 +200,14 @@ async def test_an_installed_image_is_searched_for_what_is_not_archived(archive):
     assert archive.archived_index == 501
 
 
-async def test_an_image_that_is_archived_already_is_not_searched(archive):
+async def test_a_snapshot_that_is_already_archived_is_not_scanned(archive):
     await archive.store([], [], 500)
     backlog = backlog_of(archive, machine_of(400, a="COMPLETED"))
     backlog.rescan(400)
     assert not backlog.is_scanning
 
 
-async def test_a_backlog_that_overflows_finds_everything_again(archive):
+async def test_a_backlog_that_overflows_rescans_the_state(archive):
     machine = machine_of(1, **{f"i{n:04}": "COMPLETED" for n in range(300)})
     backlog = backlog_of(archive, machine, pending_max=50)
     for n in range(300):
@@ -251,7 +251,7 @@ async def test_an_item_that_is_retired_before_it_is_archived_is_not_lost(archive
     assert await archive.item("a") is not None
 
 
-def test_a_sealed_item_is_read_as_it_was():
+def test_an_item_survives_the_round_trip_through_a_row():
     machine = StateMachine(strict=True)
     new = NewItem("selfplay", msgpack.packb({"board_type": "hex8"}), work_id="Game-1", group="g")
     machine.apply(1, Entry(1000, 2000, Epoch(0, 1), (Command(Add(new)),)))

@@ -1,4 +1,4 @@
-"""The public names of whichever ringraft is imported, as ``{subject: [facts]}``."""
+"""Lists the public names of the imported ringraft package, as ``{subject: [facts]}``."""
 
 from __future__ import annotations
 
@@ -23,11 +23,14 @@ from ringraft.settings.convert import setting_types
 MODULES = ("ringraft.client", "ringraft.worker.task", "ringraft.config")
 PROTOCOL_METHODS = ("__init__", "__enter__", "__aenter__", "__iter__", "__aiter__")
 REQUIRED = "requires "
-"""Starts a fact that a caller must supply. These may become fewer; all other facts may only become more."""
+"""The prefix of a fact that a caller must supply. A release may remove such facts, and may only add other facts."""
 
 
 def public_names(recorded=None):
-    """Of the names that a module only imports, those count that are in ``recorded``: they have moved."""
+    """List all public names.
+
+    A name that a module only imports counts if it is in ``recorded``, because it has moved.
+    """
     groups = [*_http(), *_command(ringraft, "ringraft"), *_settings(), *_python(recorded or {})]
     groups += [*_command(node.voter, "ringraft-voter"), *_command(node.worker, "ringraft-worker")]
     groups.append(("exit codes", [f"{code.value} {code.name}" for code in ExitCode]))
@@ -35,7 +38,7 @@ def public_names(recorded=None):
 
 
 def metric_names(text):
-    """The families with their types, and the labels of the samples, in an answer of ``/metrics``."""
+    """The metric families with their types, and the labels of their samples, in a response of ``/metrics``."""
     found = set()
     for family in text_string_to_metric_families(text):
         found.add(f"{family.name} {family.type}")

@@ -1,4 +1,4 @@
-"""Record what a release stores and promises, by running it. The tests beside this file check the result.
+"""Runs a release and records its stored data and public names, which ``test_release.py`` then checks.
 
     cd CHECKOUT_OF_THE_RELEASE && PYTHONPATH=. python PATH/TO/record_release.py PATH/TO/tests/compat/COMMIT
 
@@ -57,7 +57,8 @@ READS = (
     "/elo/history?config=hex8_2p",
 )  # fmt: skip
 DEPENDENTS = 300
-"""With one timer an entry, telling so many dependents takes long enough to catch its agenda record."""
+"""With one timer per entry, unblocking this many dependents is slow enough for the backup to get an ``AgendaRecord``.
+"""
 
 
 class Recording:
@@ -137,7 +138,7 @@ class Recording:
         return self.post("/admin/tokens", {"role": "submitter", "name": "alice"})["token"]
 
     def short_lived_records(self):
-        """A preemption's place, a gang's rest and gathering, and an agenda."""
+        """Create the records of a preemption reservation, a gang cooldown, a gang reservation and deferred work."""
         self.register("g1", ["low", "high"], **GPU)
         self.add("low", requirements={"gpu": {}})
         low = {**self.start("low", "g1", capabilities=GPU), "progress": {"files": [hashlib.sha256(MODEL).hexdigest()]}}
@@ -165,7 +166,7 @@ def kinds_in(machine):
 
 
 async def spool_local_add(directory):
-    """A single voter always has its majority, so the spool is written by the class that a node writes it with."""
+    """Write an offline add directly with ``LocalAdds``. A single voter always has a quorum and never queues one."""
     adds = LocalAdds(directory, SystemClock())
     await adds.open()
     body = {"work_id": "kept-locally", "work_type": "local"}
@@ -217,7 +218,7 @@ def record(scratch):
 
 
 def write_json(path, value):
-    """One key a line."""
+    """Write a JSON object with one key per line."""
     lines = (f"{json.dumps(key)}: {json.dumps(inner)}" for key, inner in value.items())
     path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 

@@ -1,4 +1,7 @@
-"""What release f2d95dc stored still opens, and its public names still exist. ``record_release.py`` made the files."""
+"""Data that release f2d95dc stored still opens, and its public names still exist.
+
+``record_release.py`` recorded the files.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ RELEASE = Path(__file__).parent / "f2d95dc"
 EXPECTED = json.loads((RELEASE / "expected.json").read_text())
 NAMES = json.loads((RELEASE / "names.json").read_text())
 LIVE = ("metrics of ", "executor ")
-"""Subjects in ``NAMES`` that only running nodes can tell."""
+"""The subjects in ``NAMES`` that can be checked only with running nodes."""
 CHANGING = (
     "/expires_at",
     "/expires_in_s",
@@ -28,7 +31,7 @@ CHANGING = (
     "/models/hex8_2p/nodes",
     "/work/shares/items/0/items",
 )
-"""Fields that depend on the time of the question or on who is alive, and a count that the spooled add changes."""
+"""Fields that depend on the current time or on which nodes are up, and a count that the offline add changes."""
 READS = [path for path in EXPECTED if path.startswith("/")]
 SECRET = ("--set", f"auth.secret={EXPECTED['secret']}")
 AS_RECORDED = ("--set", "data.copies=1", "--set", "campaign.pending_high=1", "--set", "campaign.pending_low=0")
@@ -45,7 +48,7 @@ def unpacked(directory):
 
 
 def differences(old, new, path=""):
-    """Where ``new`` lacks or contradicts ``old``; it may have more fields."""
+    """Yield each path where ``new`` lacks or contradicts ``old``. Additional fields are allowed."""
     if isinstance(old, dict) and isinstance(new, dict):
         for key in old:
             yield from differences(old[key], new.get(key, "(absent)"), f"{path}/{key}")
@@ -56,7 +59,7 @@ def differences(old, new, path=""):
         yield f"{path}: {old!r} became {new!r}"
 
 
-def broken_promises(old, new):
+def breaking_changes(old, new):
     for subject, facts in old.items():
         if subject not in new:
             yield f"{subject} is gone"
@@ -71,12 +74,12 @@ def broken_promises(old, new):
 
 def test_every_public_name_still_exists():
     recorded = {subject: facts for subject, facts in NAMES.items() if not subject.startswith(LIVE)}
-    assert list(broken_promises(recorded, public_names(recorded))) == []
+    assert list(breaking_changes(recorded, public_names(recorded))) == []
 
 
 def test_a_removal_or_a_new_required_argument_would_be_noticed():
     old = {"a": ["x", "requires y"], "b": []}
-    assert list(broken_promises(old, {"a": ["new", "requires z"]})) == ["a lost x", "a now requires z", "b is gone"]
+    assert list(breaking_changes(old, {"a": ["new", "requires z"]})) == ["a lost x", "a now requires z", "b is gone"]
 
 
 def test_the_log_and_the_backup_give_the_state_that_the_release_read(tmp_path):
@@ -104,12 +107,12 @@ def cluster(tmp_path):
     found.close()
 
 
-def test_a_voter_and_a_worker_go_on_from_their_data_directories(cluster):
+def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster):
     assert_answers_as_recorded(cluster.start())
     assert cluster.item("after-the-snapshot")["state"] == "PENDING"
     model = EXPECTED["/work/item/trained"]["result"]["model"]
     assert cluster.get("n1", f"/data/file/{model}").raw == b"the weights of a model"
-    # The local add is handed in while it is young; later it is listed as expired.
+    # The offline add is submitted if the recording is recent. Otherwise it is listed as expired.
     eventually(
         lambda: (
             cluster.get("n1", "/work/item/kept-locally").status == 200
@@ -131,7 +134,7 @@ def test_a_voter_and_a_worker_go_on_from_their_data_directories(cluster):
     live = {f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in cluster.nodes}
     live |= {"executor variables": seen["variables"], "executor item file": seen["item"]}
     recorded = {subject: facts for subject, facts in NAMES.items() if subject.startswith(LIVE)}
-    assert list(broken_promises(recorded, live)) == []
+    assert list(breaking_changes(recorded, live)) == []
 
 
 def test_a_cluster_is_restored_from_the_backup(cluster, tmp_path):

@@ -1,4 +1,4 @@
-"""An in-process log and campaigns, for the tests of the leader's duties."""
+"""An in-process log and a campaign builder, for the tests of the leader's duties."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LONG = Limits(lease_default_ms=3_600_000)
 
 
 class Log:
-    """A log of one voter over a ``Queue``; counts what was proposed."""
+    """A single-voter log backed by a ``Queue``. It records the proposed commands."""
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue

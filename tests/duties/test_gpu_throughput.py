@@ -1,4 +1,4 @@
-"""How workers compare: by the names of their GPUs, and by what was measured as soon as there is something."""
+"""The relative speed of workers: estimated from their GPU models, and measured once there is data."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ def workers(**gpus: list[dict[str, Any]]) -> StateMachine:
     return machine
 
 
-def test_what_a_node_says_of_its_memory_goes_before_the_table() -> None:
+def test_registered_gpu_memory_overrides_the_table() -> None:
     nodes = workers(A=[{"name": "A100", "vram_gb": 80}], b=[{"name": "A100"}] * 2, c=[{"name": "odd"}]).tables.nodes
     assert [vram_gb(nodes[name]) for name in "abc"] == [80, 80, 0]
 
 
-def test_a_measured_speed_goes_before_the_table() -> None:
+def test_a_measured_speed_overrides_the_table() -> None:
     tables = workers(fast=[{"name": "H100"}], slow=[{"name": "T4"}], cpu=[], other=[{"name": "A100"}]).tables
-    said = speeds(tables, "training")
-    assert sorted(said, key=said.__getitem__) == ["cpu", "slow", "other", "fast"]
-    assert said["cpu"] == PROCESSORS_SPEED
+    estimated = speeds(tables, "training")
+    assert sorted(estimated, key=estimated.__getitem__) == ["cpu", "slow", "other", "fast"]
+    assert estimated["cpu"] == PROCESSORS_SPEED
     tables.paces["fast"] = PaceRecord("fast", (("training", "hex8_2p", 9_000), ("selfplay", "hex8_2p", 1)))
-    assert speeds(tables, "training") == pytest.approx(said), "there is nothing to compare it with"
+    assert speeds(tables, "training") == pytest.approx(estimated), "one measurement has nothing to compare with"
     tables.paces["slow"] = PaceRecord("slow", (("training", "hex8_2p", 3_000),))
     found = speeds(tables, "training")
     assert found["slow"] == pytest.approx(3 * found["fast"])
-    assert said["slow"] < found["fast"] < found["slow"] < said["fast"]
-    assert found["other"] == said["other"]
+    assert estimated["slow"] < found["fast"] < found["slow"] < estimated["fast"]
+    assert found["other"] == estimated["other"]

@@ -1,4 +1,4 @@
-"""What only the leader does."""
+"""The leader's core duties: initial limits, timer ticks and node status."""
 
 import asyncio
 import logging
@@ -86,7 +86,7 @@ def test_the_next_timer_by_log_time_and_wall_time(due, expected):
 
 
 @pytest.mark.parametrize("limits", [Limits(items_max=7), Limits()], ids=["own", "defaults"])
-async def test_a_first_leader_enters_its_limits_once(limits, caplog):
+async def test_the_first_leader_writes_its_limits_once(limits, caplog):
     async with leader(limits) as (replica, log, _):
         await eventually(lambda: replica.machine.is_configured)
         with caplog.at_level(logging.WARNING):
@@ -96,7 +96,7 @@ async def test_a_first_leader_enters_its_limits_once(limits, caplog):
         assert caplog.records == []
 
 
-async def test_limits_whose_outcome_is_unknown_are_not_entered_twice():
+async def test_limits_with_an_unknown_outcome_are_not_written_twice():
     async with leader() as (replica, log, _):
         await eventually(lambda: replica.machine.is_configured)
         replica.machine.is_configured = False
@@ -108,7 +108,7 @@ async def test_limits_whose_outcome_is_unknown_are_not_entered_twice():
 
 
 @pytest.mark.parametrize("code", ["starting", "upgrading"])
-async def test_limits_that_the_voters_do_not_know_yet_are_entered_when_they_do(code, monkeypatch):
+async def test_new_limits_are_written_once_the_voters_support_them(code, monkeypatch):
     monkeypatch.setattr(duties, "UNSUPPORTED_RETRY_S", 0)
     async with leader() as (replica, log, _):
         await eventually(lambda: replica.machine.is_configured)
@@ -165,7 +165,7 @@ async def test_only_the_leader_ticks():
         await eventually(lambda: ticks(log) >= 1)
 
 
-async def test_verdicts_enter_the_log_once():
+async def test_a_node_status_change_is_logged_once():
     async with leader() as (replica, log, membership):
         membership.seen = {"w1": member("w1")}
         membership.changed.set()
@@ -180,7 +180,7 @@ async def test_verdicts_enter_the_log_once():
         ]
 
 
-def test_suspicion_is_no_verdict():
+def test_a_suspect_node_is_not_marked_down():
     up = {"w1": NodeRecord("w1", 1, is_up=True)}
     assert status_changes({"W1": member("W1", MemberState.SUSPECT)}, up, silent_are_down=True) == []
     assert status_changes({"w1": member("w1", MemberState.LEFT)}, up, silent_are_down=True) == [
@@ -188,7 +188,7 @@ def test_suspicion_is_no_verdict():
     ]
 
 
-def test_a_node_that_was_never_heard_is_down_after_the_grace_only():
+def test_a_silent_node_is_marked_down_only_after_the_startup_grace():
     up = {"w1": NodeRecord("w1", 4, is_up=True)}
     assert status_changes({}, up, silent_are_down=False) == []
     assert status_changes({}, up, silent_are_down=True) == [NodeStatus("w1", 4, False)]

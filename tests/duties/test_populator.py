@@ -1,4 +1,4 @@
-"""The queue populator, the timetable of schedules, and what they compute, on a state that is a real one."""
+"""The queue populator, the scheduler and the weights that they compute, on a real state machine."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ SETTINGS = CampaignSettings(
 )  # fmt: skip
 
 
-class Rated:
-    """Ratings as somebody has computed them."""
+class FakeResults:
+    """A fake results table with fixed ratings."""
 
     def __init__(self, *models: tuple[str, float, int]) -> None:
         self._ratings = [rating(model, elo) for model, elo, _ in models]
@@ -52,11 +52,11 @@ def rating(model: str, elo: float, is_pinned: bool = False) -> Any:
 
 def populator(log: Log, rated: Any = None, leads: bool = True, now_ms: int = WALL_MS) -> Populator:
     clock = SimpleNamespace(wall_ms=lambda: now_ms)
-    return Populator(replica=log, consensus=log, results=rated or Rated(), settings=SETTINGS, clock=clock,
+    return Populator(replica=log, consensus=log, results=rated or FakeResults(), settings=SETTINGS, clock=clock,
                      leads=lambda: leads)  # type: ignore[arg-type]  # fmt: skip
 
 
-async def test_only_the_leader_says_anything_and_nothing_twice() -> None:
+async def test_only_the_leader_proposes_and_only_changes() -> None:
     queue = Queue(limits=LONG)
     campaign(queue, "k")
     log = Log(queue)
@@ -64,14 +64,14 @@ async def test_only_the_leader_says_anything_and_nothing_twice() -> None:
     assert log.proposed == []
     await populator(log).run()
     await populator(log).run()
-    assert [type(op).__name__ for op in log.proposed] == ["SetFactors"], "the second look changes nothing"
+    assert [type(op).__name__ for op in log.proposed] == ["SetFactors"], "the second round changes nothing"
 
 
 def worker(queue: Queue, name: str = "w1") -> None:
     queue.done(ops.RegisterNode(name, 1, ("worker",), None, b"", (), "1"))
 
 
-async def test_campaigns_are_held_between_two_bounds() -> None:
+async def test_campaigns_are_throttled_with_hysteresis() -> None:
     queue = Queue(limits=LONG)
     worker(queue)
     campaign(queue, "k")
@@ -83,19 +83,19 @@ async def test_campaigns_are_held_between_two_bounds() -> None:
         held.append(bool(queue.machine.tables.held))
         [work_id] = queue.done(ops.Claim("n1", ("sync",), 1, None, None))["claimed"]
         queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"]))
-    assert held == [True, True, True, False, False], "5 and 4 and 3 hold, 2 lets go, 1 stays so"
+    assert held == [True, True, True, False, False], "held at 5, 4 and 3 pending items; released at 2 and 1"
 
 
-async def test_what_others_add_holds_no_campaign() -> None:
+async def test_items_of_users_do_not_throttle_campaigns() -> None:
     queue = Queue(limits=LONG)
     worker(queue)
     campaign(queue, "k")
     queue.done(ops.AddBatch(tuple(new_item() for _ in range(20)), by="eve"))
     await populator(Log(queue)).run()
-    assert not queue.machine.tables.held, "a flood has its own share, and would stop self-play for as long as it lasts"
+    assert not queue.machine.tables.held, "a user's backlog has its own share and must not stop self-play"
 
 
-async def test_what_nobody_can_run_now_holds_no_campaign() -> None:
+async def test_items_that_cannot_run_do_not_throttle_campaigns() -> None:
     queue = Queue(limits=LONG)
     worker(queue)
     campaign(queue, "k")
@@ -114,7 +114,7 @@ async def test_what_nobody_can_run_now_holds_no_campaign() -> None:
     assert queue.machine.tables.held
 
 
-async def test_games_are_fresh_whoever_asked_for_them_and_weights_need_no_campaign() -> None:
+async def test_freshness_and_weights_are_computed_without_a_campaign() -> None:
     queue = Queue(limits=LONG)
     queue.done(ops.AddBatch(tuple(new_item(class_key=name) for name in ("old_2p", "new_2p", "new_2p"))))
     [work_id] = queue.done(ops.Claim("n1", None, 1, None, None))["claimed"]
@@ -122,11 +122,11 @@ async def test_games_are_fresh_whoever_asked_for_them_and_weights_need_no_campai
     await populator(Log(queue), now_ms=queue.machine.wall_ms).run()
     tables = queue.machine.tables
     fresh = {name: dict(record.points)["freshness"] for (_, name), record in tables.factors.items()}
-    assert fresh == {"new_2p": 0, "old_2p": 300}, "the first claim is of the class that comes first by name"
+    assert fresh == {"new_2p": 0, "old_2p": 300}, "the first claim takes the class whose name sorts first"
 
 
-async def test_results_that_cannot_be_read_stop_nothing_else() -> None:
-    class Unread(Rated):
+async def test_unreadable_ratings_of_one_config_do_not_stop_the_round() -> None:
+    class UnreadableResults(FakeResults):
         async def leaderboard(self, config: str) -> list[Rating]:
             if config == "hex5_2p":
                 raise sqlite3.DatabaseError("database disk image is malformed")
@@ -137,7 +137,7 @@ async def test_results_that_cannot_be_read_stop_nothing_else() -> None:
     campaign(queue, "well", target_elo=1800)
     worker(queue)
     queue.done(ops.AddBatch(tuple(new_item(work_type="sync") for _ in range(5))))
-    await populator(Log(queue), Unread(("m", 1801.0, 0))).run()
+    await populator(Log(queue), UnreadableResults(("m", 1801.0, 0))).run()
     tables = queue.machine.tables
     assert tables.held and ("config", "hex5_2p") in tables.factors
     assert [tables.campaigns[name].state for name in ("ill", "well")] == ["ACTIVE", "DONE"]
@@ -166,7 +166,7 @@ async def test_the_mix_counts_how_many_classes_share_a_type() -> None:
         assert abs(had[work_type] / total - share) < 0.05, f"{had} of {total}"
 
 
-async def test_the_weights_go_when_the_last_campaign_ends() -> None:
+async def test_computed_weights_are_removed_when_the_last_campaign_ends() -> None:
     queue = Queue(limits=LONG)
     campaign(queue, "k")
     log = Log(queue)
@@ -177,14 +177,14 @@ async def test_the_weights_go_when_the_last_campaign_ends() -> None:
     assert not queue.machine.tables.factors
 
 
-async def test_a_campaign_ends_by_its_rating_and_by_its_test() -> None:
+async def test_a_campaign_ends_at_its_target_elo_or_sprt_decision() -> None:
     queue = Queue(limits=LONG)
     campaign(queue, "elo", target_elo=1800)
     campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000))
     log = Log(queue)
-    await populator(log, Rated(("m", 1799.0, 0))).run()
+    await populator(log, FakeResults(("m", 1799.0, 0))).run()
     assert {one.state for one in queue.machine.tables.campaigns.values()} == {"ACTIVE"}
-    await populator(log, Rated(("m", 1801.0, 0))).run()
+    await populator(log, FakeResults(("m", 1801.0, 0))).run()
     record = queue.machine.tables.campaigns["elo"]
     assert (record.state, record.why) == ("DONE", "its best model is rated 1801, 1800 was wanted")
     [work_id] = queue.done(ops.Claim("n1", ("evaluation",), 1, None, None))["claimed"]
@@ -195,7 +195,7 @@ async def test_a_campaign_ends_by_its_rating_and_by_its_test() -> None:
 
 
 @pytest.mark.parametrize(("config", "decision"), [("hex8_2p", "not_better"), ("maedn4_4p", "better")])
-async def test_a_test_knows_how_many_play(config: str, decision: str) -> None:
+async def test_the_sprt_accounts_for_the_number_of_players(config: str, decision: str) -> None:
     queue = Queue(limits=LONG)
     campaign(queue, "test", work_type="evaluation", class_key=config, sprt=(0, 50, 50_000, 50_000))
     [work_id] = queue.done(ops.Claim("n1", ("evaluation",), 1, None, None))["claimed"]
@@ -205,7 +205,7 @@ async def test_a_test_knows_how_many_play(config: str, decision: str) -> None:
     assert queue.machine.tables.campaigns["test"].why.startswith(f"its test is decided: {decision}, +240")
 
 
-def test_no_factor_drowns_the_others() -> None:
+def test_no_factor_outweighs_all_others() -> None:
     assert sum(weights.POINTS.values()) == 1000
     for name, most in weights.POINTS.items():
         alone = weights.weight(weights.points({other: float(other == name) for other in weights.POINTS}))
@@ -216,7 +216,7 @@ def test_no_factor_drowns_the_others() -> None:
     assert (low, high) == (5, 40)
 
 
-def test_factors_are_what_they_say() -> None:
+def test_factors_have_their_documented_values() -> None:
     assert weights.staleness(None) == weights.staleness(5 * 3600) == 1.0
     assert (weights.staleness(3600), weights.staleness(2.5 * 3600)) == (0.0, 0.5)
     assert weights.velocity(None) == weights.velocity(-5) == 0.0
@@ -224,7 +224,7 @@ def test_factors_are_what_they_say() -> None:
     models = [rating("random", 0.0, True), rating("old", 1000.0), rating("new", 1040.0)]
     assert elo_a_day(models, {"old": 0, "new": 3 * DAY_MS}, 3 * DAY_MS + 1) == 40.0
     assert elo_a_day(models[:2], {"old": 5}, 10) is None
-    assert elo_a_day(models, {"old": 5, "new": 6}, 10) == 40.0, "of a config younger than a day"
+    assert elo_a_day(models, {"old": 5, "new": 6}, 10) == 40.0, "the config is less than a day old"
 
 
 def test_gpu_memory_that_can_run_a_config_is_its_share() -> None:
@@ -247,9 +247,9 @@ def wall(text: str) -> int:
         ("0 3 * * *", "UTC", "2026-01-01T02:59:59.500", "2026-01-01T03:00:00"),
         ("0 3 * * *", "UTC", "2026-01-01T03:00:00", "2026-01-02T03:00:00"),
         ("0 3 * * *", "Europe/Berlin", "2026-07-01T00:00:00", "2026-07-01T01:00:00"),
-        # Clocks go from 2 to 3: the time that does not exist comes right after.
+        # Clocks go from 2 to 3: the time that does not exist fires right after the change.
         ("30 2 * * *", "Europe/Berlin", "2026-03-28T12:00:00", "2026-03-29T01:00:00"),
-        # Clocks go from 3 to 2: the time that exists twice comes once.
+        # Clocks go from 3 to 2: the time that occurs twice fires once.
         ("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00", "2026-10-25T00:30:00"),
         ("30 2 * * *", "Europe/Berlin", "2026-10-25T00:30:00", "2026-10-26T01:30:00"),
         ("0 0 29 2 *", "UTC", "2026-01-01T00:00:00", "2028-02-29T00:00:00"),
@@ -260,7 +260,7 @@ def test_cron_in_a_time_zone(cron: str, zone: str, after: str, expected: str) ->
     assert next_after(order, wall(after)) == wall(expected)
 
 
-def test_time_zones_are_known_where_the_machine_has_no_tables() -> None:
+def test_time_zones_work_without_a_system_tz_database() -> None:
     zoneinfo.reset_tzpath(to=())
     zoneinfo.ZoneInfo.clear_cache()
     try:
@@ -271,7 +271,7 @@ def test_time_zones_are_known_where_the_machine_has_no_tables() -> None:
         zoneinfo.ZoneInfo.clear_cache()
 
 
-def test_intervals_keep_their_beat_and_bad_times_are_named() -> None:
+def test_intervals_do_not_drift_and_errors_name_their_field() -> None:
     order = ScheduleOrder(new_item(), every_ms=60_000)
     assert next_after(order, 1_000) == 61_000
     assert next_after(order, 250_000, from_wall_ms=1_000) == 301_000
@@ -283,26 +283,26 @@ def test_intervals_keep_their_beat_and_bad_times_are_named() -> None:
         assert caught.value.pointer == pointer
 
 
-async def test_the_timetable_fires_once_and_passes_over_what_is_too_late() -> None:
+async def test_the_scheduler_fires_once_and_skips_times_before_the_catch_up_window() -> None:
     queue = Queue(limits=LONG)
     log = Log(queue)
     order = ScheduleOrder(new_item(), every_ms=60_000, overlap="allow", catch_up_ms=120_000)
     queue.done(ops.CreateSchedule(order, WALL_MS + 60_000, "s"))
 
-    def table(leads: bool = True) -> Scheduler:
+    def scheduler(leads: bool = True) -> Scheduler:
         clock = SimpleNamespace(wall_ms=lambda: WALL_MS + queue.log_ms)
         return Scheduler(replica=log, consensus=log, clock=clock, leads=lambda: leads)  # type: ignore[arg-type]
 
-    await table().run()
+    await scheduler().run()
     assert log.proposed == []
     queue.do(ops.Tick(), step_ms=60_000)
-    await table(leads=False).run()
-    await table().run()
-    await table().run()
+    await scheduler(leads=False).run()
+    await scheduler().run()
+    await scheduler().run()
     assert (queue.machine.tables.schedules["s"].fired, len(log.proposed)) == (1, 1)
     queue.do(ops.Tick(), step_ms=3_600_000)
     for _ in range(5):
-        await table().run()
+        await scheduler().run()
     record = queue.machine.tables.schedules["s"]
-    assert (record.missed, record.fired) == (1, 1 + 3), "an hour late: one step over it, then what the window has"
+    assert (record.missed, record.fired) == (1, 1 + 3), "one miss skips the hour, then the catch-up window fires"
     assert record.due_wall_ms == WALL_MS + 3_660_000 + 60_000

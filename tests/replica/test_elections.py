@@ -1,4 +1,4 @@
-"""The last elections, as people see them."""
+"""The list of recent elections that a node shows."""
 
 from ringraft.base.clock import ManualClock
 from ringraft.replica.elections import ELECTIONS_MAX, Elections
@@ -9,7 +9,7 @@ def elected(leader_id, term=1):
     return Applied((), (Event(term << 20, term, "LEADER_ELECTED", 0, {"leader_id": leader_id, "term": term}),))
 
 
-def test_a_gap_is_measured_whichever_comes_first():
+def test_the_leaderless_time_is_measured_in_either_order_of_events():
     clock = ManualClock()
     elections = Elections(clock)
     elections.leader_is(None)
@@ -26,7 +26,7 @@ def test_a_gap_is_measured_whichever_comes_first():
     ]
 
 
-def test_a_hand_over_has_no_gap():
+def test_a_leadership_transfer_has_no_leaderless_time():
     elections = Elections(ManualClock())
     elections.leader_is("n1")
     elections.applied(elected("n1", 1))

@@ -1,4 +1,4 @@
-"""The spool of local adds: whole or not there, once for each call, bounded, never handed in too late."""
+"""The disk queue of offline adds: atomic writes, one entry per idempotency key, size limits and expiry."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def opened(path: Path, clock: ManualClock | None = None) -> LocalAdds:
     return adds
 
 
-async def test_what_was_kept_is_there_after_a_death(tmp_path: Path) -> None:
+async def test_queued_adds_survive_a_restart(tmp_path: Path) -> None:
     adds = await opened(tmp_path)
     taken = [await adds.take(add(key)) for key in ("a", "b", "c")]
     await adds.remove(taken[0])
@@ -34,13 +34,13 @@ async def test_what_was_kept_is_there_after_a_death(tmp_path: Path) -> None:
     again = await opened(tmp_path)
     assert again.listed() == adds.listed()
     assert [(one.key, one.state) for one in again.listed()] == [("b", "refused"), ("c", "queued")]
-    assert again.next() == again.listed()[0], "its end was not told"
+    assert again.next() == again.listed()[0], "its refusal is not published yet"
     await again.mark_published(again.listed()[0])
     assert (await opened(tmp_path)).next() == taken[2]
     assert (await again.take(add("d"))).number == 4
 
 
-async def test_a_call_is_kept_once(tmp_path: Path) -> None:
+async def test_a_retried_request_is_queued_once(tmp_path: Path) -> None:
     adds = await opened(tmp_path)
     first, second = await asyncio.gather(adds.take(add("a")), adds.take(add("a")))
     assert first == second and len(adds) == 1
@@ -51,7 +51,7 @@ async def test_a_call_is_kept_once(tmp_path: Path) -> None:
     assert (await adds.take(add("a", body={"work_type": "training"}))).number > first.number
 
 
-async def test_what_waits_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_queue_is_bounded_by_count_and_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offline_adds, "QUEUED_MAX", 3)
     monkeypatch.setattr(offline_adds, "QUEUED_BYTES_MAX", 250)
     adds = await opened(tmp_path)
@@ -66,7 +66,7 @@ async def test_what_waits_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyP
     await adds.take(add("d"))
 
 
-async def test_of_what_ended_the_newest_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_the_newest_refused_adds_are_retained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offline_adds, "ENDED_MAX", 2)
     adds = await opened(tmp_path)
     await adds.take(add("waits"))
@@ -89,7 +89,7 @@ async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
     ]  # fmt: skip
 
 
-async def test_whoever_waits_may_go(tmp_path: Path) -> None:
+async def test_cancelling_the_caller_does_not_cancel_the_write(tmp_path: Path) -> None:
     adds = await opened(tmp_path)
     waiting = asyncio.create_task(adds.take(add("a")))
     await asyncio.sleep(0)

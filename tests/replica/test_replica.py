@@ -1,4 +1,4 @@
-"""The replica: proposals, parked claims, waiting for items and indexes."""
+"""The replica: proposals, long-polling claims, and waiting for items and log indexes."""
 
 import asyncio
 
@@ -14,8 +14,8 @@ from ringraft.state.model import Command, Done, Entry, Epoch, NewItem
 from tests.node.fakes import FakeMachine, OneVoterLog, add, claim, complete, settle
 
 
-class Notes:
-    """An archive that writes down what it is told."""
+class FakeArchive:
+    """A fake archive that records its calls."""
 
     def __init__(self):
         self.finals = []
@@ -33,13 +33,13 @@ class Notes:
 
 def replica_of(waiters_max=100):
     clock = ManualClock()
-    notes = Notes()
+    archive = FakeArchive()
     replica = Replica(
-        machine=FakeMachine(), clock=clock, archive=notes, events=EventRing(1000), waiters_max=waiters_max
+        machine=FakeMachine(), clock=clock, archive=archive, events=EventRing(1000), waiters_max=waiters_max
     )
     log = OneVoterLog(replica, clock)
     replica.attach(log)
-    return replica, log, notes
+    return replica, log, archive
 
 
 async def do(replica, command: Command):
@@ -47,14 +47,14 @@ async def do(replica, command: Command):
 
 
 async def test_an_applied_entry_shows_in_events_and_archive():
-    replica, _, notes = replica_of()
+    replica, _, archive = replica_of()
     await do(replica, add("a"))
     await do(replica, complete("a"))
     assert [event.type for event in replica.events.since(0, 10).events] == ["WORK_ADDED", "WORK_COMPLETED"]
-    assert notes.finals == [(2, "a")]
+    assert archive.finals == [(2, "a")]
 
 
-async def test_a_claim_that_finds_something_does_not_park():
+async def test_a_claim_that_finds_work_does_not_wait():
     replica, _, _ = replica_of()
     await do(replica, add("a"))
     outcome = await replica.claim(claim(), deadline_s=1, wait_s=10)
@@ -67,7 +67,7 @@ async def test_an_empty_claim_without_waiting_returns_at_once():
     assert (await replica.claim(claim(), deadline_s=1, wait_s=0)).value["claimed"] == []
 
 
-async def test_a_parked_claim_gets_what_is_added_later():
+async def test_a_waiting_claim_gets_an_item_that_is_added_later():
     replica, _, _ = replica_of()
     waiting = asyncio.create_task(replica.claim(claim(), deadline_s=1, wait_s=10))
     await settle()
@@ -77,7 +77,7 @@ async def test_a_parked_claim_gets_what_is_added_later():
     assert replica.waiting == 0
 
 
-async def test_a_parked_claim_ends_empty_when_its_time_is_over():
+async def test_a_waiting_claim_returns_empty_at_its_timeout():
     replica, log, _ = replica_of()
     outcome = await replica.claim(claim(), deadline_s=1, wait_s=0.02)
     assert outcome.value["claimed"] == []
@@ -116,7 +116,7 @@ async def test_a_batch_serves_as_many_claims_as_it_has_items():
     assert sorted(outcome.value["claimed"][0] for outcome in outcomes) == sorted(f"i{n}" for n in range(20))
 
 
-async def test_items_that_a_timer_readies_reach_every_parked_claim():
+async def test_items_that_a_timer_makes_ready_reach_every_waiting_claim():
     replica, log, _ = replica_of()
     later_ms = log.clock.wall_ms() + 1000
     for number in range(30):
@@ -130,7 +130,7 @@ async def test_items_that_a_timer_readies_reach_every_parked_claim():
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_a_woken_claim_that_gives_up_passes_its_chance_on():
+async def test_a_cancelled_claim_passes_its_wake_up_on():
     replica, _, _ = replica_of()
     first = asyncio.create_task(replica.claim(claim("w1"), deadline_s=1, wait_s=10))
     await settle()
@@ -143,7 +143,7 @@ async def test_a_woken_claim_that_gives_up_passes_its_chance_on():
         await first
 
 
-async def test_parked_claims_learn_that_this_node_no_longer_leads():
+async def test_waiting_claims_fail_when_leadership_is_lost():
     replica, log, _ = replica_of()
     waiting = asyncio.create_task(replica.claim(claim(), deadline_s=1, wait_s=10))
     await settle()
@@ -169,7 +169,7 @@ async def test_waiting_requests_are_bounded():
     assert replica.waiting == 0
 
 
-async def test_an_idle_entry_looks_at_no_parked_claim():
+async def test_an_entry_that_readies_no_item_examines_no_waiting_claim():
     replica, _, _ = replica_of()
     await do(replica, add("busy"))
     await do(replica, claim())
@@ -193,7 +193,7 @@ async def test_waiting_for_an_item_ends_when_it_is_final():
     assert (await replica.wait_final("ITEM-1", wait_s=10))["state"] == "COMPLETED"
 
 
-async def test_waiting_for_an_item_ends_with_its_state_in_time():
+async def test_waiting_for_an_item_returns_its_state_at_the_timeout():
     replica, _, _ = replica_of()
     await do(replica, add("a"))
     assert (await replica.wait_final("a", wait_s=0.01))["state"] == "PENDING"
@@ -213,8 +213,8 @@ async def test_waiting_for_an_index():
     assert replica._indexes == []
 
 
-async def test_a_restored_image_replaces_the_state_and_wakes_everybody():
-    replica, _, notes = replica_of()
+async def test_a_restored_snapshot_replaces_the_state_and_wakes_all_waiters():
+    replica, _, archive = replica_of()
     await do(replica, add("a"))
     other = FakeMachine()
     other.index, other.states = 40, {"a": "COMPLETED"}
@@ -232,11 +232,11 @@ async def test_a_restored_image_replaces_the_state_and_wakes_everybody():
         assert replica.machine.index == 40
     assert (await item)["state"] == "COMPLETED"
     assert await index
-    assert notes.rescans == [40]
+    assert archive.rescans == [40]
     assert replica.events.since(0, 10).lost
 
 
-def test_what_is_built_beside_the_state_counts_while_it_is_there():
+def test_items_of_a_snapshot_being_installed_are_counted():
     built, clock = StateMachine(strict=True), ManualClock()
     built.apply(1, Entry(0, 0, Epoch(0, 1), tuple(Command(Add(NewItem("selfplay", b"\x80"))) for _ in range(300))))
     replica = Replica(machine=StateMachine(), clock=clock, archive=None, events=EventRing(10), waiters_max=1)
@@ -244,7 +244,7 @@ def test_what_is_built_beside_the_state_counts_while_it_is_there():
     for chunk in built.snapshot():
         for _ in building.take(chunk):
             pass
-    assert replica.items_held == 300, "a full collection would look at each of them"
+    assert replica.items_held == 300, "a full garbage collection would visit each item"
     for _ in building.give_up():
         pass
     assert replica.items_held == 0

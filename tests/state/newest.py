@@ -1,4 +1,4 @@
-"""A state machine as it is where every voter runs this very program."""
+"""Builds a state machine that uses the newest command version."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ from ringraft.state.model import COMMAND_VERSION
 
 
 def newest(*, strict: bool = True) -> StateMachine:
-    """A fresh one by the newest rules, as if its voters had agreed on them."""
+    """An empty state machine, as if all voters had agreed on the newest command version."""
     return StateMachine(strict=strict, version=COMMAND_VERSION)

@@ -65,7 +65,7 @@ class Queue:
         return outcome.value
 
     def claim(self, node_id: str = "n1", max_items: int = 1, step_ms: int = 0) -> list[dict[str, Any]]:
-        """The items claimed, as they are right after."""
+        """Claim items, and return them as the API shows them right afterwards."""
         claimed = self.done(ops.Claim(node_id, None, max_items, None, None), step_ms)["claimed"]
         return [self.item(work_id) for work_id in claimed]
 
@@ -75,7 +75,7 @@ class Queue:
         return view
 
     def assert_last_entry_changed_nothing(self) -> None:
-        """Compare with a machine that was sent nothing but the time instead."""
+        """Compare the digest with that of a machine whose last entry was only a tick."""
         twin = newest()
         for index, entry in enumerate(self.entries[:-1], start=1):
             twin.apply(index, entry)
@@ -101,7 +101,7 @@ def create(queue: Queue, name: str = "k", **fields: Any) -> dict[str, Any]:
 
 
 def played(queue: Queue, number: int, games: int) -> None:
-    """Self-play that somebody added, completed with its file."""
+    """Add and complete a self-play item with ``games`` games and one game file."""
     queue.done(ops.Add(new_item(f"g{number}", class_key="hex8_2p")))
     [item] = queue.done(ops.Claim("p", ("selfplay",), 1, None, None))["claimed"]
     result = msgpack.packb({"games": games, "sha256": f"{number:064x}"})

@@ -1,4 +1,4 @@
-"""Only an item's newest token records its checkpoint, and a stopped item waits for its program's save."""
+"""Only an item's newest token may save a checkpoint, and a stopped item waits until its program has saved."""
 
 import msgpack
 import pytest

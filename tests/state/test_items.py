@@ -1,4 +1,4 @@
-"""Waiting items are stored as bytes, and no reader can tell."""
+"""Waiting items are stored as bytes, which is invisible to readers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promises of the machine itself: contained bugs, bounded work, reads."""
+"""Guarantees of the state machine itself: bugs are contained, work per entry is bounded, and reads are correct."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_bug_of_one_timer_does_not_stop_the_others(monkeypatch: pytest.MonkeyP
     invariants.check(one)
 
 
-def test_that_limits_were_entered_is_part_of_the_state() -> None:
+def test_whether_limits_were_set_is_part_of_the_state() -> None:
     without, entered = newest(), newest()
     apply(without, ops.Tick())
     apply(entered, ops.Configure(Limits()))
@@ -84,7 +84,7 @@ def test_that_limits_were_entered_is_part_of_the_state() -> None:
     assert not without.is_configured
 
 
-def test_an_index_never_comes_twice() -> None:
+def test_applying_an_index_twice_is_an_error() -> None:
     one = newest(strict=False)
     apply(one)
     with pytest.raises(AssertionError):
@@ -92,7 +92,7 @@ def test_an_index_never_comes_twice() -> None:
 
 
 def operations(one: StateMachine, op: Any) -> int:
-    """Lines of Python that an entry with this command runs, but for the read-only ends of heapq."""
+    """The number of lines of Python that an entry with this command executes."""
     count = 0
 
     def trace(frame: Any, event: str, _: Any) -> Any:
@@ -100,7 +100,7 @@ def operations(one: StateMachine, op: Any) -> int:
         count += event == "line"
         return trace
 
-    one.digest()  # so that none of the changes before is hashed in this entry
+    one.digest()  # Flush the digest, so that this entry hashes no earlier changes.
     before = sys.gettrace()
     sys.settrace(trace)
     try:
@@ -200,11 +200,11 @@ def test_an_item_has_the_shape_of_the_contract() -> None:
     assert status["oldest_pending_age_s"] is None
 
 
-def test_an_item_far_behind_is_told_so_without_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_item_far_back_in_the_queue_has_a_reason_but_no_position(monkeypatch: pytest.MonkeyPatch) -> None:
     one = newest()
     apply(one, ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "1"), items(4))
     monkeypatch.setattr(explain, "POSITION_SCAN_MAX", 2)
-    for name, position, told in (
+    for name, position, expected in (
         ("w1-0", 0, ("Ready", "it is next: the first suitable worker that claims work gets it")),
         ("w1-2", 2, ("LowerPriority", "2 items of its class go first")),
         ("w1-3", None, ("LowerPriority", "more than 2 items of its class go first")),
@@ -212,10 +212,10 @@ def test_an_item_far_behind_is_told_so_without_its_place(monkeypatch: pytest.Mon
         why = one.why(name)
         assert why is not None
         assert why["position"] == position
-        assert [(reason["code"], reason["detail"]) for reason in why["reasons"]] == [told]
+        assert [(reason["code"], reason["detail"]) for reason in why["reasons"]] == [expected]
 
 
-def test_next_due_tells_the_earliest_of_each_clock() -> None:
+def test_next_due_returns_the_earliest_timer_of_each_clock() -> None:
     one = newest()
     assert one.next_due() == (None, None)
     apply(one, items(1), items(1, not_before_wall_ms=WALL_MS + 99))
@@ -231,7 +231,7 @@ def test_gpu_names_compare_without_vendor_words_and_separators(name: str) -> Non
     assert fold_gpu_name(name) == "rtx5090"
 
 
-def test_items_hear_of_one_that_was_cancelled_as_it_came_with_them() -> None:
+def test_cancellation_propagates_to_dependents_in_the_same_batch() -> None:
     one = newest()
     apply(one, ops.Add(NewItem("selfplay", b"\x80", work_id="root")), ops.Cancel("root", None))
     chain = [("a", "root", "cancel"), ("b", "a", "cancel"), ("c", "b", "cancel"), ("d", "a", "run")]
@@ -249,7 +249,7 @@ def test_items_hear_of_one_that_was_cancelled_as_it_came_with_them() -> None:
     invariants.check(one)
 
 
-def test_items_hear_of_one_that_was_cancelled_again_as_it_came_back_with_them() -> None:
+def test_cancellation_propagates_to_dependents_in_the_same_retry() -> None:
     one = newest()
     chain = [("root", (), None), ("a", ("root",), "g"), ("b", ("a",), "g")]
     for name, after, group in chain:

@@ -1,4 +1,4 @@
-"""Promises of the queue, each looked at alone: what a user may rely on whatever else happens."""
+"""The queue's guarantees to users, each tested as a separate property."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ def test_tokens_only_rise_and_one_completion_counts(steps: list[tuple[str, int, 
 
 @given(steps=lease_steps)
 @settings(PROFILE)
-def test_no_lease_is_granted_while_another_lives(steps: list[tuple[str, int, int]]) -> None:
+def test_no_lease_is_granted_while_another_is_active(steps: list[tuple[str, int, int]]) -> None:
     queue = Queue()
     queue.done(ops.Add(new_item("a", max_attempts=100)))
     token, lives_until_ms = 0, 0
     for verb, step_ms, _ in steps:
         if verb == "claim" or not token:
             for item in queue.claim(step_ms=step_ms):
-                assert queue.log_ms >= lives_until_ms, "granted again while the first lease lived"
+                assert queue.log_ms >= lives_until_ms, "granted again while the first lease was active"
                 token, lives_until_ms = item["lease"]["token"], queue.log_ms + LEASE_MS
             continue
         outcome = act(queue, verb, "a", token, step_ms)
@@ -99,14 +99,14 @@ def test_a_batch_is_all_or_nothing(good: int, position: int, fault: str) -> None
         items.append(new_item("bad-too", depends_on=("bad",)))
     outcome = queue.do(ops.AddBatch(tuple(items)), key="k")
     assert code(outcome) == fault
-    assert isinstance(outcome, Rejected) and outcome.errors, "a refused field is pointed at"
+    assert isinstance(outcome, Rejected) and outcome.errors, "the rejection names the field"
     queue.assert_last_entry_changed_nothing()
-    queue.done(ops.AddBatch((new_item("i0", unique_key="u0"),)), key="k")  # a refusal leaves no key behind
+    queue.done(ops.AddBatch((new_item("i0", unique_key="u0"),)), key="k")  # A rejection stores no key.
 
 
 @given(good=st.integers(0, 3), fault=st.sampled_from(["unknown_dependency", "work_id_taken"]), in_then=st.booleans())
 @settings(PROFILE)
-def test_a_fault_in_what_is_spawned_refuses_the_completion(good: int, fault: str, in_then: bool) -> None:
+def test_an_invalid_spawned_item_rejects_the_completion(good: int, fault: str, in_then: bool) -> None:
     queue = Queue()
     queue.done(ops.Add(new_item("taken")))
     queue.done(ops.Add(new_item("a", priority=99)))
@@ -175,7 +175,7 @@ def test_classes_take_fair_turns_while_they_have_ready_work(added: list[int], cl
                 if name in pair:
                     ahead[pair] += 1 if name == pair[0] else -1
                 if not all(left[one] for one in pair):
-                    # One of them has nothing ready: no debt remains, and who comes back may be half a turn off.
+                    # One class has nothing ready: the difference resets, and a returning class may be half a turn off.
                     ahead[pair], spread[pair] = 0, 2
                 assert abs(ahead[pair]) <= spread[pair], f"{pair}: {ahead} with {left} left"
         for item in granted:
@@ -192,7 +192,7 @@ def test_a_class_that_comes_later_does_not_catch_up(head_start: int, max_items: 
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     if had_work_before:
         queue.done(ops.Add(new_item("old", class_key="late")))
-        queue.claim()  # the class lives on with a lease, but has nothing ready
+        queue.claim()  # The class still has a lease, but no ready item.
     queue.done(ops.AddBatch(tuple(new_item(f"e{n}", class_key="early") for n in range(60))))
     for _ in range(head_start):
         queue.claim()
@@ -200,7 +200,7 @@ def test_a_class_that_comes_later_does_not_catch_up(head_start: int, max_items: 
     had: Counter[str] = Counter()
     while sum(had.values()) < 20:
         had.update(item["work_id"][0] for item in queue.claim(max_items=max_items))
-        assert abs(had["e"] - had["l"]) <= 2, f"{had} since both have work"
+        assert abs(had["e"] - had["l"]) <= 2, f"{had} since both classes have had work"
 
 
 @given(
@@ -269,7 +269,7 @@ def test_a_repeated_key_has_no_second_effect(verb: str, between: list[tuple[str,
     queue.assert_last_entry_changed_nothing()
 
 
-def test_a_key_dies_with_what_it_made() -> None:
+def test_the_key_of_an_add_expires_with_its_item() -> None:
     queue = Queue()
     first = queue.done(ops.Add(new_item()), key="k")
     queue.done(ops.Cancel(work_id=first["work_id"]))
@@ -279,7 +279,7 @@ def test_a_key_dies_with_what_it_made() -> None:
     assert again["work_id"] != first["work_id"]
 
 
-def test_a_claim_key_lives_with_its_leases_and_at_least_the_grace() -> None:
+def test_the_key_of_a_claim_lasts_for_its_leases_and_at_least_the_grace_period() -> None:
     queue = Queue()
     for work_id in ("a", "b"):
         queue.done(ops.Add(new_item(work_id)))
@@ -292,13 +292,13 @@ def test_a_claim_key_lives_with_its_leases_and_at_least_the_grace() -> None:
     queue.done(ops.Release("a", token))
     queue.do(ops.Tick())
     assert queue.done(op, key="k")["claimed"] == ["a"]
-    assert queue.item("a")["lease"]["token"] > token, "the key was over, so this is a new claim"
+    assert queue.item("a")["lease"]["token"] > token, "the key has expired, so this is a new claim"
     queue.done(ops.Release("a", queue.item("a")["lease"]["token"]))
-    assert queue.done(op, key="k")["claimed"] == [], "within the grace it is a repeat that holds nothing any more"
+    assert queue.done(op, key="k")["claimed"] == [], "within the grace period, this repeats an ended grant"
 
 
 @pytest.mark.parametrize("verb", ["complete", "fail", "release", "start"])
-def test_the_codes_of_a_token_that_does_not_count(verb: str) -> None:
+def test_the_error_codes_for_unknown_stale_and_final_tokens(verb: str) -> None:
     queue = Queue()
     assert code(act(queue, verb, "nowhere", 1, 0)) == "not_found"
     queue.done(ops.Add(new_item("a", max_attempts=9)))
@@ -308,7 +308,7 @@ def test_the_codes_of_a_token_that_does_not_count(verb: str) -> None:
     assert code(act(queue, verb, "a", stale, 0)) == "stale_token"
     queue.done(ops.Complete("a", newest))
     outcome = act(queue, verb, "a", stale, 0)
-    assert code(outcome) == "already_final", "final beats stale"
+    assert code(outcome) == "already_final", "already_final takes precedence over stale_token"
     assert isinstance(outcome, Rejected) and outcome.members["state"] == "COMPLETED"
     expected = "done" if verb == "complete" else "already_final"
     assert code(act(queue, verb, "a", newest, 0)) == expected
@@ -335,7 +335,7 @@ def test_leftover_timers_are_handled_by_the_entries_that_follow() -> None:
         ({"shapes_max": 2}, [new_item(excluded_nodes=(name,)) for name in "xyz"]),
     ],
 )
-def test_what_is_over_a_limit_is_refused_by_name(limits: dict[str, int], items: list[NewItem]) -> None:
+def test_the_rejection_for_a_limit_names_it(limits: dict[str, int], items: list[NewItem]) -> None:
     queue = Queue(Limits(**limits))
     assert [code(queue.do(ops.Add(item))) for item in items] == ["done", "done", "queue_full"]
     queue.assert_last_entry_changed_nothing()
@@ -348,7 +348,7 @@ def test_what_is_over_a_limit_is_refused_by_name(limits: dict[str, int], items: 
 
 @given(fails=st.integers(1, 6), count=st.integers(1, 4))
 @settings(PROFILE)
-def test_backoff_doubles_to_its_cap_and_is_over_when_it_says(fails: int, count: int) -> None:
+def test_backoff_doubles_up_to_its_cap_and_ends_at_the_reported_time(fails: int, count: int) -> None:
     queue = Queue()
     for _ in range(count):
         queue.done(ops.Add(new_item(max_attempts=100)))
@@ -365,7 +365,7 @@ def test_backoff_doubles_to_its_cap_and_is_over_when_it_says(fails: int, count: 
         assert queue.machine.could_claim(ops.Claim("n1", None, 1, None, None))
 
 
-def test_a_retry_closes_no_cycle_of_dependencies() -> None:
+def test_a_retry_creates_no_dependency_cycle() -> None:
     queue = Queue()
     queue.done(ops.Add(new_item("a")))
     queue.done(ops.Add(new_item("x", depends_on=("a",), on_dependency_failure="wait")))
@@ -376,4 +376,6 @@ def test_a_retry_closes_no_cycle_of_dependencies() -> None:
     assert queue.machine.item("a") is None, "only x depended on it, and x is final"
     queue.done(ops.Add(new_item("a", depends_on=("y",))))
     queue.do(ops.Retry(work_id="x"))
-    assert any(queue.item(work_id)["state"] != "BLOCKED" for work_id in "axy"), "they wait for one another for ever"
+    assert any(queue.item(work_id)["state"] != "BLOCKED" for work_id in "axy"), (
+        "the items wait for each other in a cycle"
+    )

@@ -1,7 +1,7 @@
-"""The state machine beside the naive model: any sequence of entries gives the same answers and the same items.
+"""The state machine agrees with the reference model: any sequence of entries gives the same outcomes and items.
 
-Few ids, nodes, keys and instants, so that stale tokens, repeats, expiries and collisions are the
-rule. ``HYPOTHESIS_PROFILE=long`` looks further.
+There are few ids, nodes, keys and times, so that stale tokens, repeats, expiries and collisions are common.
+``HYPOTHESIS_PROFILE=long`` runs more examples.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from ringraft.state.model import (
 from ringraft.state.records import CampaignOrder, VoterRecord
 from ringraft.state.scheduling.explain import pending_by_reason
 from tests.breadth import examples
-from tests.state.naive import Item, NaiveQueue
 from tests.state.newest import newest
+from tests.state.reference_model import Item, NaiveQueue
 
 settings.register_profile(
     "queue-ci",
@@ -79,12 +79,12 @@ REQUIREMENTS = [
 
 submitters = st.sampled_from(["", "", "a", "b"])
 
-LADDER = [
+REASON_ORDER = [
     "Deactivated", "QueuePaused", "NotBefore", "DependencyWait", "DependencyFailed", "Unsatisfiable",
     "NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded", "FairShare", "GangWait", "LowerPriority",
     "RetryBackoff", "Ready",
 ]  # fmt: skip
-"""The order in which the reasons of /work/why are looked for; Ready stands alone."""
+"""The order of the reasons in /work/why. Ready is never combined with another reason."""
 
 
 def mostly(usual: Any, *others: Any) -> st.SearchStrategy[Any]:
@@ -178,12 +178,12 @@ odd_items = st.builds(
     strict=mostly(False, True),
 )
 gangs_of_one = plain_items.map(lambda new: dataclasses.replace(new, gang_size=1, gang_timeout_ms=1_000))
-"""Each is granted by one claim, alone, and then has a member; ``test_gangs.py`` has the larger ones."""
+"""Gangs of size 1, which a single claim grants. ``test_gangs.py`` covers larger gangs."""
 new_items = plain_items | plain_items | plain_items | odd_items | gangs_of_one
 
 
 def shown(expected: Any, seen: Any) -> Any:
-    """What of ``seen`` the model has an opinion on."""
+    """The part of ``seen`` that the model's ``expected`` value covers."""
     if isinstance(expected, dict) and isinstance(seen, dict):
         return {name: shown(value, seen[name]) if name in seen else "missing" for name, value in expected.items()}
     if isinstance(expected, list) and isinstance(seen, list) and len(expected) == len(seen):
@@ -206,7 +206,7 @@ def assert_same_outcome(op: Any, expected: Outcome, seen: Outcome) -> None:
 
 
 def assert_same_faults(expected: Rejected, seen: Rejected) -> None:
-    """All that is wrong is pointed at. What lies between two cycles may be called part of one."""
+    """Both must name the same invalid fields. The machine may also name items that lie between two cycles."""
     missing = {pointer for _, pointer in expected.errors} - {pointer for pointer, _ in seen.errors}
     excess = {pointer for pointer, _ in seen.errors} - {pointer for _, pointer in expected.errors}
     if any(code == "dependency_cycle" for code, _ in expected.errors):
@@ -221,7 +221,7 @@ def at(wall_ms: int | None) -> str | None:
 
 
 def item_view(item: Item) -> dict[str, Any]:
-    """The item in the API's shape, as far as the contract fixes every field."""
+    """The item as the API shows it, limited to the fields that the contract fixes."""
     grant = item.grant
     lease = None
     if item.is_leased and grant is not None:
@@ -271,7 +271,7 @@ def replay(entries: list[tuple[int, Entry, Applied]], machine: StateMachine) -> 
 
 
 class QueueBesideModel(RuleBasedStateMachine):
-    """Drives both, one entry at a time; commands that are held back travel in the next entry."""
+    """Applies each entry to both. Commands that are held back go into the next entry."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -332,7 +332,7 @@ class QueueBesideModel(RuleBasedStateMachine):
                 self.note_lock(outcome.value)
 
     def note_lock(self, value: dict[str, Any]) -> None:
-        """Tokens of a lock only rise, whoever holds it."""
+        """Check that a lock's tokens only increase, across all holders."""
         known = (value["name"], value["token"], value["holder"])
         assert known in self.lock_grants or all(
             token < value["token"] for name, token, _ in self.lock_grants if name == value["name"]
@@ -350,7 +350,7 @@ class QueueBesideModel(RuleBasedStateMachine):
         assert all(seq // EVENTS_PER_ENTRY == self.index for seq in seqs)
 
     def grant(self, pick: int, holder: str | None, shift: int) -> tuple[str, int, str | None]:
-        """A grant that lives (0 to 2), or any of the newest; perhaps with a wrong token or another holder."""
+        """Pick an active grant (``pick`` 0 to 2) or a recent one, perhaps with a wrong token or another holder."""
         live = [grant for grant in self.grants if self.is_live(grant)]
         grants = live if live and pick <= 2 else self.grants
         work_id, token, node_id = grants[-1 - pick % len(grants)]
@@ -361,7 +361,7 @@ class QueueBesideModel(RuleBasedStateMachine):
         return item is not None and item.is_leased and item.grant is not None and item.grant.token == grant[1]
 
     def known_item(self, work_id: str, pick: int | None) -> str:
-        names = [item.work_id for item in self.model.in_age()]
+        names = [item.work_id for item in self.model.oldest_first()]
         return work_id if pick is None or not names else names[-1 - pick % len(names)]
 
     # -- rules -------------------------------------------------------------------------------------------------
@@ -384,14 +384,14 @@ class QueueBesideModel(RuleBasedStateMachine):
     @precondition(lambda self: self.model.items)
     @rule(new=plain_items, picks=st.lists(few, min_size=1, max_size=2), policy=policies)
     def add_dependent(self, new: NewItem, picks: list[int], policy: str) -> None:
-        """Depends on items that are there, the newest first."""
-        names = [item.work_id for item in reversed(self.model.in_age())]
+        """Add an item that depends on existing items, preferring the newest."""
+        names = [item.work_id for item in reversed(self.model.oldest_first())]
         below = tuple(dict.fromkeys(names[pick % len(names)] for pick in picks))
         self.send(ops.Add(dataclasses.replace(new, depends_on=below, on_dependency_failure=policy)))
 
     @rule(node_id=node_ids, max_items=st.sampled_from([1, 1, 3]), do_start=st.booleans(), step_ms=steps_ms)
     def work(self, node_id: str, max_items: int, do_start: bool, step_ms: int) -> None:
-        """Claim what there is for a well equipped node, and perhaps start it."""
+        """Claim work for a well-equipped node, and perhaps start it."""
         known = len(self.grants)
         self.send(ops.Claim(node_id, None, max_items, None, CAPABILITIES[-1]), step_ms=step_ms)
         for work_id, token, _ in self.grants[known:] if do_start else []:
@@ -425,8 +425,8 @@ class QueueBesideModel(RuleBasedStateMachine):
         self.send(ops.Renew(str(node_id), refs), step_ms=step_ms)
 
     @rule(node_id=node_ids, new=plain_items, do_claim=st.booleans(), step_ms=steps_ms)
-    def something_urgent_comes(self, node_id: str, new: NewItem, do_claim: bool, step_ms: int) -> None:
-        """While a worker that runs what it could get renews that and names its checkpoints."""
+    def add_urgent_item(self, node_id: str, new: NewItem, do_claim: bool, step_ms: int) -> None:
+        """Add a high-priority item, then renew a worker's leases with checkpoints, which may cause a preemption."""
         if node_id not in self.model.nodes:
             self.send(ops.RegisterNode(node_id, 1, ("worker",), None, CAPABILITIES[-1], (), "1"))
         self.work(node_id, 3, True, step_ms)
@@ -488,7 +488,7 @@ class QueueBesideModel(RuleBasedStateMachine):
 
     @rule(work_id=work_ids, pick=st.none() | few, key=keys, held_back=is_held_back)
     def retry(self, work_id: str, pick: int | None, key: Any, held_back: bool) -> None:
-        final = [item.work_id for item in self.model.in_age() if item.is_final]
+        final = [item.work_id for item in self.model.oldest_first() if item.is_final]
         chosen = final[-1 - pick % len(final)] if pick is not None and final else work_id
         self.send(ops.Retry(work_id=chosen), key, held_back)
 
@@ -613,7 +613,7 @@ class QueueBesideModel(RuleBasedStateMachine):
 
     @precondition(lambda self: self.index % 4 == 0)
     @rule(late_ms=st.sampled_from([0, 30_000]))
-    def old_leader_is_not_heard(self, late_ms: int) -> None:
+    def stale_epoch_is_rejected(self, late_ms: int) -> None:
         before, digest = self.log_ms, self.machine.digest()
         self.wall_ms, wall_ms = self.wall_ms + late_ms, self.wall_ms
         if not self.held_back:
@@ -630,7 +630,7 @@ class QueueBesideModel(RuleBasedStateMachine):
         self.flush()
 
     @rule()
-    def go_on_from_a_snapshot(self) -> None:
+    def restore_from_a_snapshot(self) -> None:
         restored = StateMachine.restore(self.machine.snapshot(), strict=True)
         assert restored.digest() == self.machine.digest()
         self.machine = restored
@@ -690,7 +690,7 @@ class QueueBesideModel(RuleBasedStateMachine):
             views = self.machine.items_for_node(node_id)
             assert sorted(view["work_id"] for view in views) == sorted(item.work_id for item in held)
 
-    def parked_claims_would_be_woken_when_they_can_have_something(self) -> None:
+    def could_claim_is_the_same(self) -> None:
         for node_id in NODES:
             op = ops.Claim(node_id, None, 1, None, None)
             could = self.model.room(op) and (self.model.claimable(op) or self.model.able(op))
@@ -729,7 +729,7 @@ class QueueBesideModel(RuleBasedStateMachine):
             why = self.machine.why(item.work_id)
             assert why is not None
             codes = [reason["code"] for reason in why["reasons"]]
-            assert codes == [code for code in LADDER if code in codes], f"{item.work_id}: {codes}"
+            assert codes == [code for code in REASON_ORDER if code in codes], f"{item.work_id}: {codes}"
             assert all(reason["detail"] for reason in why["reasons"])
             assert bool(codes) == (not item.is_leased)
             assert ("Deactivated" in codes) == item.is_final
@@ -743,20 +743,20 @@ class QueueBesideModel(RuleBasedStateMachine):
             if codes == ["Ready"]:
                 self.is_next_wherever_it_fits(item, why["rejections"])
 
-    def what_is_ready_is_counted_by_what_why_says_first(self) -> None:
-        told = [self.machine.why(item.work_id) for item in self.model.items.values()
+    def ready_items_are_counted_by_their_first_reason(self) -> None:
+        explanations = [self.machine.why(item.work_id) for item in self.model.items.values()
                 if item.ready and item.new.work_type not in self.model.paused]  # fmt: skip
-        said = Counter(why["reasons"][0]["code"] for why in told if why is not None)
-        # A campaign that nobody can do anything for waits like an item.
-        said["NoMatchingWorker"] += len(self.model.unmet_campaigns())
+        first_reasons = Counter(why["reasons"][0]["code"] for why in explanations if why is not None)
+        # A campaign that no worker can run counts as one waiting item.
+        first_reasons["NoMatchingWorker"] += len(self.model.unmet_campaigns())
         counted = pending_by_reason(self.machine.tables)
         for code in ("Unsatisfiable", "NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded"):
-            assert counted[code] == said[code], code
+            assert counted[code] == first_reasons[code], code
         turns = ("FairShare", "GangWait", "LowerPriority", "Ready")
-        assert sum(counted[code] for code in turns) == sum(said[code] for code in turns)
+        assert sum(counted[code] for code in turns) == sum(first_reasons[code] for code in turns)
 
     def is_next_wherever_it_fits(self, item: Item, rejections: dict[str, str]) -> None:
-        """Ready is a promise: the next claim of any worker that is not named takes this item."""
+        """Ready guarantees that the next claim of any worker without a rejection gets this item."""
         takers = [node for node_id, node in self.model.nodes.items() if node_id not in rejections]
         assert takers
         for node in takers:
@@ -764,7 +764,7 @@ class QueueBesideModel(RuleBasedStateMachine):
             assert self.model.room(op) == 1
             assert self.model.next_for(op) is item
 
-    def whatever_is_due_is_announced(self) -> None:
+    def next_due_covers_every_timer(self) -> None:
         for due_ms, times in zip(self.machine.next_due(), self.model.due_times(), strict=True):
             due_by_ms = max(min(times, default=0), self.log_ms)
             assert not times or (due_ms is not None and due_ms <= due_by_ms), f"announced {due_ms}, due {due_by_ms}"
@@ -774,10 +774,10 @@ class QueueBesideModel(RuleBasedStateMachine):
         self.items_are_the_same()
         self.lists_are_the_same()
         self.status_is_the_same()
-        self.parked_claims_would_be_woken_when_they_can_have_something()
-        self.whatever_is_due_is_announced()
+        self.could_claim_is_the_same()
+        self.next_due_covers_every_timer()
         self.reasons_are_true()
-        self.what_is_ready_is_counted_by_what_why_says_first()
+        self.ready_items_are_counted_by_their_first_reason()
         self.voters_are_the_same()
         self.locks_are_the_same()
         self.campaigns_are_the_same()
@@ -786,14 +786,14 @@ class QueueBesideModel(RuleBasedStateMachine):
         assert self.machine.log_ms == self.model.log_ms
 
     def teardown(self) -> None:
-        """The same entries on a fresh machine: the same outcomes and events, and the same digest."""
+        """Replay the entries on a new machine, which must give the same outcomes, events and digest."""
         if self.entries:
             assert replay(self.entries, newest()).digest() == self.machine.digest()
 
 
 @pytest.fixture(autouse=True)
-def nobody_has_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leases here are shorter than what waits would have to wait before room is made for it."""
+def preempt_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let items preempt at once, because the leases in this test are shorter than ``PREEMPT_AFTER_MS``."""
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
 
 
@@ -801,7 +801,7 @@ TestQueue = pytest.mark.timeout(3600)(QueueBesideModel.TestCase)
 TestQueue.settings = PROFILE
 
 
-def test_fields_of_a_new_item_all_take_part() -> None:
+def test_the_strategies_cover_every_field_of_a_new_item() -> None:
     """A field that is added to NewItem must be drawn here too, unless it has a test of its own."""
     drawn = {
         "work_type", "config", "work_id", "priority", "max_attempts", "timeout_ms", "depends_on",

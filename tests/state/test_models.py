@@ -1,4 +1,4 @@
-"""The best model of a config: promoted with the judgement's end, told to what campaigns make."""
+"""A config's best model: it is promoted when its evaluation completes, and campaign items then use it."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from tests.state.support import Queue, code, create, new_item, order, played, re
 FIRST, SECOND, THIRD = (bytes([number]) * 32 for number in (1, 2, 3))
 
 
-def judged(queue: Queue, model: bytes, over: bytes | None) -> str:
-    """A plan says that a model has beaten another; how its completion ends."""
+def evaluate(queue: Queue, model: bytes, over: bytes | None) -> str:
+    """Complete a plan that reports that ``model`` has beaten ``over``. Returns the outcome's code."""
     queue.done(ops.Add(new_item(work_type="plan", class_key="hex8_2p")))
     [work_id] = queue.done(ops.Claim("judge", ("plan",), 1, None, None))["claimed"]
     promote = {"model": model.hex(), "over": None if over is None else over.hex()}
     done = ops.Complete(work_id, queue.item(work_id)["lease"]["token"], msgpack.packb({"promote": promote}))
     outcome = code(queue.do(done))
     if outcome != "done":
-        assert queue.item(work_id)["state"] == "ASSIGNED", "its next attempt looks again"
+        assert queue.item(work_id)["state"] == "ASSIGNED", "a rejected completion leaves the item leased"
         queue.done(ops.Cancel(work_id))
     return outcome
 
@@ -33,28 +33,30 @@ def best(queue: Queue) -> bytes:
     return b"" if found is None else found.model
 
 
-def test_the_log_entry_that_ends_a_judgement_promotes() -> None:
+def test_the_entry_that_completes_an_evaluation_promotes_the_model() -> None:
     queue = Queue()
-    assert (judged(queue, FIRST, None), best(queue)) == ("done", FIRST)
-    assert (judged(queue, SECOND, FIRST), best(queue)) == ("done", SECOND)
+    assert (evaluate(queue, FIRST, None), best(queue)) == ("done", FIRST)
+    assert (evaluate(queue, SECOND, FIRST), best(queue)) == ("done", SECOND)
     restored(queue)
-    assert (judged(queue, THIRD, FIRST), best(queue)) == ("conflict", SECOND), "it has not met the best one"
-    told = [data for name, data in queue.events if name == "MODEL_PROMOTED"]
-    assert [(one["model"], one["over"]) for one in told] == [(FIRST.hex(), None), (SECOND.hex(), FIRST.hex())]
+    assert (evaluate(queue, THIRD, FIRST), best(queue)) == ("conflict", SECOND), "THIRD has not played the best model"
+    events = [data for name, data in queue.events if name == "MODEL_PROMOTED"]
+    assert [(one["model"], one["over"]) for one in events] == [(FIRST.hex(), None), (SECOND.hex(), FIRST.hex())]
 
 
-@pytest.mark.parametrize("said", [{}, {"promote": 5}, {"promote": {"model": "xy"}}, {"promote": {"model": "ab"}}, [1]])
-def test_other_results_promote_nobody(said: Any) -> None:
+@pytest.mark.parametrize(
+    "plan_result", [{}, {"promote": 5}, {"promote": {"model": "xy"}}, {"promote": {"model": "ab"}}, [1]]
+)
+def test_other_results_promote_no_model(plan_result: Any) -> None:
     queue = Queue()
     for work_type in ("plan", "training"):
         queue.done(ops.Add(new_item(work_type=work_type, class_key="hex8_2p")))
         [item] = queue.claim()
-        result = said if work_type == "plan" else {"promote": {"model": FIRST.hex()}}
+        result = plan_result if work_type == "plan" else {"promote": {"model": FIRST.hex()}}
         queue.done(ops.Complete(item["work_id"], item["lease"]["token"], msgpack.packb(result)))
     assert best(queue) == b""
 
 
-def test_campaigns_play_and_train_with_the_best_model_there_is() -> None:
+def test_campaigns_play_and_train_with_the_current_best_model() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, takes_best=True, item_units=2)
     rule = order(work_type="training", games=10, window=2, takes_best=True)
@@ -69,7 +71,7 @@ def test_campaigns_play_and_train_with_the_best_model_there_is() -> None:
         return [item["config"].get("model") for item in items]
 
     assert models() == [None, None]
-    judged(queue, FIRST, None)
+    evaluate(queue, FIRST, None)
     assert models() == [FIRST.hex()] * 2
     queue.done(ops.PromoteModel("hex8_2p", SECOND))
     assert models() == [SECOND.hex()] * 2
@@ -77,18 +79,18 @@ def test_campaigns_play_and_train_with_the_best_model_there_is() -> None:
     assert models() == [None, None]
 
 
-def test_how_fast_games_are_is_measured_anew_when_a_network_plays_them() -> None:
+def test_self_play_speed_is_measured_again_after_the_first_promotion() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000, campaign_first_units=7))
     create(queue, takes_best=True)
     [probe] = queue.claim()
     queue.done(ops.Start(probe["work_id"], probe["lease"]["token"]))
     queue.done(ops.Complete(probe["work_id"], probe["lease"]["token"]), step_ms=7 * 1500)
     assert queue.claim()[0]["config"]["num_games"] == 400
-    judged(queue, FIRST, None)
+    evaluate(queue, FIRST, None)
     assert queue.claim()[0]["config"]["num_games"] == 7
 
 
-def test_what_is_known_of_configs_is_bounded_and_models_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_records_are_bounded_and_those_with_models_stay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_rules, "CONFIGS_MAX", 16)
     queue = Queue()
     queue.done(ops.PromoteModel("a_2p", FIRST))

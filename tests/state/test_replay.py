@@ -1,4 +1,4 @@
-"""The state is a function of the log: replayed, encoded, cut by snapshots anywhere, it comes out the same."""
+"""The state is a function of the log: replay, encoding and snapshots at any point give the same state."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from ringraft.state.machine import SnapshotRestore, StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Key, NewItem
 from ringraft.state.snapshot import SLICE_BYTES
 from tests.breadth import examples
-from tests.state.drive import SHORT, WALL_START_MS, entries_of, held_tokens, steps
 from tests.state.newest import newest
+from tests.state.strategies import SHORT, WALL_START_MS, entries_of, steps, with_current_tokens
 
 slow = settings(
     max_examples=examples(100),
@@ -28,10 +28,10 @@ logs = st.lists(steps, min_size=5, max_size=25).map(entries_of)
 
 
 def run(log: list[Entry]) -> tuple[StateMachine, list[Entry]]:
-    """A machine that has seen the log, and the log as it was sent, with tokens that are held."""
+    """Apply a log with corrected tokens. Returns the machine and the entries as they were applied."""
     machine, sent = newest(), []
     for entry in log:
-        sent.append(held_tokens(entry, machine))
+        sent.append(with_current_tokens(entry, machine))
         machine.apply(machine.index + 1, sent[-1])
         invariants.check(machine)
     return machine, sent
@@ -53,19 +53,19 @@ def test_replay_of_the_encoded_log_gives_the_same_outcomes_and_digest(log: list[
 
 @slow
 @given(logs, st.sampled_from([0, 1, 3]))
-def test_when_changes_are_hashed_makes_no_difference(log: list[Entry], noted_max: int) -> None:
+def test_the_digest_does_not_depend_on_when_changes_are_hashed(log: list[Entry], buffered_max: int) -> None:
     machine, sent = run(log)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(digest, "BUFFERED_MAX", noted_max)
+        patch.setattr(digest, "BUFFERED_MAX", buffered_max)
         other = newest()
         for index, entry in enumerate(sent, 1):
             other.apply(index, entry)
-        patch.setattr(digest, "FLUSH_ITEMS", noted_max + 1)
-        patch.setattr(digest, "FLUSH_RECORDS", noted_max + 1)
+        patch.setattr(digest, "FLUSH_ITEMS", buffered_max + 1)
+        patch.setattr(digest, "FLUSH_RECORDS", buffered_max + 1)
         slow, hashing = newest(), iter(())
         for index, entry in enumerate(sent, 1):
             slow.apply(index, entry)
-            # A step between two entries, so that more is noted on the way.
+            # Take one step between entries, so that more changes are buffered meanwhile.
             if next(hashing, entry) is entry:
                 hashing = slow.hash_in_steps()
         for _ in slow.hash_in_steps():
@@ -95,7 +95,7 @@ def test_snapshot_at_any_point_changes_nothing(log: list[Entry], data: st.DataOb
     for index, entry in enumerate(sent[cut:], cut + 1):
         whole.apply(index, entry)
 
-    restored = StateMachine.restore(chunks, strict=True)  # encoded only now, after the machine has gone on
+    restored = StateMachine.restore(chunks, strict=True)  # The snapshot is encoded only now, after further entries.
     invariants.check(restored)
     assert restored.digest() == taken
     assert b"".join(restored.snapshot()) == b"".join(StateMachine.restore(restored.snapshot()).snapshot())
@@ -109,9 +109,7 @@ def test_snapshot_at_any_point_changes_nothing(log: list[Entry], data: st.DataOb
 
 @slow
 @given(logs, st.data())
-def test_an_image_stays_as_it_began_while_entries_are_applied_between_its_slices(
-    log: list[Entry], data: st.DataObject
-) -> None:
+def test_a_snapshot_is_unaffected_by_entries_applied_between_its_slices(log: list[Entry], data: st.DataObject) -> None:
     sent = run(log)[1]
     cut = data.draw(st.integers(1, len(sent)))
     machine = newest()
@@ -126,7 +124,7 @@ def test_an_image_stays_as_it_began_while_entries_are_applied_between_its_slices
                 made += next(chunks, b"")
             machine.apply(index, entry)
         made += b"".join(chunks)
-    # What was gone before it was written may come last; nothing else differs.
+    # Only the order may differ: records that were removed before they were written come last.
     assert len(made) == len(at_once)
     restored = StateMachine.restore([made], strict=True)
     invariants.check(restored)
@@ -134,7 +132,7 @@ def test_an_image_stays_as_it_began_while_entries_are_applied_between_its_slices
     assert not machine._snapshots
 
 
-def test_what_retires_while_an_image_is_written_is_in_it() -> None:
+def test_a_snapshot_includes_items_that_retire_while_it_is_written() -> None:
     machine = newest()
 
     def apply(*verbs: object, after_ms: int = 0) -> None:
@@ -158,7 +156,7 @@ def test_what_retires_while_an_image_is_written_is_in_it() -> None:
     assert all(restored.item(name) for name in names)
 
 
-def test_reading_an_image_goes_in_small_steps() -> None:
+def test_a_snapshot_is_read_in_small_steps() -> None:
     machine = newest()
     machine.apply(
         1, Entry(0, 0, Epoch(1, 1), tuple(Command(ops.Add(NewItem("selfplay", b"\x80"))) for _ in range(900)))

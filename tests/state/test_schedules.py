@@ -1,4 +1,4 @@
-"""Schedules in the state: each time once, whoever says that it has come."""
+"""Schedules in the state machine: each due time fires once, whichever leader proposes it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ringraft.state.records import ScheduleOrder, ScheduleRecord
 from tests.state.support import PROFILE, Queue, code, new_item, restored
 
 WALL_MS = 1_800_000_000_000
-"""That of the first entry of a ``Queue``."""
+"""The wall time of a ``Queue``'s first entry."""
 
 
 def scheduled(overlap: str = "skip", catch_up_ms: int = 0, **fields: Any) -> Queue:
@@ -29,7 +29,7 @@ def record(queue: Queue) -> ScheduleRecord:
 
 
 def fire(queue: Queue, step_ms: int = 0) -> str:
-    """As a leader does that has just looked."""
+    """Propose the next firing, as a leader would. Returns its status or the rejection's code."""
     found = record(queue)
     assert found.due_wall_ms is not None
     outcome = queue.do(ops.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000), step_ms)
@@ -39,30 +39,30 @@ def fire(queue: Queue, step_ms: int = 0) -> str:
 def test_a_time_that_two_leaders_fire_is_fired_once() -> None:
     queue = scheduled()
     found = record(queue)
-    say = ops.FireSchedule("s", found.born, WALL_MS + 60_000, WALL_MS + 120_000)
-    assert code(queue.do(say)) == "conflict", "it is not due"
-    first = queue.done(say, step_ms=60_000)
+    firing = ops.FireSchedule("s", found.born, WALL_MS + 60_000, WALL_MS + 120_000)
+    assert code(queue.do(firing)) == "conflict", "it is not due"
+    first = queue.done(firing, step_ms=60_000)
     restored(queue)
-    assert code(queue.do(say)) == "conflict"
+    assert code(queue.do(firing)) == "conflict"
     assert first["status"] == "fired" and len(queue.machine.tables.items) == 1
     assert (record(queue).fired, record(queue).due_wall_ms) == (1, WALL_MS + 120_000)
 
 
 @pytest.mark.parametrize(
-    ("overlap", "told", "live"),
+    ("overlap", "statuses", "live"),
     [("skip", ["fired", "skipped", "skipped"], 1), ("queue", ["fired", "fired", "skipped"], 2),
      ("cancel", ["fired", "fired", "fired"], 1), ("allow", ["fired", "fired", "fired"], 3)],
 )  # fmt: skip
-def test_what_happens_while_the_one_before_is_live(overlap: str, told: list[str], live: int) -> None:
+def test_overlap_policies_while_the_previous_item_is_live(overlap: str, statuses: list[str], live: int) -> None:
     queue = scheduled(overlap)
-    assert [fire(queue, 60_000) for _ in told] == told
+    assert [fire(queue, 60_000) for _ in statuses] == statuses
     states = [queue.item(item.spec.work_id)["state"] for item in queue.machine.tables.items.values()]
     assert len([state for state in states if state in ("PENDING", "BLOCKED")]) == live
     if overlap == "queue":
         assert states == ["PENDING", "BLOCKED"]
 
 
-def test_what_is_too_late_is_missed() -> None:
+def test_firings_beyond_the_catch_up_window_are_missed() -> None:
     queue = scheduled(catch_up_ms=240_000, overlap="allow")
     assert [fire(queue, 600_000), *(fire(queue) for _ in range(4)), fire(queue)] == ["missed"] * 4 + ["fired"] * 2
     assert (record(queue).missed, record(queue).fired) == (4, 2)
@@ -81,7 +81,7 @@ def test_paused_resumed_run_and_deleted() -> None:
     assert not queue.machine.tables.schedules and len(queue.machine.tables.items) == 2
 
 
-def test_an_item_that_is_refused_is_told_and_the_next_time_comes() -> None:
+def test_a_rejected_item_is_recorded_and_the_schedule_continues() -> None:
     queue = Queue()
     queue.done(ops.Add(new_item("base")))
     item = new_item(depends_on=("base",))
@@ -93,20 +93,20 @@ def test_an_item_that_is_refused_is_told_and_the_next_time_comes() -> None:
     assert "unknown or retired" in record(queue).why and record(queue).due_wall_ms == WALL_MS + 120_000
 
 
-def test_what_cannot_be_is_refused() -> None:
+def test_invalid_schedules_are_rejected() -> None:
     queue = Queue()
 
-    def said(**fields: Any) -> str:
+    def create(**fields: Any) -> str:
         order = ScheduleOrder(**{"item": new_item(), "every_ms": 60_000, **fields})
         return code(queue.do(ops.CreateSchedule(order, None, "s")))
 
-    assert said(cron="* * * * *") == "invalid_field"
-    assert said(every_ms=1) == "invalid_field"
-    assert said(overlap="never") == "invalid_field"
-    assert said(item=new_item("fixed")) == "invalid_field"
-    assert said(item=new_item(depends_on=("nobody",))) == "unknown_dependency"
-    assert said() == "done" == said()
-    assert said(every_ms=90_000) == "conflict"
+    assert create(cron="* * * * *") == "invalid_field"
+    assert create(every_ms=1) == "invalid_field"
+    assert create(overlap="never") == "invalid_field"
+    assert create(item=new_item("fixed")) == "invalid_field"
+    assert create(item=new_item(depends_on=("nobody",))) == "unknown_dependency"
+    assert create() == "done" == create()
+    assert create(every_ms=90_000) == "conflict"
 
 
 @given(
@@ -118,17 +118,17 @@ def test_what_cannot_be_is_refused() -> None:
     overlap=st.sampled_from(["skip", "queue", "cancel", "allow"]),
 )  # fmt: skip
 @settings(PROFILE)
-def test_times_only_rise_and_each_is_answered_once(steps: list[tuple[str, int]], overlap: str) -> None:
+def test_due_times_only_increase_and_each_is_handled_once(steps: list[tuple[str, int]], overlap: str) -> None:
     queue = scheduled(overlap, catch_up_ms=120_000)
-    said: list[ops.FireSchedule] = []
+    proposed: list[ops.FireSchedule] = []
     answered: list[int] = []
     for verb, step_ms in steps:
         found = record(queue)
         if verb == "fire":
             assert found.due_wall_ms is not None
-            said.append(ops.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000))
-        if verb in ("fire", "stale") and said:
-            one = said[-1] if verb == "fire" else said[len(said) // 2]
+            proposed.append(ops.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000))
+        if verb in ("fire", "stale") and proposed:
+            one = proposed[-1] if verb == "fire" else proposed[len(proposed) // 2]
             if code(queue.do(one, step_ms)) == "done":
                 answered.append(one.due_wall_ms)
         elif verb == "restore":

@@ -1,4 +1,4 @@
-"""Readable traces: commands in, everything that came of them out. ``pytest --rewrite`` accepts a change."""
+"""Runs the readable traces in ``tests/testdata/state``. ``pytest --rewrite`` accepts a changed output."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ FILES = sorted((Path(__file__).parent.parent / "testdata" / "state").glob("*.txt
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_trace_comes_out_as_written(path: Path, request: pytest.FixtureRequest) -> None:
+def test_trace_output_matches_the_file(path: Path, request: pytest.FixtureRequest) -> None:
     text, trace = run_file(path)
     if request.config.getoption("--rewrite"):
         path.write_text(text)

@@ -1,10 +1,9 @@
 """The command language of the traces in tests/testdata/state.
 
-A block is one log entry: commands, ``----``, then what came of it. ``at SECONDS`` begins a block
-(log time; the wall clock runs along unless ``wall=`` sets it), further lines of the block are further
-commands of the same entry. Tokens are written ``INDEX.POSITION``. What comes out: one line per outcome,
-then every item, voter and lock that the entry changed, then the events. ``basis=`` of a change of the voters is
-the entry that changed them last unless given.
+A block is one log entry: commands, ``----``, then the output. A block begins with ``at SECONDS``, the log time. The
+wall clock advances with it unless ``wall=`` sets it. Further lines of the block are further commands of the same entry.
+Tokens are written ``INDEX.POSITION``. The output has one line per outcome, then every item, voter and lock that the
+entry changed, then the events. In a change of the voters, ``basis=`` defaults to the entry that last changed them.
 """
 
 from __future__ import annotations
@@ -93,8 +92,8 @@ def new_item(words: list[str]) -> NewItem:
 
 def voter(word: str) -> VoterRecord:
     """``n1`` or ``n1=DATA_ID/INCARNATION/VERSION``."""
-    name, _, said = word.partition("=")
-    data_id, incarnation, version = said.split("/") if said else ("", "0", "0")
+    name, _, given = word.partition("=")
+    data_id, incarnation, version = given.split("/") if given else ("", "0", "0")
     return VoterRecord(name, f"{name}:1", data_id, int(incarnation), True, int(version))
 
 
@@ -151,15 +150,15 @@ def build(verb: str, words: list[str], basis: int) -> Any:
             kind = ops.Cancel if verb == "cancel" else ops.Retry
             return kind(plain[0] if plain else None, options.get("group"))
         case "weights":
-            said = [(kind, name.split(":")) for kind, name in (word.split("=") for word in words)]
-            types, configs = (tuple((n, int(w)) for k, (n, w) in said if k == kind) for kind in ("type", "config"))
+            given = [(kind, name.split(":")) for kind, name in (word.split("=") for word in words)]
+            types, configs = (tuple((n, int(w)) for k, (n, w) in given if k == kind) for kind in ("type", "config"))
             return ops.SetWeights(types, configs)
         case "shares":
-            said = [(*word.split("=")[0].split(":"), word.split("=")[1]) for word in words]
-            return ops.SetShares(tuple((who, part, None if v == "none" else int(v)) for who, part, v in said))
+            given = [(*word.split("=")[0].split(":"), word.split("=")[1]) for word in words]
+            return ops.SetShares(tuple((who, part, None if v == "none" else int(v)) for who, part, v in given))
         case "limits":
-            said = [(word.split("=")[0].rpartition(":"), word.split("=")[1]) for word in words]
-            return ops.SetNodeLimits(tuple((n or "*", t, None if v == "none" else int(v)) for (n, _, t), v in said))
+            given = [(word.split("=")[0].rpartition(":"), word.split("=")[1]) for word in words]
+            return ops.SetNodeLimits(tuple((n or "*", t, None if v == "none" else int(v)) for (n, _, t), v in given))
         case "lift":
             return ops.LiftQuarantine(plain[0], plain[1])
         case "priority":
@@ -214,12 +213,12 @@ def build(verb: str, words: list[str], basis: int) -> Any:
         case "form":
             return ops.FormVoters("f1", tuple(voter(word) for word in words))
         case "announce":
-            said = voter(words[0])
-            address = options.get("address", said.address)
-            return ops.AnnounceVoter(said.node_id, said.data_id, said.incarnation, said.command_version, address)
+            given = voter(words[0])
+            address = options.get("address", given.address)
+            return ops.AnnounceVoter(given.node_id, given.data_id, given.incarnation, given.command_version, address)
         case "admit":
-            said, basis = voter(words[0]), int(options.get("basis", basis))
-            parts = (said.node_id, said.data_id, said.incarnation, said.command_version, said.address)
+            given, basis = voter(words[0]), int(options.get("basis", basis))
+            parts = (given.node_id, given.data_id, given.incarnation, given.command_version, given.address)
             return ops.AdmitVoter(*parts, basis)
         case "add_learner":
             address = options.get("address", f"{plain[0]}:1")
@@ -329,7 +328,7 @@ def shown_value(name: str, value: Any) -> str:
 
 
 def shown_pairs(value: dict[str, Any]) -> list[str]:
-    """Without what nearly every answer says here: that no worker has registered, that nothing was refused."""
+    """Format an outcome's fields, without empty values and the common warning that no worker is registered."""
     usual: tuple[Any, ...] = ({}, [], ["no worker is registered yet"])
     return [f"{name}={shown_value(name, one)}" for name, one in value.items() if one not in usual]
 
@@ -379,7 +378,7 @@ def shown_voter(name: str, record: VoterRecord | None) -> str:
 
 
 def run_file(path: Path) -> tuple[str, Trace]:
-    """The file as it would be written now, and the trace that it ran."""
+    """Run a trace file. Returns its text with the current output, and the trace."""
     trace = Trace()
     written: list[str] = []
     commands: list[str] = []

@@ -1,4 +1,4 @@
-"""References by number say what a sorted list says, however their blocks came about."""
+"""``OrderedIndex`` agrees with a sorted list, however its blocks were split."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ steps = st.lists(st.tuples(st.sampled_from(["put", "put", "remove"]), numbers), 
 
 
 @given(steps, numbers)
-def test_it_says_what_a_sorted_list_says(drawn: list[tuple[str, int]], at: int) -> None:
-    kept: OrderedIndex[str] = OrderedIndex()
+def test_it_agrees_with_a_sorted_list(drawn: list[tuple[str, int]], at: int) -> None:
+    index: OrderedIndex[str] = OrderedIndex()
     plain: dict[int, str] = {}
     with patch.object(ordered_index, "BLOCK_MAX", 4):
         for verb, number in drawn:
             if verb == "put" and number not in plain:
-                kept.put(number, f"r{number}")
+                index.put(number, f"r{number}")
                 plain[number] = f"r{number}"
             elif number in plain:
-                kept.remove(number)
+                index.remove(number)
                 del plain[number]
             pairs = sorted(plain.items())
-            assert (len(kept), bool(kept)) == (len(pairs), bool(pairs))
-            assert kept.top() == (pairs[0] if pairs else None)
-            assert kept.last() == (pairs[-1][0] if pairs else None)
-    assert list(kept) == pairs if drawn else not list(kept)
+            assert (len(index), bool(index)) == (len(pairs), bool(pairs))
+            assert index.top() == (pairs[0] if pairs else None)
+            assert index.last() == (pairs[-1][0] if pairs else None)
+    assert list(index) == pairs if drawn else not list(index)
     for place in (at, *plain):
-        assert list(kept.after(place)) == [plain[one] for one in sorted(plain) if one > place]
-        assert kept.up_to(place) == next((plain[one] for one in sorted(plain, reverse=True) if one <= place), None)
+        assert list(index.after(place)) == [plain[one] for one in sorted(plain) if one > place]
+        assert index.up_to(place) == next((plain[one] for one in sorted(plain, reverse=True) if one <= place), None)
 
 
-def test_orders_with_the_same_references_are_equal() -> None:
+def test_indexes_with_the_same_references_are_equal() -> None:
     with patch.object(ordered_index, "BLOCK_MAX", 4):
         one, other = OrderedIndex[str](), OrderedIndex[str]()
         for number in range(40):
@@ -48,10 +48,10 @@ def test_orders_with_the_same_references_are_equal() -> None:
 
 
 def test_no_block_grows_beyond_its_bound() -> None:
-    kept: OrderedIndex[int] = OrderedIndex()
+    index: OrderedIndex[int] = OrderedIndex()
     for number in (*range(0, 4000, 2), *range(3999, 0, -2)):
-        kept.put(number, number)
-    blocks = kept.containers()
+        index.put(number, number)
+    blocks = index.containers()
     assert sum(map(len, blocks)) == 4000
     assert max(map(len, blocks)) <= ordered_index.BLOCK_MAX
-    assert not kept and not list(kept), "whoever takes it apart leaves an empty one"
+    assert not index and not list(index), "containers() empties the index"

@@ -28,7 +28,7 @@ from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Done, Entry
 from ringraft.state.records import CampaignOrder, KeyRecord, ScheduleOrder, VoterRecord
 from ringraft.state.snapshot import unpack_one
 from tests.breadth import examples
-from tests.state.drive import WALL_START_MS, commands, entries_of, steps
+from tests.state.strategies import WALL_START_MS, commands, entries_of, steps
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 
@@ -77,7 +77,7 @@ EVERY_OP_SINCE_2 = (
     ops.AddLearner("n3", "d:1", 6),
     ops.RemoveVoter("n3", 7),
 )
-"""The kinds that came with version 2 of the commands."""
+"""The commands that version 2 introduced."""
 EVERY_OP_SINCE_3 = (
     ops.SetMode("bully", "raft"),
     ops.SetMembership("swim", "http"),
@@ -91,14 +91,14 @@ EVERY_OP_SINCE_3 = (
     ops.LocalRefused("n1", "add", "k", "work_id_taken", "another item has this id"),
     ops.Record(NewItem("elo_result", b"\x80", work_id="elo-1")),
 )
-"""The kinds that came with version 3 of the commands."""
+"""The commands that version 3 introduced."""
 FULL_ORDER = CampaignOrder(
     "training", b"\x80", "hex8_2p", 60, 5, 2, 60_000, b"\x81\xa4cpus\x02", "games", 7, 3, 1800, (0, 50, 50_000, 50_000),
     2000, 600_000, 64,
 )  # fmt: skip
-MADE_AT = 15
-"""The entry of the story in which a campaign mints."""
-PACED = MADE_AT * 4096 + 2
+CAMPAIGN_ENTRY = 15
+"""The index of the entry in ``every_record`` in which a campaign creates items."""
+CAMPAIGN_TOKEN = CAMPAIGN_ENTRY * 4096 + 2
 TIDY = ScheduleOrder(NewItem("sync", b"\x80"), every_ms=60_000)
 FULL_SCHEDULE = ScheduleOrder(FULL_ITEM, "*/5 * * * *", None, "Europe/Berlin", "queue", 3_600_000)
 EVERY_OP_SINCE_4 = (
@@ -114,7 +114,7 @@ EVERY_OP_SINCE_4 = (
     ops.DeleteSchedule("s"), ops.FireSchedule("s", 1, 5, 9), ops.RunSchedule("s"),
     ops.Claim("w1", None, 1, None, None, (("selfplay", "hex8_2p", 1500),)), ops.Add(GANG_ITEM),
 )  # fmt: skip
-"""The kinds that came with version 4 of the commands."""
+"""The commands that version 4 introduced."""
 EVERY_OP_SINCE_5 = (
     ops.ChangeLimits((("retention_ms", 7_200_000),)),
     ops.PinFile(bytes(32), "the best of May", "ops"),
@@ -125,7 +125,7 @@ EVERY_OP_SINCE_5 = (
     ops.AddBatch((FULL_ITEM,), "submitter:a"),
     ops.Add(FULL_ITEM, "", "4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7"),
 )
-"""The kinds that came with version 5, and older ones with a field that did."""
+"""The commands that version 5 introduced or gave a new field."""
 
 
 NIM = ops.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
@@ -135,7 +135,7 @@ EVERY_OP_SINCE_6 = (
     ops.SaveCheckpoint("a", 4096, 2, (bytes(32),), 9, b"\x80", 0, "w1"),
     ops.Claim("w1", None, 1, None, None, (), b"\x80"),
 )
-"""The same for version 6."""
+"""The commands that version 6 introduced or gave a new field."""
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -157,43 +157,43 @@ def test_every_command_has_an_encoding() -> None:
 
 
 def test_entry_is_as_it_was_written_by_version_1(request: pytest.FixtureRequest) -> None:
-    kept = golden("entry_v1.msgpack", encode_entry(every_entry()), request)
-    assert decode_entry(kept) == every_entry()
-    assert encode_entry(every_entry()) == kept
+    stored = golden("entry_v1.msgpack", encode_entry(every_entry()), request)
+    assert decode_entry(stored) == every_entry()
+    assert encode_entry(every_entry()) == stored
 
 
 def test_commands_of_version_2_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_2)
-    kept = golden("entry_commands_v2.msgpack", encode_entry(entry), request)
-    assert decode_entry(kept) == entry
-    assert encode_entry(entry) == kept
+    stored = golden("entry_commands_v2.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
 
 
 def test_commands_of_version_3_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_3)
-    kept = golden("entry_commands_v3.msgpack", encode_entry(entry), request)
-    assert decode_entry(kept) == entry
-    assert encode_entry(entry) == kept
+    stored = golden("entry_commands_v3.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
 
 
 def test_commands_of_version_4_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_4)
-    kept = golden("entry_commands_v4.msgpack", encode_entry(entry), request)
-    assert decode_entry(kept) == entry
-    assert encode_entry(entry) == kept
+    stored = golden("entry_commands_v4.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
 
 
 def test_commands_of_version_5_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
     entry = every_entry(EVERY_OP_SINCE_5)
-    kept = golden("entry_commands_v5.msgpack", encode_entry(entry), request)
-    assert decode_entry(kept) == entry
-    assert encode_entry(entry) == kept
+    stored = golden("entry_commands_v5.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
 
 
-STORY_SINCE_5 = (
+LOG_SINCE_5 = (
     ops.Add(NewItem("training", msgpack.packb({"files": ["ab" * 32]}), work_id="learned", class_key="hex8_2p")),
     ops.Claim("w3", ("training",), 1, None, None),
-    ops.Complete("learned", MADE_AT * 4096 + 8, msgpack.packb({"model": "cd" * 32})),
+    ops.Complete("learned", CAMPAIGN_ENTRY * 4096 + 8, msgpack.packb({"model": "cd" * 32})),
     ops.PinFile(bytes(range(32)), "the best of May", "ops"),
     ops.SetShares((("a", "weight", 20),)),
     ops.Add(NewItem("selfplay", b"\x80", work_id="of-a"), "a"),
@@ -207,22 +207,22 @@ STORY_SINCE_5 = (
     ops.RegisterNode("w7", 1, ("worker",), ("rare",), b"\x80", (), "0.1.0"),
     ops.Add(NewItem("rare", b"\x80", work_id="gives")),
     ops.Claim("w7", ("rare",), 1, None, None),
-    ops.Start("gives", MADE_AT * 4096 + 9),
+    ops.Start("gives", CAMPAIGN_ENTRY * 4096 + 9),
     ops.Add(NewItem("rare", b"\x80", work_id="wants", priority=90)),
-    ops.Renew("w7", (ops.LeaseRef("gives", MADE_AT * 4096 + 9, msgpack.packb({"files": ["ab"]})),)),
+    ops.Renew("w7", (ops.LeaseRef("gives", CAMPAIGN_ENTRY * 4096 + 9, msgpack.packb({"files": ["ab"]})),)),
 )
-"""Operations after which there is a record of each kind, and each field, that came with version 5."""
+"""Commands that create every record type and field that version 5 introduced."""
 
 
 def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateMachine:
-    """A machine whose snapshot has a record of each kind, with as many fields set as one story allows.
+    """A machine whose snapshot has a record of each type, with as many fields set as one log allows.
 
-    The story is that of version 4 and stays; ``later`` goes on with it.
+    The log is that of version 4 and must not change. ``later`` appends commands to it.
     """
     machine = StateMachine(strict=True, version=version)
     node = ops.RegisterNode("W1", 2, ("worker",), ("selfplay",), b"\x80", ("http://127.0.0.1:8770",), "0.1.0")
     spawn = NewItem("selfplay", b"\x80", work_id="s")
-    story: tuple[tuple[int, tuple[Any, ...]], ...] = (
+    log: tuple[tuple[int, tuple[Any, ...]], ...] = (
         (0, (ops.Begin("n1"), ops.Configure(Limits(timers_per_entry=1, key_grace_ms=500)), node)),
         (1, (ops.Add(NewItem("selfplay", b"\x80", work_id="Root", priority=90)), ops.NodeStatus("w2", 1, True))),
         (1, (ops.AddBatch((replace(FULL_ITEM, depends_on=("root",), strict=False),)),)),
@@ -251,8 +251,8 @@ def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateM
                 ops.SetCurriculum((("hex8_2p", 900),)),
                 ops.CreateSchedule(TIDY, WALL_START_MS, "tidy"),
                 ops.Claim("W1", ("selfplay",), 6, None, None),
-                ops.Start(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
-                ops.Complete(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
+                ops.Start(f"c{(CAMPAIGN_ENTRY << 20) + 1:x}-0", CAMPAIGN_TOKEN),
+                ops.Complete(f"c{(CAMPAIGN_ENTRY << 20) + 1:x}-0", CAMPAIGN_TOKEN),
                 ops.HoldCampaigns(True, 600),
                 ops.DrainNode("w1", "ops"),
                 ops.SetNodeLimits((("*", "selfplay", 4), ("W1", "training", 2))),
@@ -263,8 +263,8 @@ def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateM
         ),
     )
     if later:
-        story += ((10, (ops.Claim("g3", ("sync",), 1, None, None),)),)
-    for index, (second, batch) in enumerate(story, 1):
+        log += ((10, (ops.Claim("g3", ("sync",), 1, None, None),)),)
+    for index, (second, batch) in enumerate(log, 1):
         keyed = tuple(Command(op, Key("p", f"{index}-{n}", b"body")) for n, op in enumerate(batch))
         entry = Entry(second * 1000, WALL_START_MS + second * 1000, Epoch(1, 7), keyed)
         for outcome in machine.apply(index, entry).outcomes:
@@ -274,62 +274,62 @@ def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateM
 
 def test_snapshot_of_version_4_is_read_and_written(request: pytest.FixtureRequest) -> None:
     machine = every_record()
-    kept = golden("snapshot_v4.msgpack", b"".join(machine.snapshot()), request)
-    restored = StateMachine.restore([kept])
+    stored = golden("snapshot_v4.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([stored])
     assert restored.digest() == machine.digest()
-    assert b"".join(restored.snapshot()) == kept
+    assert b"".join(restored.snapshot()) == stored
 
 
 def test_archived_items_of_version_4_are_read(request: pytest.FixtureRequest) -> None:
-    """Nodes keep them in their archives, and backups have them, for longer than any release runs."""
+    """Archives and backups keep these items for longer than any release is in use."""
     machine = every_record()
     items = [machine.tables.items[name] for name in ("root", "odd", "g")]
-    kept = golden("items_v4.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
-    assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
+    stored = golden("items_v4.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
 
 
 def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, monkeypatch):
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
-    machine = every_record(5, STORY_SINCE_5)
-    kept = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
-    restored = StateMachine.restore([kept])
+    machine = every_record(5, LOG_SINCE_5)
+    stored = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([stored])
     assert restored.digest() == machine.digest()
-    assert b"".join(restored.snapshot()) == kept
+    assert b"".join(restored.snapshot()) == stored
     items = [machine.tables.items[name] for name in ("learned", "of-a", "gives")]
-    kept = golden("items_v5.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
-    assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
+    stored = golden("items_v5.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
 
 
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record(
-        COMMAND_VERSION, (*STORY_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
+        COMMAND_VERSION, (*LOG_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
     )
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
-    assert all(tables.by_kind.values()), "a kind of record is not in the story"
+    assert all(tables.by_kind.values()), "the log does not create every record type"
     assert any(item.spec.minted for item in tables.items.values())
     assert tables.items["s"].set_priority == 80
     assert len(tables.items["g"].members) == 2
-    image = b"".join(machine.snapshot())
-    restored = StateMachine.restore([image])
+    snapshot = b"".join(machine.snapshot())
+    restored = StateMachine.restore([snapshot])
     assert restored.digest() == machine.digest()
     assert restored.voter_table.version == COMMAND_VERSION
-    assert b"".join(restored.snapshot()) == image
+    assert b"".join(restored.snapshot()) == snapshot
 
 
-def test_a_snapshot_that_is_not_known_is_named() -> None:
-    image = b"".join(every_record().snapshot())
-    for old, new, told in (
+def test_the_error_for_an_unreadable_snapshot_names_the_cause() -> None:
+    snapshot = b"".join(every_record().snapshot())
+    for old, new, message in (
         (b"\xaeringraft state\x04", b"\xaeringraft state\x63", "version 99, and this program knows"),
         (b"\xaeringraft state\x04", b"\xaeringraft state\x03", "version 3; this program reads 4"),
         (b"\xa5class", b"\xa5klass", "unknown kind 'klass'"),
         (b"COMPLETED", b"COMPLETEE", "not a WorkState"),
         (b"it broke", b"it brake", "digest"),
     ):
-        assert old in image
-        with pytest.raises(CodecError, match=told):
-            StateMachine.restore([image.replace(old, new)])
+        assert old in snapshot
+        with pytest.raises(CodecError, match=message):
+            StateMachine.restore([snapshot.replace(old, new)])
 
 
 @settings(max_examples=examples(200), deadline=None, derandomize=True)
@@ -339,7 +339,7 @@ def test_a_command_survives_its_encoding(command: Command) -> None:
 
 
 class Text(str):
-    """A string that is not quite one."""
+    """A subclass of ``str``, which the encoder must reject."""
 
 
 ODD = (
@@ -351,7 +351,7 @@ ODD = (
 
 
 def with_odd_parts(value: Any) -> Iterator[Any]:
-    """Copies of a record in which one part, however deep, is something odd."""
+    """Copies of a record in which one field, at any depth, has an unusual value."""
     if isinstance(value, tuple) and type(value) is tuple:
         for place, part in enumerate(value):
             yield from ((*value[:place], other, *value[place + 1 :]) for other in with_odd_parts(part))
@@ -361,7 +361,7 @@ def with_odd_parts(value: Any) -> Iterator[Any]:
                 yield replace(value, **{one.name: odd})
 
 
-def test_what_the_encoder_writes_every_replica_reads_alike() -> None:
+def test_every_entry_that_encodes_also_decodes_to_the_same_value() -> None:
     written = refused = 0
     whole = every_entry()
     entries = [replace(whole, commands=(odd,)) for command in whole.commands for odd in with_odd_parts(command)]
@@ -372,19 +372,19 @@ def test_what_the_encoder_writes_every_replica_reads_alike() -> None:
         except ValueError:
             refused += 1
             continue
-        # By their texts too: True equals 1, and a string's heir equals a string.
+        # Compare the reprs too: True equals 1, and a subclass of str equals a str.
         assert (back := decode_entry(encoded)) == entry and repr(back) == repr(entry)
         written += 1
     assert written > 200
     assert refused > 2000
 
 
-def test_what_has_its_default_costs_nothing() -> None:
+def test_default_values_take_no_space() -> None:
     assert len(encode_command(Command(ops.Add(NewItem("selfplay", b"\x80"))))) < 48
 
 
 @pytest.mark.parametrize(
-    ("value", "told"),
+    ("value", "message"),
     [
         ([2, 0, 0, [1, 1], []], "version 2"),
         ([1, 0, 0, [1, 1], [["explode", {}]]], "verb 'explode'"),
@@ -397,14 +397,14 @@ def test_what_has_its_default_costs_nothing() -> None:
         ({}, "not a list"),
     ],
 )
-def test_what_is_unknown_is_named(value: object, told: str) -> None:
-    with pytest.raises(CodecError, match=told):
+def test_the_error_for_an_invalid_entry_names_the_cause(value: object, message: str) -> None:
+    with pytest.raises(CodecError, match=message):
         decode_entry(msgpack.packb(value))
 
 
 @settings(max_examples=examples(300), deadline=None, derandomize=True)
 @given(st.binary(max_size=200))
-def test_garbage_is_refused_by_one_error(data: bytes) -> None:
+def test_garbage_raises_only_codec_error(data: bytes) -> None:
     for read in (decode_entry, decode_command, lambda chunk: StateMachine.restore([chunk])):
         with pytest.raises(CodecError):
             read(data)
@@ -423,21 +423,23 @@ def test_a_damaged_entry_is_refused_or_read(data: st.DataObject) -> None:
 
 @settings(max_examples=examples(150), deadline=None, derandomize=True)
 @given(st.lists(steps, min_size=3, max_size=8).map(entries_of), st.data())
-def test_a_damaged_or_cut_snapshot_is_refused_or_says_the_same(log: list[Entry], data: st.DataObject) -> None:
+def test_a_damaged_or_truncated_snapshot_is_refused_or_gives_the_same_state(
+    log: list[Entry], data: st.DataObject
+) -> None:
     machine = StateMachine(strict=True)
     for index, entry in enumerate(log, 1):
         machine.apply(index, entry)
-    image = bytearray(b"".join(machine.snapshot()))
-    at = data.draw(st.integers(0, len(image) - 1))
+    snapshot = bytearray(b"".join(machine.snapshot()))
+    at = data.draw(st.integers(0, len(snapshot) - 1))
     with pytest.raises(CodecError):
-        StateMachine.restore([bytes(image[:at])])
-    changed = data.draw(st.integers(0, 255).filter(lambda byte: byte != image[at]))
-    whole, image[at] = bytes(image), changed
+        StateMachine.restore([bytes(snapshot[:at])])
+    changed = data.draw(st.integers(0, 255).filter(lambda byte: byte != snapshot[at]))
+    whole, snapshot[at] = bytes(snapshot), changed
     try:
-        restored = StateMachine.restore([bytes(image)])
+        restored = StateMachine.restore([bytes(snapshot)])
     except CodecError:
         return
-    # A number can be written in more than one way: then nothing at all is different.
+    # msgpack has several encodings of one number, so a changed byte may leave the state equal.
     assert b"".join(restored.snapshot()) == whole
 
 

@@ -1,4 +1,4 @@
-"""What is newer than a voter waits until every voter knows it; what is worth less than its command is left out."""
+"""A command with a new field waits until every voter supports it. A new optional field (a hint) is dropped."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KEY = Key("p", "k", b"")
 
 @record
 class Lane:
-    """A part of a command, as a later release might have it."""
+    """A nested record with fields that a later release might add."""
 
     name: str
     width: Annotated[int, Since(COMMAND_VERSION)] = 1
@@ -36,7 +36,7 @@ def table(version: int) -> VoterTable:
     return VoterTable({"n1": row("n1", COMMAND_VERSION), "n2": row("n2", version)}, "f", 1, version)
 
 
-def test_a_field_that_a_voter_does_not_know_makes_its_command_wait_however_deep_it_is() -> None:
+def test_a_nested_field_that_a_voter_does_not_support_rejects_its_command() -> None:
     command = Command(Lay((Lane("a"), Lane("b", 2))), KEY)
     refused = fit_to_version(command, table(OLD))
     assert isinstance(refused, Rejected) and refused.code == "upgrading"
@@ -45,18 +45,18 @@ def test_a_field_that_a_voter_does_not_know_makes_its_command_wait_however_deep_
     assert fit_to_version(command, table(COMMAND_VERSION)) is command
 
 
-def test_a_field_with_its_default_is_known_to_everybody() -> None:
+def test_a_new_field_with_its_default_needs_no_upgrade() -> None:
     command = Command(Lay((Lane("a", 1, ""),)))
     assert fit_to_version(command, table(OLD)) is command
 
 
-def test_a_hint_is_left_out_until_everybody_knows_it() -> None:
+def test_a_hint_is_dropped_until_every_voter_supports_it() -> None:
     command = Command(Lay((Lane("a", note="wide"), Lane("b"))), KEY)
     assert fit_to_version(command, table(OLD)) == Command(Lay((Lane("a"), Lane("b"))), KEY)
     assert fit_to_version(command, table(COMMAND_VERSION)) is command
 
 
-def test_a_kind_that_a_voter_does_not_know_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_type_that_a_voter_does_not_support_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(SINCE, ops.PauseType, COMMAND_VERSION)
     refused = fit_to_version(Command(ops.PauseType("selfplay")), table(OLD))
     assert isinstance(refused, Rejected) and "PauseType came with" in refused.detail
@@ -82,7 +82,7 @@ def test_the_agreed_version_rises_when_the_last_voter_has_announced_it_and_never
     assert apply(ops.AddLearner("n4", "n4:1", machine.tables.voters_index)) == BASELINE
     assert apply(ops.AnnounceVoter("n2", "d", 2, BASELINE + 1, "")) == BASELINE + 1
     before, agreed_index = BASELINE + 1, machine.index
-    assert machine.tables.config_version == agreed_index, "when the settings were changed before, nobody kept"
+    assert machine.tables.config_version == agreed_index, "earlier changes of the settings were not recorded"
     assert apply(ops.AnnounceVoter("n1", "d", 2, BASELINE, "")) == BASELINE + 1
     assert machine.tables.config_version == agreed_index
     restored = StateMachine.restore(machine.snapshot())
@@ -90,7 +90,7 @@ def test_the_agreed_version_rises_when_the_last_voter_has_announced_it_and_never
     assert restored.digest() == machine.digest()
 
 
-def test_a_voter_that_was_never_there_has_no_say() -> None:
+def test_learners_and_voters_that_never_joined_do_not_limit_the_version() -> None:
     assert versions.agreed_version([row("n1", 7), row("n2", 0, data_id="")], BASELINE) == 7
     assert versions.agreed_version([row("n1", 7), row("n2", 5, is_voter=False)], BASELINE) == 7
     assert versions.agreed_version([], BASELINE) == BASELINE

@@ -1,4 +1,4 @@
-"""Campaigns: what claims mint from them, against a counter that knows only what was asked and what was answered."""
+"""Campaigns: the items that claims create, checked against a counter that sees only requests and responses."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ steps = st.lists(
 )  # fmt: skip
 
 
-class Watched:
-    """A queue with one campaign, and what its items were to do by what was answered alone."""
+class CountedCampaign:
+    """A queue with one campaign, and a count of the campaign's units that is based only on responses."""
 
     def __init__(self, target: int, **fields: Any) -> None:
         self.queue = Queue(limits=LIMITS)
@@ -70,7 +70,7 @@ class Watched:
         if verb == "claim":
             self.claim(number)
         elif verb == "repeat":
-            # An empty claim leaves no key behind, and its repeat would be another claim.
+            # An empty claim stores no idempotency key, so its repeat would be a new claim.
             if ("p", self.last[1]) in queue.machine.tables.keys:
                 minted = self.tally.minted
                 queue.done(self.last[0], key=self.last[1])
@@ -106,51 +106,51 @@ class Watched:
     def check(self) -> None:
         done = sum(self.units[work_id] for work_id in self.done)
         assert self.tally.done == done, "each completion counts once"
-        assert self.tally.done + self.tally.open <= self.target, "more was minted than is wanted"
+        assert self.tally.done + self.tally.open <= self.target, "the created items exceed the target"
 
 
 @given(target=st.integers(1, 30), steps=steps, attempts=st.integers(1, 3))
 @settings(PROFILE)
-def test_all_is_minted_once_and_nothing_beyond_the_target(
+def test_each_unit_is_counted_once_and_the_target_is_never_exceeded(
     target: int, steps: list[tuple[str, int, bool]], attempts: int
 ) -> None:
-    watched = Watched(target, max_attempts=attempts)
+    counted = CountedCampaign(target, max_attempts=attempts)
     for verb, number, flag in steps:
-        watched.step(verb, number, flag)
-        watched.check()
-    queue = watched.queue
+        counted.step(verb, number, flag)
+        counted.check()
+    queue = counted.queue
     record = queue.machine.tables.campaigns["k"]
     if record.has_ended:
-        assert watched.tally.done >= (record.target or 0)
+        assert counted.tally.done >= (record.target or 0)
         return
     queue.done(ops.ResumeCampaign("k"))
     for _ in range(200):
         queue.do(ops.Tick(), step_ms=LEASE_MS)
-        watched.leased.clear()
-        watched.claim(2)
-        for item in watched.leased:
-            watched.end("complete", item, False)
+        counted.leased.clear()
+        counted.claim(2)
+        for item in counted.leased:
+            counted.end("complete", item, False)
         if queue.machine.tables.campaigns["k"].has_ended:
             break
-    watched.check()
+    counted.check()
     assert queue.machine.tables.campaigns["k"].state == "DONE"
-    assert watched.tally.done == record.target and watched.tally.open == 0
+    assert counted.tally.done == record.target and counted.tally.open == 0
     assert queue.claim(max_items=9) == []
 
 
 @given(steps=steps)
 @settings(PROFILE)
-def test_another_leader_and_a_replay_mint_the_same(steps: list[tuple[str, int, bool]]) -> None:
-    watched = Watched(25)
+def test_a_replay_creates_the_same_campaign_items(steps: list[tuple[str, int, bool]]) -> None:
+    counted = CountedCampaign(25)
     for verb, number, flag in steps:
-        watched.step(verb, number, flag)
+        counted.step(verb, number, flag)
     replayed = newest()
-    for index, entry in enumerate(watched.queue.entries, 1):
+    for index, entry in enumerate(counted.queue.entries, 1):
         replayed.apply(index, entry)
-    assert replayed.digest() == watched.queue.machine.digest()
+    assert replayed.digest() == counted.queue.machine.digest()
 
 
-def test_a_claim_that_two_leaders_were_asked_is_granted_once() -> None:
+def test_a_claim_sent_to_two_leaders_is_granted_once() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, target=30)
     claim = ops.Claim("n1", None, 2, None, None)
@@ -160,20 +160,20 @@ def test_a_claim_that_two_leaders_were_asked_is_granted_once() -> None:
     assert queue.machine.tables.tallies["k"].minted == 2
 
 
-def test_items_are_as_long_as_their_node_is_fast() -> None:
+def test_item_size_follows_the_speed_of_the_node() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000, campaign_first_units=7))
     create(queue)
     [probe] = queue.claim("n1")
     assert probe["config"] == {"board_type": "hex8", "num_games": 7}
     queue.done(ops.Start(probe["work_id"], probe["lease"]["token"]))
     queue.done(ops.Complete(probe["work_id"], probe["lease"]["token"]), step_ms=7 * 1500)
-    assert queue.claim("N1")[0]["config"]["num_games"] == 400, "600 s of 1.5 s"
-    assert queue.claim("n2")[0]["config"]["num_games"] == 7, "what n2 can do is not known"
+    assert queue.claim("N1")[0]["config"]["num_games"] == 400, "600 s at 1.5 s per game"
+    assert queue.claim("n2")[0]["config"]["num_games"] == 7, "the speed of n2 is unknown"
     claimed = queue.done(ops.Claim("n2", None, 1, None, None, ((*SELFPLAY, 60_000_000),)))["claimed"]
     assert queue.item(claimed[0])["config"]["num_games"] == 10
 
 
-def test_failing_items_pause_it_and_are_minted_anew() -> None:
+def test_failures_pause_a_campaign_and_their_units_go_into_new_items() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, target=6, max_attempts=1)
     for _ in range(LIMITS.campaign_failures_max):
@@ -186,7 +186,7 @@ def test_failing_items_pause_it_and_are_minted_anew() -> None:
     assert len(queue.claim(max_items=9)) == 2
 
 
-def test_its_end_cancels_what_is_live_and_a_late_result_counts_nothing() -> None:
+def test_ending_a_campaign_cancels_its_live_items_and_rejects_late_results() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, target=30)
     items = queue.claim(max_items=3)
@@ -197,7 +197,7 @@ def test_its_end_cancels_what_is_live_and_a_late_result_counts_nothing() -> None
     assert code(queue.do(ops.ResumeCampaign("k"))) == "already_final"
 
 
-def test_an_item_that_is_taken_back_counts_again() -> None:
+def test_a_retried_item_counts_toward_the_target_again() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, target=3, max_attempts=1)
     [item] = queue.claim()
@@ -205,7 +205,7 @@ def test_an_item_that_is_taken_back_counts_again() -> None:
     queue.done(ops.Retry(item["work_id"]))
     assert queue.machine.tables.tallies["k"].open == 3
     [again] = queue.claim(max_items=5)
-    assert again["work_id"] == item["work_id"], "it does what is wanted, so nothing else is minted"
+    assert again["work_id"] == item["work_id"], "the retried item covers the target, so none is created"
     queue.done(ops.Complete(again["work_id"], again["lease"]["token"]))
     assert queue.machine.tables.campaigns["k"].state == "DONE"
 
@@ -224,7 +224,7 @@ def test_a_campaign_takes_the_turns_of_its_class(first: str) -> None:
     assert {queue.claim()[0]["work_type"] for _ in range(5)} == {"training"}
 
 
-def test_a_class_that_only_a_campaign_keeps_does_not_come_back_early() -> None:
+def test_a_class_with_only_a_campaign_gets_no_extra_turns() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue)
     queue.done(ops.AddBatch(tuple(new_item(work_type="training", class_key="m") for _ in range(90))))
@@ -236,7 +236,7 @@ def test_a_class_that_only_a_campaign_keeps_does_not_come_back_early() -> None:
     assert abs(had["training"] - had["selfplay"]) <= 1
 
 
-def test_items_of_the_class_go_by_priority_beside_the_campaigns() -> None:
+def test_queued_items_and_campaigns_of_one_class_go_by_priority() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, priority=50)
     for name, priority in (("low", 40), ("same", 50), ("high", 60)):
@@ -248,7 +248,7 @@ def test_items_of_the_class_go_by_priority_beside_the_campaigns() -> None:
     assert shares == {"k": 10, "more": 30}
 
 
-def test_while_campaigns_are_held_what_waits_goes_first_and_nobody_is_idle() -> None:
+def test_throttled_campaigns_yield_to_queued_items_but_supply_idle_nodes() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, priority=90)
     queue.done(ops.HoldCampaigns(True, 600))
@@ -257,10 +257,10 @@ def test_while_campaigns_are_held_what_waits_goes_first_and_nobody_is_idle() -> 
     assert [item["work_id"] for item in queue.claim(max_items=2)] == ["w0", "w1"]
     assert [item["work_id"] for item in queue.claim(max_items=2)] == ["w2"]
     assert queue.machine.could_claim(ops.Claim("n1", None, 1, None, None))
-    assert len(queue.claim(max_items=2)) == 2, "for n1 nothing else waits"
+    assert len(queue.claim(max_items=2)) == 2, "no queued item is left for n1"
 
 
-def test_a_training_comes_by_rule_with_its_set_frozen() -> None:
+def test_enough_new_games_trigger_a_training_with_a_fixed_set_of_files() -> None:
     queue = Queue(limits=LIMITS)
     rule = order(work_type="training", games=100, cooldown_ms=60_000, window=2)
     queue.done(ops.CreateCampaign(rule, "t"))
@@ -281,7 +281,7 @@ def test_a_training_comes_by_rule_with_its_set_frozen() -> None:
     assert queue.item(following)["config"]["files"] == [f"{n:064x}" for n in (3, 4)]
 
 
-def test_results_that_make_no_sense_count_nothing() -> None:
+def test_malformed_results_add_no_games() -> None:
     queue = Queue(limits=LIMITS)
     queue.done(ops.CreateCampaign(order(work_type="training", games=1, window=2), "t"))
     for number, result in enumerate((b"", b"\xc1", msgpack.packb([1]), msgpack.packb({"games": -5, "sha256": "x" * 64}),
@@ -293,7 +293,7 @@ def test_results_that_make_no_sense_count_nothing() -> None:
     assert (tally.fresh, tally.files) == (0, ())
 
 
-def test_games_of_a_test_are_counted_for_its_stop_rule() -> None:
+def test_games_are_counted_for_the_sprt_stop_rule() -> None:
     queue = Queue(limits=LIMITS)
     queue.done(ops.CreateCampaign(order(work_type="evaluation", sprt=(0, 50, 50_000, 50_000)), "k"))
     for _ in range(2):
@@ -307,7 +307,7 @@ def test_games_of_a_test_are_counted_for_its_stop_rule() -> None:
     assert queue.machine.tables.campaigns["k"].state == "DONE"
 
 
-def test_what_cannot_be_is_refused_field_by_field() -> None:
+def test_an_invalid_campaign_is_rejected_with_every_invalid_field() -> None:
     queue = Queue(limits=LIMITS)
     wrong = order(target=0, share=0, config=b"\x90", item_units=10**9, sprt=(5, 5, 0, 0))
     outcome = queue.do(ops.CreateCampaign(wrong, "k"))
@@ -318,7 +318,7 @@ def test_what_cannot_be_is_refused_field_by_field() -> None:
     assert code(queue.do(ops.SetTarget("nobody", 5))) == "not_found"
 
 
-def test_computed_weights_give_way_to_what_somebody_says() -> None:
+def test_operator_weights_override_computed_weights() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, "a", class_key="a")
     create(queue, "b", class_key="b")
@@ -337,21 +337,21 @@ def test_a_training_that_fails_gives_its_games_back() -> None:
     [first] = queue.done(trainer)["claimed"]
     played(queue, 2, 30)
     queue.done(ops.Fail(first, queue.item(first)["lease"]["token"], "out of memory"))
-    assert queue.done(trainer)["claimed"] == [], "its cooldown goes on"
+    assert queue.done(trainer)["claimed"] == [], "the cooldown still applies"
     queue.do(ops.Tick(), step_ms=60_000)
     restored(queue)
     [second] = queue.done(trainer)["claimed"]
     played(queue, 3, 25)
     queue.done(ops.Complete(second, queue.item(second)["lease"]["token"]))
-    assert queue.machine.tables.tallies["t"].fresh == 25, "what came while it ran is for the next one"
+    assert queue.machine.tables.tallies["t"].fresh == 25, "newer games count for the next training"
 
 
-def test_no_item_is_longer_than_its_executor_takes() -> None:
+def test_item_size_is_limited_by_units_max() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, units_max=5000)
     claim = ops.Claim("n1", None, 1, None, None, ((*SELFPLAY, 50_000),))
     [work_id] = queue.done(claim)["claimed"]
-    assert queue.item(work_id)["config"]["num_games"] == 5000, "600 s of 0.05 s are 12,000 games"
+    assert queue.item(work_id)["config"]["num_games"] == 5000, "the speed alone would give 12,000 games"
 
 
 def test_items_without_a_count_are_a_unit_each() -> None:
@@ -361,7 +361,7 @@ def test_items_without_a_count_are_a_unit_each() -> None:
     assert [item["config"] for item in items] == [{"board_type": "hex8"}] * 2
 
 
-def test_a_campaign_that_no_worker_can_run_says_so_everywhere() -> None:
+def test_a_campaign_that_no_worker_can_run_is_reported_in_every_view() -> None:
     queue = Queue(limits=LIMITS)
     queue.done(ops.RegisterNode("w1", 1, ("worker",), None, b"", (), "1"))
     create(queue, requirements=msgpack.packb({"cpus": 64}))
@@ -382,14 +382,14 @@ def test_a_campaign_in_quarantine_says_why() -> None:
     assert tables.tallies["k"].error == "bad arguments"
 
 
-def test_a_claim_gets_the_last_item_there_is_room_for_though_two_campaigns_would_make_one() -> None:
+def test_two_campaigns_in_one_claim_do_not_exceed_items_max() -> None:
     queue = Queue(limits=Limits(items_max=1))
     create(queue)
     create(queue, "other", class_key="sq8_2p")
     assert len(queue.claim("n1", max_items=2)) == 1
 
 
-def test_the_first_items_of_older_rules_are_as_long_as_they_were() -> None:
+def test_older_versions_keep_their_size_of_the_first_item() -> None:
     queue = Queue(limits=Limits(campaign_first_units=10, campaign_units_max=4))
     create(queue)
     assert queue.claim("n1")[0]["config"]["num_games"] == 4

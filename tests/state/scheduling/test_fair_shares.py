@@ -1,4 +1,4 @@
-"""How long a class can wait: a bound that holds whatever happens to the others."""
+"""Fair-share scheduling bounds how long a class waits, whatever the other classes do."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ acts = st.lists(
 
 
 def kind_of(name: str) -> str:
-    """The work type of a class: that of ``z`` is paused at times."""
+    """The work type of a class. Class ``z`` has its own type, which the tests pause."""
     return "training" if name == "z" else "selfplay"
 
 
-class Watched:
-    """A queue in which the class ``m`` always has work, and what the others were granted since its last turn."""
+class CountedQueue:
+    """A queue in which class ``m`` always has work. It counts the other classes' grants since the last one of ``m``."""
 
     def __init__(self, weights: dict[str, int]) -> None:
         self.queue = Queue(limits=LONG)
@@ -51,7 +51,7 @@ class Watched:
             self.since[name] += 1
             tables = self.queue.machine.tables
             bound = cost_of(tables, ("selfplay", "m")) // cost_of(tables, (kind_of(name), name)) + 1
-            assert self.since[name] <= bound, f"{name} had {self.since[name]} since m, at most {bound} are its due"
+            assert self.since[name] <= bound, f"{name} had {self.since[name]} grants since m; the bound is {bound}"
 
     def act(self, verb: str, name: str, count: int) -> None:
         if verb == "claim":
@@ -72,24 +72,24 @@ class Watched:
 @given(weights=st.fixed_dictionaries(dict.fromkeys(("m", *OTHERS), st.sampled_from([1, 4, 10, 25, 100]))), steps=acts)
 @settings(PROFILE)
 def test_no_class_waits_longer_than_its_bound(weights: dict[str, int], steps: list[tuple[str, str, int]]) -> None:
-    watched = Watched(weights)
+    counted = CountedQueue(weights)
     for verb, name, count in steps:
-        watched.act(verb, name, count)
+        counted.act(verb, name, count)
 
 
-def test_a_class_that_ends_and_begins_anew_takes_no_more_than_its_turns() -> None:
-    """One item at a time, each added when the one before is completed: its class is gone in between."""
-    watched = Watched({})
+def test_a_class_that_empties_and_returns_gets_no_extra_turns() -> None:
+    """Each item is added after the previous one has completed, so its class is removed in between."""
+    counted = CountedQueue({})
     for _ in range(40):
-        watched.act("add", "a", 1)
-        watched.claim(1)
-        watched.act("complete", "a", 1)
-    granted = Counter(item.spec.new.class_key for item in watched.queue.machine.tables.items.values() if item.grant)
+        counted.act("add", "a", 1)
+        counted.claim(1)
+        counted.act("complete", "a", 1)
+    granted = Counter(item.spec.new.class_key for item in counted.queue.machine.tables.items.values() if item.grant)
     assert abs(granted["m"] - granted["a"]) <= 1, granted
 
 
-def test_what_few_workers_can_run_does_not_hold_up_what_comes_after_it() -> None:
-    """Turns that a class had no worker for are not made up for at the cost of a class that comes later."""
+def test_a_class_that_few_workers_can_run_does_not_starve_a_later_class() -> None:
+    """A class earns no credit for turns in which no worker could run it, so a later class is not starved."""
     queue = Queue(limits=LONG)
     queue.done(ops.AddBatch(tuple(new_item(class_key="rare", target_node="gpu") for _ in range(40))))
     queue.done(ops.AddBatch(tuple(new_item(class_key="plain", excluded_nodes=("gpu",)) for _ in range(100))))

@@ -1,4 +1,4 @@
-"""Registered games: which version an item runs, which workers get it, and what its completion sets off."""
+"""Registered games: the version that an item runs, the workers that get it, and the effects of its completion."""
 
 import itertools
 import random
@@ -147,7 +147,7 @@ def campaigns(queue, training=None):
 
 
 @pytest.mark.parametrize("result", [None, {"model": "model.pt"}, {"model": "cd" * 32}])
-def test_the_model_of_a_campaign_is_judged_whoever_trained_it(result):
+def test_a_campaign_model_is_evaluated_however_the_result_names_it(result):
     queue = Queue()
     register(queue, "code", CODE)
     queue.done(nim(1, (("selfplay", TWO_CPUS, None, 3),)))
@@ -165,20 +165,20 @@ def test_the_model_of_a_campaign_is_judged_whoever_trained_it(result):
     restored(queue)
 
 
-def test_a_campaign_says_when_its_training_left_no_model_to_judge():
+def test_a_campaign_reports_a_training_that_produced_no_model():
     queue = Queue()
     campaigns(queue)
     assert finish(queue, "training", {"loss": 1})[1]["then"] is None
     assert "no model" in queue.machine.tables.tallies["train"].error
 
 
-def test_judging_can_be_turned_off():
+def test_evaluation_can_be_turned_off():
     queue = Queue()
     campaigns(queue, {"judge": None})
     assert finish(queue, "training", {"model": "cd" * 32})[1]["then"] is None
 
 
-def test_games_wait_for_the_last_voter_and_workers_do_not():
+def test_adding_a_game_needs_upgraded_voters_but_registering_a_worker_does_not():
     table = VoterTable({"n1": VoterRecord("n1", "a:1", "d1", 1, True, 5)}, "f", 1, 5)
     assert fit_to_version(Command(nim()), table).code == "upgrading"
     registration = ops.RegisterNode("w", 1, ("worker",), STAGES, b"", (), "", STOCK)
@@ -186,7 +186,7 @@ def test_games_wait_for_the_last_voter_and_workers_do_not():
 
 
 def fail_everywhere(queue, work_id, *, starts):
-    """Six failures on three workers: enough for a quarantine. Returns whether the game's self-play is held."""
+    """Fail an item six times on three workers, enough for a quarantine. Returns whether its config is quarantined."""
     for node_id in ("w1", "w2", "w3") * 2:
         for claimed in queue.claim(node_id, 1):
             token = claimed["lease"]["token"]
@@ -205,7 +205,7 @@ def test_only_the_programs_of_the_current_version_put_a_game_into_quarantine():
     assert fail_everywhere(queue, "a", starts=True)
     queue.done(nim(2))
     restored(queue)
-    assert not fail_everywhere(queue, "a", starts=True), "the new version has lifted it, and the old one counts no more"
+    assert not fail_everywhere(queue, "a", starts=True), "failures of the old version no longer count"
 
 
 HALF_GPU = pack({"gpu": {"count": 0.5}})
@@ -248,7 +248,7 @@ def test_an_item_that_runs_as_openspiels_game_does_not_become_a_game_that_is_add
 
 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0.dev0"])
-def test_a_worker_of_the_release_gets_no_bundle_and_no_plan_that_it_would_fail(version):
+def test_an_old_worker_gets_no_bundle_and_no_plan_that_it_would_fail(version):
     queue = Queue()
     queue.done(ops.RegisterNode("old", 1, ("worker",), (*STAGES, "plan", "sync"), b"", (), version))
     queue.done(ops.RegisterNode("rest", 1, ("worker",), STAGES, b"", (), "0.1.0"))
@@ -260,7 +260,7 @@ def test_a_worker_of_the_release_gets_no_bundle_and_no_plan_that_it_would_fail(v
     assert "nim" in granted(queue, "rest")
 
 
-def test_a_worker_that_takes_every_type_goes_before_openspiel():
+def test_a_worker_that_takes_every_type_has_precedence_over_openspiel():
     queue = Queue()
     register(queue, "stock", STOCK)
     queue.done(ops.RegisterNode("any", 1, ("worker",), None, b"", (), ""))
@@ -268,7 +268,7 @@ def test_a_worker_that_takes_every_type_goes_before_openspiel():
     assert (granted(queue, "stock"), granted(queue, "any")) == ([], ["a"])
 
 
-def test_a_declared_game_keeps_its_items_with_params_and_a_dot_alone_names_another_game():
+def test_a_parameter_suffix_matches_the_base_game_but_other_suffixes_do_not():
     queue = Queue()
     register(queue, "stock", STOCK)
     register(queue, "own", offer("go"))
@@ -286,7 +286,7 @@ def test_a_game_that_a_schedule_uses_is_not_removed():
     queue.done(ops.RemoveGame("nim"))
 
 
-def test_the_model_of_a_removed_game_is_not_judged_as_openspiels():
+def test_the_model_of_a_removed_game_is_not_evaluated_with_openspiel():
     queue = Queue()
     queue.done(nim())
     queue.done(ops.Add(item("nim", "a", "training", {"judge": {}})))
@@ -295,7 +295,7 @@ def test_the_model_of_a_removed_game_is_not_judged_as_openspiels():
     assert queue.item(answer["then"])["config"]["source"] == "bundle"
 
 
-def test_the_model_of_a_declared_game_is_judged_without_options_of_the_built_in_search():
+def test_the_model_of_a_declared_game_is_evaluated_without_built_in_search_options():
     queue = Queue()
     register(queue, "code", offer("nim"))
     campaigns(queue)
@@ -309,18 +309,18 @@ def test_the_window_of_a_campaign_holds_all_files_of_its_newest_items():
     order = CampaignOrder("training", pack({"board_type": "nim"}), "nim_2p", games=10, window=2)
     queue.done(ops.CreateCampaign(order, "train"))
     numbers, made = itertools.count(), []
-    for count, kept in ((1, 1), (5, 6), (3, 8), (1, 4), (1, 2), (200, 201), (200, 256)):
+    for count, in_window in ((1, 1), (5, 6), (3, 8), (1, 4), (1, 2), (200, 201), (200, 256)):
         made += [f"{next(numbers):064x}" for _ in range(count)]
         queue.done(ops.Add(item("nim")))
         finish(queue, "selfplay", {"games": 10}, [{"sha256": name} for name in made[-count:]])
-        assert [name.hex() for name in queue.machine.tables.tallies["train"].files] == made[-kept:]
+        assert [name.hex() for name in queue.machine.tables.tallies["train"].files] == made[-in_window:]
         restored(queue)
     assert finish(queue, "training", None)[0]["config"]["files"] == made[-256:]
 
 
-def random_command(chance, machine):
-    """Few names, so that most commands hit something; a worker's verbs name a lease that is held."""
-    pick, game, node_id = chance.choice, chance.choice(["nim", "nim", "go"]), chance.choice(["a", "b"])
+def random_command(rng, machine):
+    """A random command that probably takes effect: names are few, and a worker's command names an active lease."""
+    pick, game, node_id = rng.choice, rng.choice(["nim", "nim", "go"]), rng.choice(["a", "b"])
     needs = [b"", TWO_CPUS, HALF_GPU, pack({"gpu": {"count": 0.3}}), pack({"gpu": "A100"})]
     offers = [b"", STOCK, CODE, CODE, offer("nim"), b"\xc1", pack({"types": [1]})]
     work_type, names = pick(STAGES), [f"i{number}" for number in range(12)]
@@ -330,11 +330,11 @@ def random_command(chance, machine):
         depends_on=pick([(), (), (), (pick(names),)]),
     )  # fmt: skip
     leased = [one for one in machine.tables.items.values() if one.is_leased]
-    if leased and chance.random() < 0.35:
+    if leased and rng.random() < 0.35:
         one = pick(leased)
         holder = pick(one.members or [one.grant])
         lease = one.spec.work_id, holder.token
-        files = pack([{"sha256": chance.randbytes(32).hex()} for _ in range(pick([0, 1, 1, 3]))])
+        files = pack([{"sha256": rng.randbytes(32).hex()} for _ in range(pick([0, 1, 1, 3]))])
         result = pick([None, b"\xc1", pack([1]), pack({"games": 4}), pack({"model": {}}), pack({"model": "cd" * 32})])
         renewal = ops.Renew(holder.node_id, (ops.LeaseRef(*lease, pack({"files": ["ab"]})),))
         return pick([
@@ -355,23 +355,23 @@ def random_command(chance, machine):
 
 @pytest.mark.parametrize("seed", range(by_tier(4, long=100)))
 def test_a_replica_that_is_often_restored_agrees_on_games(seed):
-    chance, queue = random.Random(seed), Queue(replace(LIMITS, preempt_margin=10))
+    rng, queue = random.Random(seed), Queue(replace(LIMITS, preempt_margin=10))
     twin = StateMachine.restore(queue.machine.snapshot(), strict=True)
     for step in range(1, 301):
-        outcome = queue.do(random_command(chance, queue.machine), chance.choice([0, 0, 0, 100, 2000]))
+        outcome = queue.do(random_command(rng, queue.machine), rng.choice([0, 0, 0, 100, 2000]))
         assert twin.apply(queue.index, queue.entries[-1]).outcomes == (outcome,)
         for node_id in "ab":
             needs = [each["requirements"] for each in queue.machine.items_for_node(node_id)]
             assert sum(gpu_count(each.get("gpu")) for each in needs) <= 1
         for one in twin.tables.items.values() if step % 7 == 0 else ():
-            twin.pack(one)  # The archive's way of folding an item into the digest.
+            twin.pack(one)  # The archive adds items to the digest this way.
         if step % 15 == 0:
             twin = StateMachine.restore(twin.snapshot(), strict=True)
             assert twin.digest() == queue.machine.digest()
     assert sum(name == "WORK_COMPLETED" for name, _ in queue.events) > 3
 
 
-async def test_the_games_that_a_plain_training_would_get_outlive_their_items():
+async def test_the_newest_game_files_stay_referenced_after_their_items_retire():
     queue = Queue()
     queue.done(ops.Add(item("nim", "a")))
     finish(queue, "selfplay", {"sha256": "ab" * 32})

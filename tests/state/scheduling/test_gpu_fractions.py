@@ -1,4 +1,4 @@
-"""Items share a GPU by fractions, and whatever is granted finds a card on the worker at once."""
+"""Items share a GPU by fractions, and the worker finds a GPU for every granted item at once."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ class Cluster(Queue):
 
     def granted(self, node_id="w1", most=50):
         """The new leases as the worker sees them."""
-        told = self.done(ops.Claim(node_id, None, most, None, None))
+        answer = self.done(ops.Claim(node_id, None, most, None, None))
         invariants.check(self.machine)
-        grants = zip(told["claimed"], told["tokens"], strict=True)
+        grants = zip(answer["claimed"], answer["tokens"], strict=True)
         return [view.item(self.machine.tables.item(work_id), token) for work_id, token in grants]
 
     def end(self, item):
@@ -130,7 +130,7 @@ wanted_gpus = st.fixed_dictionaries(
     st.lists(st.sampled_from([H100, H100, RTX]), min_size=1, max_size=4),
     st.lists(wanted_gpus | st.integers(0, 9), min_size=10, max_size=30),
 )
-def test_whatever_is_granted_finds_a_card_at_once_and_no_card_is_overfilled(cards, steps):
+def test_every_granted_item_finds_a_card_at_once_and_no_card_is_overfilled(cards, steps):
     asyncio.run(_add_and_end(cards, steps))
 
 

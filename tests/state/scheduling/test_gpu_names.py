@@ -70,7 +70,7 @@ MODELS = {
     "A100 MIG|1g.5gb|MIG 1g.5gb|A100-SXM4-40GB-MIG-1g.5gb": "NVIDIA A100-SXM4-40GB MIG 1g.5gb",
     "H100 MIG|h100_3g.40gb": "NVIDIA H100 80GB HBM3 MIG 3g.40gb|NVIDIA H100 80GB HBM3 MIG 1c.3g.40gb",
 }
-"""Spellings of a model -> the names of its cards."""
+"""Spellings of a GPU model -> the names that drivers report for it."""
 CARDS = [name for names in MODELS.values() for name in names.split("|")]
 
 

@@ -1,4 +1,4 @@
-"""Commands are granted only to workers that offer to run them."""
+"""``ringraft run`` items are granted only to workers that allow them."""
 
 import msgpack
 import pytest

@@ -1,4 +1,4 @@
-"""Submitters take turns before their classes do: nobody's flood takes more than his share."""
+"""Submitters take turns before their classes do, so no submitter's backlog takes more than its share."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Limits, Rejected
 from ringraft.state.records import VoterRecord
 from tests.breadth import examples
-from tests.state.drive import entries_of, held_tokens, steps
+from tests.state.strategies import entries_of, steps, with_current_tokens
 from tests.state.support import PROFILE, Queue, new_item
 
 LONG = Limits(lease_default_ms=3_600_000)
@@ -44,7 +44,7 @@ def test_a_flood_leaves_each_other_submitter_every_second_grant(how: str) -> Non
     comes_an_item_at_a_time=st.booleans(),
 )
 @settings(PROFILE, max_examples=examples(30))
-def test_nobody_waits_for_more_grants_of_another_than_their_weights_say(
+def test_the_wait_of_a_submitter_is_bounded_by_the_weights(
     weights: tuple[int, int, int], chunks: list[int], comes_an_item_at_a_time: bool
 ) -> None:
     queue, weight_of = Queue(LONG), dict(zip("abc", weights, strict=True))
@@ -63,7 +63,7 @@ def test_nobody_waits_for_more_grants_of_another_than_their_weights_say(
                 since[other][name] += 1
                 if not left[other]:
                     since[other].clear()
-                # Times are whole numbers, so a weight may be worth a little less than it says.
+                # Virtual times are integers, so rounding may shift a weight slightly.
                 most = weight_of[name] / weight_of[other] * 1.001 + 1
                 assert since[other][name] <= most, f"{other} waits for {since[other]} with {weight_of}"
             if name == "b" and comes_an_item_at_a_time:
@@ -75,7 +75,7 @@ def test_nobody_waits_for_more_grants_of_another_than_their_weights_say(
             break
 
 
-def test_a_quota_bounds_what_is_live_and_what_is_leased() -> None:
+def test_quotas_bound_live_items_and_leases() -> None:
     queue = Queue(LONG)
     queue.done(ops.SetShares((("*", "leases", 2), ("a", "items", 3), ("b", "leases", 1))))
     queue.done(ops.AddBatch(tuple(new_item(f"a{n}") for n in range(3)), by="a"))
@@ -85,11 +85,11 @@ def test_a_quota_bounds_what_is_live_and_what_is_leased() -> None:
     assert [item["work_id"] for item in queue.claim(max_items=9)] == ["a0", "b0", "a1"]
     assert queue.done(ops.Claim("n1", None, 9, None, None))["reasons"] == {"QuotaExceeded": 3}
     assert not queue.machine.could_claim(ops.Claim("n1", None, 9, None, None))
-    told = queue.machine.why("b1")
-    assert told is not None and told["reasons"][0]["code"] == "NoMatchingWorker"
+    why = queue.machine.why("b1")
+    assert why is not None and why["reasons"][0]["code"] == "NoMatchingWorker"
     queue.done(ops.RegisterNode("n1", 1, ("worker",), None, b"", (), "1"))
-    told = queue.machine.why("b1")
-    assert told is not None and told["reasons"][0] == {
+    why = queue.machine.why("b1")
+    assert why is not None and why["reasons"][0] == {
         "code": "QuotaExceeded",
         "detail": "b has a quota of 1 leases, all in use: wait for one to end, or raise the quota",
     }
@@ -98,7 +98,7 @@ def test_a_quota_bounds_what_is_live_and_what_is_leased() -> None:
     assert queue.machine.tables.shares.keys() == {"*"}
 
 
-def test_what_a_completion_adds_counts_for_who_asked_first() -> None:
+def test_follow_up_items_inherit_the_submitter() -> None:
     queue = Queue(LONG)
     queue.done(ops.Add(new_item("first"), by="a"))
     [item] = queue.claim()
@@ -108,20 +108,20 @@ def test_what_a_completion_adds_counts_for_who_asked_first() -> None:
 
 @given(st.lists(steps, min_size=3, max_size=15), st.lists(steps, min_size=3, max_size=15))
 @settings(PROFILE)
-def test_the_rules_change_in_the_middle_of_a_life(before: list[Any], after: list[Any]) -> None:
-    """All that stands for turns, loads and nodes goes on when the voters agree on the newest rules."""
+def test_the_command_version_can_rise_in_the_middle_of_a_log(before: list[Any], after: list[Any]) -> None:
+    """Fair-share, load and node state stay valid when the voters agree on the newest command version."""
     machine = StateMachine(strict=True, version=BASELINE)
     voters = (VoterRecord("n1", "a:1", "d1", 1, True, COMMAND_VERSION),)
     agreed = (0, (Command(ops.FormVoters("f", voters)),))
     for entry in entries_of([(ms, without_voters(batch)) for ms, batch in before] + [agreed, *after]):
-        machine.apply(machine.index + 1, held_tokens(entry, machine))
+        machine.apply(machine.index + 1, with_current_tokens(entry, machine))
         invariants.check(machine)
     assert machine.tables.version == COMMAND_VERSION
     assert StateMachine.restore(machine.snapshot()).digest() == machine.digest()
 
 
 def without_voters(batch: tuple[Command, ...]) -> tuple[Command, ...]:
-    """What a program of the oldest version may send, before the voters are known."""
+    """Keep only the commands that the oldest version can send, and no ``FormVoters``."""
     known = [
         command for command in batch if not isinstance(command.op, ops.FormVoters) and type(command.op) not in SINCE
     ]

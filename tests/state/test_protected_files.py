@@ -1,4 +1,4 @@
-"""Files that stay whatever their age: pins, and the newest models of each config."""
+"""Files that are protected from garbage collection: pinned files, and the newest models of each config."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ def train(queue: Queue, model: Any, *files: int, class_key: str = "hex8_2p") -> 
     config = msgpack.packb({"files": [name(each).hex() for each in files]})
     queue.done(ops.Add(new_item(work_type="training", config=config, class_key=class_key)))
     [item] = queue.done(ops.Claim("w", ("training",), 1, None, None))["claimed"]
-    told = msgpack.packb({"model": name(model).hex() if type(model) is int else model})
-    queue.done(ops.Complete(item, queue.item(item)["lease"]["token"], told), step_ms=10)
+    result = msgpack.packb({"model": name(model).hex() if type(model) is int else model})
+    queue.done(ops.Complete(item, queue.item(item)["lease"]["token"], result), step_ms=10)
 
 
-def test_a_pin_stays_until_it_is_taken_away() -> None:
+def test_a_pin_stays_until_it_is_removed() -> None:
     queue = Queue()
     assert queue.done(ops.PinFile(name(1), "the best of May", "ops")) == {"status": "pinned", "sha256": name(1)}
     queue.done(ops.PinFile(name(1), "the best of all", "ops"))
@@ -36,7 +36,7 @@ def test_a_pin_stays_until_it_is_taken_away() -> None:
     assert code(queue.do(ops.UnpinFile(name(1)))) == "not_found"
 
 
-def test_what_is_no_file_is_not_pinned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_and_excess_pins_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     queue = Queue()
     assert code(queue.do(ops.PinFile(b"short"))) == "invalid_field"
     assert code(queue.do(ops.PinFile(name(1), "x" * 201))) == "invalid_field"
@@ -45,7 +45,7 @@ def test_what_is_no_file_is_not_pinned(monkeypatch: pytest.MonkeyPatch) -> None:
     assert code(queue.do(ops.PinFile(name(2)))) == "conflict"
 
 
-def test_the_newest_models_of_a_config_and_the_newest_set_are_known() -> None:
+def test_the_newest_models_and_training_set_of_a_config_are_recorded() -> None:
     queue = Queue()
     for model in range(1, file.MODEL_HISTORY_MAX + 3):
         train(queue, model, 100 + model, 200)
@@ -58,7 +58,7 @@ def test_the_newest_models_of_a_config_and_the_newest_set_are_known() -> None:
     assert (known["hex5_2p"].models, known["hex5_2p"].files) == ((name(50),), (name(7),))
 
 
-def test_of_too_many_configs_those_trained_last_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_least_recently_trained_config_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file, "LINEAGES_MAX", 2)
     queue = Queue()
     for number, key in enumerate(("a", "b", "a", "c")):
@@ -68,7 +68,7 @@ def test_of_too_many_configs_those_trained_last_are_known(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("model", [None, 7.5, "ab", "x" * 64, "a b " * 16, ["ab" * 32]])
-def test_a_training_that_names_no_model_keeps_none(model: Any) -> None:
+def test_a_training_without_a_valid_model_records_none(model: Any) -> None:
     queue = Queue()
     train(queue, model, 2)
     assert not queue.machine.tables.lineages

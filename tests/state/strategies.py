@@ -1,4 +1,4 @@
-"""Random entries for a machine, drawn so that most commands hit something: few ids, nodes and instants."""
+"""Hypothesis strategies for log entries. They use few ids, nodes and times, so that most commands take effect."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ verbs: st.SearchStrategy[Any] = st.one_of(
         ops.ChangeLimits,
         st.sampled_from([(("retention_ms", 9_000),), (("backoff_cap_ms", 4_000),), (("preempt_margin", 10),)]),
     ),
-    # A second mode would begin a generation in which nothing of what follows is heard.
+    # Only one mode: a second would begin a new generation, which rejects all later entries.
     st.just(ops.SetMode("raft", "")),
     st.builds(ops.SetMembership, st.sampled_from(["http", "swim"]), st.sampled_from(["", "http"])),
 )
@@ -158,7 +158,7 @@ schedule_orders = st.builds(
     st.sampled_from(["skip", "queue", "cancel", "allow"]),
     st.sampled_from([0, 60_000]),
 )
-standing_verbs: st.SearchStrategy[Any] = st.one_of(
+campaign_and_schedule_ops: st.SearchStrategy[Any] = st.one_of(
     st.builds(ops.CreateCampaign, orders, st.none() | campaigns),
     st.builds(ops.Claim, nodes, st.none(), st.integers(1, 3), st.none(), st.none()),
     st.builds(
@@ -180,12 +180,12 @@ standing_verbs: st.SearchStrategy[Any] = st.one_of(
 )
 
 keys = st.none() | st.builds(Key, st.just("p"), st.sampled_from(["k1", "k2"]), st.sampled_from([b"x", b"y"]))
-commands = st.builds(Command, verbs | standing_verbs, keys)
+commands = st.builds(Command, verbs | campaign_and_schedule_ops, keys)
 steps = st.tuples(st.sampled_from([0, 10, 2_000, 7_000, 30_000]), st.lists(commands, max_size=4).map(tuple))
 
 
 def entries_of(drawn: list[tuple[int, tuple[Command, ...]]]) -> list[Entry]:
-    """A log that begins with short limits, so that things come due while the test runs."""
+    """Build a log that begins with short limits, so that timers fire during the test."""
     start = (Command(ops.Begin("n1")), Command(ops.Configure(SHORT)))
     log_ms, result = 0, [Entry(0, WALL_START_MS, Epoch(1, 1), start)]
     for step_ms, batch in drawn:
@@ -194,32 +194,32 @@ def entries_of(drawn: list[tuple[int, tuple[Command, ...]]]) -> list[Entry]:
     return result
 
 
-def held_tokens(entry: Entry, machine: StateMachine) -> Entry:
-    """The entry with most of its tokens made right, so that the verbs of a worker get somewhere."""
+def with_current_tokens(entry: Entry, machine: StateMachine) -> Entry:
+    """Replace most tokens in an entry with the current ones, so that workers' commands succeed."""
 
-    def right(op: Any) -> Any:
+    def fix_token(op: Any) -> Any:
         item = machine.tables.item(op.work_id)
         if item is None or item.grant is None or op.token % 3 == 0:
             return op
         parts = {name: getattr(op, name) for name in op.__slots__}
         return type(op)(**{**parts, "token": item.grant.token})
 
-    def right_lock(op: Any) -> Any:
+    def fix_lock_token(op: Any) -> Any:
         lock = machine.tables.locks.get(op.name)
         if lock is None or op.token % 3 == 0:
             return op
         parts = {name: getattr(op, name) for name in op.__slots__}
         return type(op)(**{**parts, "token": lock.token})
 
-    def right_name(op: Any) -> Any:
-        """Of items that the machine has named: one of those that are leased, in turn."""
+    def fix_work_id(op: Any) -> Any:
+        """Point a command with an unknown id at a leased item, which may have a generated id."""
         leased = [item for item in machine.tables.items.values() if item.is_leased]
         if not leased or op.token % 3 == 1 or machine.tables.item(op.work_id) is not None:
             return op
         parts = {name: getattr(op, name) for name in op.__slots__}
         return type(op)(**{**parts, "work_id": leased[op.token % len(leased)].spec.work_id})
 
-    def right_time(op: Any) -> Any:
+    def fix_due_time(op: Any) -> Any:
         record = machine.tables.schedules.get(op.schedule_id)
         if record is None or record.due_wall_ms is None:
             return op
@@ -227,15 +227,15 @@ def held_tokens(entry: Entry, machine: StateMachine) -> Entry:
 
     def fixed(op: Any) -> Any:
         if isinstance(op, ops.FireSchedule):
-            return right_time(op)
+            return fix_due_time(op)
         if isinstance(op, ops.LockRenew | ops.LockRelease):
-            return right_lock(op)
+            return fix_lock_token(op)
         if isinstance(op, ops.Start | ops.Complete | ops.Fail | ops.Release):
-            return right(right_name(op))
+            return fix_token(fix_work_id(op))
         if isinstance(op, ops.CompleteBatch):
-            return ops.CompleteBatch(tuple(right(one) for one in op.items))
+            return ops.CompleteBatch(tuple(fix_token(one) for one in op.items))
         if isinstance(op, ops.Renew):
-            return ops.Renew(op.node_id, tuple(right(one) for one in op.leases))
+            return ops.Renew(op.node_id, tuple(fix_token(one) for one in op.leases))
         return op
 
     batch = tuple(Command(fixed(command.op), command.key) for command in entry.commands)

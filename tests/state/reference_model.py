@@ -1,12 +1,11 @@
-"""A second, deliberately simple queue: what the state machine must do, written for reading, not for speed.
+"""A reference model of the queue: the state machine's required behaviour, written for clarity instead of speed.
 
-Plain dictionaries, full scans and ``sorted()``; no indexes, no heaps, no timers. Whatever can be a
-question about the present state is one here: an item is blocked because of what its dependencies
-are now, a key is alive because of what its items are now.
+It uses plain dictionaries, full scans and ``sorted()``, and has no indexes, heaps or timers. Where possible it derives
+facts from the current state: an item is blocked by the current state of its dependencies, and an idempotency key is
+alive while its items exist.
 
-Two things the machine may choose and a caller cannot foresee: the ids it mints, and how far
-between half and whole a back-off lies. The model takes both from what it sees and checks that
-they are allowed.
+The state machine makes two choices that a caller cannot predict: generated ids, and the jitter of a back-off. The model
+copies both from the machine's outcomes and checks that they are allowed.
 """
 
 from __future__ import annotations
@@ -45,14 +44,14 @@ KEYED = (
     ops.Add | ops.AddBatch | ops.Record | ops.Claim | ops.Cancel | ops.Retry | ops.LockRequest | ops.LockRelease
     | ops.SetPriority | ops.PauseType | ops.ResumeType | ops.SetWeights | ops.SetShares
 )  # fmt: skip
-"""Every other verb is idempotent by its token and ignores keys."""
+"""The commands that store an idempotency key. The others are idempotent through their fencing token."""
 
 NOT_SEEN = Rejected("not_seen", "the machine's outcome is not known")
 
 
 @dataclass
 class Grant:
-    """The newest grant of an item; it stays when the lease ends, because its token still counts."""
+    """An item's newest grant. It remains after the lease ends, because its token is still checked."""
 
     node_id: str
     token: int
@@ -61,13 +60,13 @@ class Grant:
     expires_wall_ms: int
     timeout_log_ms: int | None = None
     ended: str | None = None
-    """How the lease ended; None while it lives."""
+    """How the lease ended; None while it is active."""
     shared_gpu: int | None = None
-    """With a fraction of a GPU: the token of the first lease on that card."""
+    """For a GPU fraction: the token of the first lease on that GPU."""
     is_spent: bool = False
-    """The end of the lease has spent the attempt."""
+    """Whether the end of the lease has already been counted as an attempt."""
     answers: dict[str, Done] = field(default_factory=dict)
-    """The first answer of each verb that this token was accepted for."""
+    """The first response to each command that accepted this token."""
 
 
 @dataclass
@@ -85,7 +84,7 @@ class Item:
     attempt: int = 0
     grant: Grant | None = None
     backoff_until_log_ms: int | None = 0
-    """None: it backs off, but until when within ``backoff_range_ms`` is not known yet."""
+    """None while the item backs off until a time within ``backoff_range_ms`` that is not known yet."""
     backoff_range_ms: tuple[int, int] = (0, 0)
     finished_log_ms: int = 0
     final_by: tuple[str, int] | None = None
@@ -113,19 +112,19 @@ class Item:
 
 
 @dataclass
-class Remembered:
-    """An idempotency key with its first outcome, and whether that still binds."""
+class StoredKey:
+    """An idempotency key with its first outcome, and a test of whether the key has expired."""
 
     body: bytes
     outcome: Done
     is_alive: Callable[[], bool]
     answer: Callable[[], Done | None]
-    """None: what was granted is over, and a repeat is granted nothing else."""
+    """The response to a repeat; None if the grant has ended, because a repeat gets no new one."""
 
 
 @dataclass
 class Campaign:
-    """A standing target with items of a fixed size."""
+    """A campaign whose items have a fixed size."""
 
     order: CampaignOrder
     target: int | None
@@ -147,11 +146,11 @@ class Lock:
 
 
 Faults = tuple[tuple[str, str], ...]
-"""(code, JSON pointer into the request) of everything that is wrong with what is to be added."""
+"""(code, JSON pointer into the request) of every error in the items to add."""
 
 
 class Refused(Exception):
-    """A command changes nothing. Where several things are wrong with it, any of their codes may be the answer's."""
+    """A rejected command. If it has several errors, the machine may return the code of any of them."""
 
     def __init__(self, code: str, faults: Faults = (), **members: Any) -> None:
         super().__init__(code)
@@ -160,10 +159,10 @@ class Refused(Exception):
         self.members = members
 
 
-def means(wanted: str, owned: str) -> bool:
-    """Whether a name in requirements means a GPU: the same model, and all else it says. For these tests' names."""
-    said, real = (set(re.split(r"[^a-z0-9]+", name.casefold())) - VENDOR_WORDS for name in (wanted, owned))
-    return said <= real and real - said <= {"sxm4", "pcie", "40gb", "80gb"}
+def is_gpu_named(wanted: str, owned: str) -> bool:
+    """Whether a required GPU name matches a GPU: same model, and any given variant. Covers only the tests' names."""
+    given, real = (set(re.split(r"[^a-z0-9]+", name.casefold())) - VENDOR_WORDS for name in (wanted, owned))
+    return given <= real and real - given <= {"sxm4", "pcie", "40gb", "80gb"}
 
 
 def matches(requirements: bytes, capabilities: dict[str, Any]) -> bool:
@@ -185,14 +184,14 @@ def matches(requirements: bytes, capabilities: dict[str, Any]) -> bool:
     fitting = [
         owned
         for owned in capabilities.get("gpus") or ()
-        if (not names or any(means(name, owned["name"]) for name in names))
+        if (not names or any(is_gpu_named(name, owned["name"]) for name in names))
         and (owned.get("vram_gb") or 0) >= (gpu.get("min_vram_gb") or 0)
     ]
     return len(fitting) >= (gpu.get("count") or 1)
 
 
 def has_left(requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any]) -> bool:
-    """Whether an item that the idle node could run fits beside those it holds, on whichever GPUs they run."""
+    """Whether an item that the idle node could run fits beside its current items, on whichever GPUs those run."""
     if not requirements:
         return True
     wanted = msgpack.unpackb(requirements)
@@ -205,9 +204,9 @@ def has_left(requirements: bytes, held: Sequence[Item], capabilities: dict[str, 
         return True
     if fraction_of(requirements) and shared_gpu_for(requirements, held, capabilities) is not None:
         return True
-    own = places_for([requirements], capabilities)
+    own = gpus_for([requirements], capabilities)
     users = [[item.new.requirements] for item in held if not fraction_of(item.new.requirements)]
-    could_be_theirs = [places_for(one, capabilities) & own for one in (*users, *sharers(held).values())]
+    could_be_theirs = [gpus_for(one, capabilities) & own for one in (*users, *sharers(held).values())]
     return len(own) - most_taken(could_be_theirs) >= (wanted["gpu"].get("count") or 1)
 
 
@@ -216,11 +215,11 @@ def gpu_of(requirements: bytes) -> dict[str, Any] | None:
 
 
 def fraction_of(requirements: bytes) -> Fraction:
-    """The part of one GPU that is asked for; 0 for whole ones."""
+    """The requested fraction of one GPU; 0 for whole GPUs."""
     return Fraction(str((gpu_of(requirements) or {}).get("count", 0))) % 1
 
 
-def places_for(together: Sequence[bytes], capabilities: dict[str, Any]) -> set[int]:
+def gpus_for(together: Sequence[bytes], capabilities: dict[str, Any]) -> set[int]:
     """The GPUs that all of these requirements may use."""
     asked = [gpu_of(requirements) for requirements in together]
     return {
@@ -240,19 +239,19 @@ def sharers(held: Sequence[Item]) -> dict[int, list[bytes]]:
 
 
 def shared_gpu_for(requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any]) -> int | None:
-    """The fullest shared GPU that has room and is sure to suit; the oldest among equals."""
-    own = places_for([requirements], capabilities)
+    """The fullest shared GPU that has room and certainly meets the requirements; the oldest among equals."""
+    own = gpus_for([requirements], capabilities)
     able = [
         (-used, shared_gpu)
         for shared_gpu, others in sharers(held).items()
         if (used := sum(map(fraction_of, others))) + fraction_of(requirements) <= 1
-        and set() < places_for(others, capabilities) <= own
+        and set() < gpus_for(others, capabilities) <= own
     ]
     return min(able)[1] if able else None
 
 
 def most_taken(choices: Sequence[set[int]]) -> int:
-    """How many places at most are taken, when each takes one of its choices if one is left."""
+    """The most GPUs that can be in use when each lease takes one of its candidates, if one is left."""
     if not choices:
         return 0
     first, *rest = choices
@@ -261,7 +260,7 @@ def most_taken(choices: Sequence[set[int]]) -> int:
 
 
 class NaiveQueue:
-    """The whole queue. ``apply`` as the machine's, with the machine's own outcomes beside the entry."""
+    """The model queue. ``apply`` takes an entry like the machine's, and also the machine's outcomes."""
 
     def __init__(self) -> None:
         self.limits = Limits()
@@ -271,13 +270,13 @@ class NaiveQueue:
         self.epoch = Epoch(0, 0)
         self.items: dict[str, Item] = {}
         self.nodes: dict[str, ops.RegisterNode] = {}
-        self.keys: dict[tuple[str, str], Remembered] = {}
+        self.keys: dict[tuple[str, str], StoredKey] = {}
         self.turns: dict[tuple[str, str, str], int] = {}
-        """When each class with live items was granted something last, or came, in its submitter's virtual time."""
+        """For each class with live items: its last grant or its creation, in its submitter's virtual time."""
         self.accounts: dict[str, tuple[int, int]] = {}
-        """Of each submitter: when it was granted something last, or came, in the virtual time of all; and its own."""
+        """For each submitter: its last grant or its creation in global virtual time, and its own virtual clock."""
         self.turn = 0
-        """The present in the virtual time of all."""
+        """The global virtual clock."""
         self.shares: dict[tuple[str, str], int | None] = {}
         self.grants_in_entry = 0
         self.additions_in_entry = 0
@@ -288,15 +287,15 @@ class NaiveQueue:
         self.voters: dict[str, VoterRecord] = {}
         self.begun_index = 0
         self.voters_index = 0
-        self.places: dict[str, tuple[Item, int]] = {}
-        """Node -> the item that room was made for there, and until when it is kept."""
+        self.reservations: dict[str, tuple[Item, int]] = {}
+        """Node -> the item that the node preempted work for, and the expiry of that reservation."""
         self.campaigns: dict[str, Campaign] = {}
         self.is_held = False
 
     # -- entries -----------------------------------------------------------------------------------------------
 
     def apply(self, index: int, entry: Entry, seen: Sequence[Outcome]) -> list[Outcome]:
-        """What the machine should answer. ``seen`` is what it did answer: only free choices are taken from it."""
+        """The expected outcomes. Only generated ids and back-offs are copied from ``seen``, the machine's outcomes."""
         self.index = index
         if entry.epoch < self.epoch:
             return [Rejected("stale_epoch", "") for _ in entry.commands]
@@ -358,9 +357,9 @@ class NaiveQueue:
             case ops.SetPriority():
                 return self._set_priority(op)
             case ops.SetWeights():
-                said = {("type", name): w for name, w in op.types} | {("config", name): w for name, w in op.configs}
-                before, self.weights = self.weights, self.weights | {key: w or 10 for key, w in said.items()}
-                count = sum(1 for key in said if self.weights[key] != before.get(key, 10))
+                given = {("type", name): w for name, w in op.types} | {("config", name): w for name, w in op.configs}
+                before, self.weights = self.weights, self.weights | {key: w or 10 for key, w in given.items()}
+                count = sum(1 for key in given if self.weights[key] != before.get(key, 10))
                 return Done({"status": "set", "count": count})
             case ops.SetShares():
                 before = {name: {part: self.shares.get((name, part)) for part in ("weight", "items", "leases")}
@@ -468,13 +467,13 @@ class NaiveQueue:
             raise Refused("conflict")
         if record.data_id == op.data_id and record.incarnation > op.incarnation:
             raise Refused("conflict")
-        return self._says(record, op, record.is_voter)
+        return self._update_voter(record, op, record.is_voter)
 
-    def _says(self, record: VoterRecord, op: Any, is_voter: bool) -> Done:
-        said = (op.address or record.address, op.data_id, op.incarnation, is_voter, op.command_version)
+    def _update_voter(self, record: VoterRecord, op: Any, is_voter: bool) -> Done:
+        given = (op.address or record.address, op.data_id, op.incarnation, is_voter, op.command_version)
         known = (record.address, record.data_id, record.incarnation, record.is_voter, record.command_version)
-        self.voters[op.node_id.lower()] = VoterRecord(record.node_id, *said)
-        return Done({"status": "exists" if said == known else "admitted" if hasattr(op, "basis") else "announced"})
+        self.voters[op.node_id.lower()] = VoterRecord(record.node_id, *given)
+        return Done({"status": "exists" if given == known else "admitted" if hasattr(op, "basis") else "announced"})
 
     def _change_voters(self, op: Any, epoch: Epoch) -> Done:
         basis = 0 if isinstance(op, ops.FormVoters) else op.basis
@@ -494,7 +493,7 @@ class NaiveQueue:
                 self.voters = {one.node_id.lower(): one for one in op.founders}
                 return Done({"status": "formed"})
             case ops.AdmitVoter():
-                return self._says(self._voter(op), op, True)
+                return self._update_voter(self._voter(op), op, True)
             case ops.RemoveVoter():
                 record = self._voter(op)
                 if record.is_voter and len([one for one in self.voters.values() if one.is_voter]) == 1:
@@ -512,7 +511,7 @@ class NaiveQueue:
     # -- time --------------------------------------------------------------------------------------------------
 
     def due_times(self) -> tuple[list[int], list[int]]:
-        """When something about an item ends: in log time (leases, time limits, back-offs, retention), in wall time."""
+        """The times of all timers: in log time (leases, timeouts, back-offs, retention) and in wall time."""
         log_times, wall_times = [lock.ends_log_ms for lock in self.locks.values()], []
         for item in self.items.values():
             if item.is_leased and item.grant:
@@ -541,14 +540,14 @@ class NaiveQueue:
                     self._back_off(item)
             elif grant.expires_log_ms <= self.log_ms:
                 self._lose(item, "expired")
-        for item in self.in_age():
+        for item in self.oldest_first():
             self._wake(item)
         for item in list(self.items.values()):
             if self.may_retire(item):
                 self._remove(item)
 
     def may_retire(self, item: Item) -> bool:
-        """A final item goes after its retention, unless a live item depends on it."""
+        """Whether a final item's retention is over and no live item depends on it."""
         is_over = self.log_ms >= item.finished_log_ms + self.limits.retention_ms
         return item.is_final and is_over and not self._is_needed(item)
 
@@ -575,31 +574,31 @@ class NaiveQueue:
         item.backoff_until_log_ms = None
 
     def learn_backoff(self, item: Item, delay_ms: int) -> None:
-        """Take over the machine's choice of a back-off, counted from the present entry."""
+        """Copy the back-off that the machine chose, counted from the current entry."""
         low_ms, high_ms = item.backoff_range_ms
         assert low_ms <= delay_ms <= high_ms, f"{item.work_id} backs off {delay_ms} ms, not {low_ms} to {high_ms} ms"
         item.backoff_until_log_ms = self.log_ms + delay_ms
 
     def _settle(self) -> None:
-        """Free or cancel whatever waits for items that are final now, and what waits for those in turn."""
+        """Unblock or cancel the dependents of final items, transitively."""
         changed = True
         while changed:
             changed = False
-            for item in self.in_age():
-                standing = self._standing(item)
-                if item.state is not WorkState.BLOCKED or standing is WorkState.BLOCKED:
+            for item in self.oldest_first():
+                state = self._state_by_dependencies(item)
+                if item.state is not WorkState.BLOCKED or state is WorkState.BLOCKED:
                     continue
                 changed = True
-                if standing is WorkState.CANCELLED:
+                if state is WorkState.CANCELLED:
                     self._finish(item, WorkState.CANCELLED, None)
                 else:
                     item.state = WorkState.PENDING
                     self._wake(item)
         self._forget_dead_classes()
 
-    def _standing(self, item: Item) -> WorkState:
-        """PENDING, BLOCKED or CANCELLED: what its dependencies make of an item that nobody holds."""
-        # A younger item is another one that took the name of a retired one.
+    def _state_by_dependencies(self, item: Item) -> WorkState:
+        """The state of an item without a lease according to its dependencies: PENDING, BLOCKED or CANCELLED."""
+        # A newer item with that id has only reused the id of a retired dependency.
         there = [self.items[name] for name in depends_on(item) if name in self.items]
         states = [one.state for one in there if one.seq // 4096 <= item.seq // 4096]
         unmet = [state for state in states if state is not WorkState.COMPLETED]
@@ -610,11 +609,11 @@ class NaiveQueue:
             unmet = [state for state in unmet if state not in FINAL]
         return WorkState.BLOCKED if unmet else WorkState.PENDING
 
-    def in_age(self) -> list[Item]:
+    def oldest_first(self) -> list[Item]:
         return sorted(self.items.values(), key=lambda item: item.seq)
 
     def _forget_dead_classes(self) -> None:
-        self._forget_places()
+        self._drop_reservations()
         live = {item.queue_class for item in self.items.values() if not item.is_final}
         live |= {class_of(one) for one in self.campaigns.values() if one.state in ("ACTIVE", "PAUSED")}
         submitters = {name[2] for name in live} | (self.accounts.keys() & {""})
@@ -626,14 +625,14 @@ class NaiveQueue:
         return self.shares.get(("*", part)) if own is None else own
 
     def has_more_than(self, submitter: str, part: str, more: int) -> bool:
-        """Whether a submitter would have more live items, or leases, than it may."""
+        """Whether ``more`` further live items or leases would exceed a submitter's quota."""
         own = [item for item in self.items.values() if item.submitter == submitter and not item.is_final]
         has = len(own) if part == "items" else sum(item.is_leased for item in own)
         most = self.share(submitter, part)
         return most is not None and has + more > most
 
     def due(self, name: tuple[str, str, str]) -> tuple[int, str, int]:
-        """When a class has its next turn: when its submitter has, and then itself; sooner, the larger the weights."""
+        """The sort key of a class's next turn: its submitter's due time, then its own. Larger weights come sooner."""
         of_all = self.accounts[name[2]][0] + 655_360 // (self.share(name[2], "weight") or 10)
         weight = self.weights.get(("type", name[0]), 10) * self.weights.get(("config", name[1]), 10)
         return of_all, name[2], self.turns[name] + 6_553_600 // weight
@@ -669,10 +668,10 @@ class NaiveQueue:
         then: NewItem | None = None,
         by: str = "",
     ) -> list[tuple[str, Item]]:
-        """Add all of them or none; ``then`` last, after all the others. ``chosen`` has the machine's ids."""
+        """Add all items or none, with ``then`` last. ``chosen`` has the ids that the machine generated."""
         added: list[tuple[str, Item]] = []
         fresh: dict[str, Item] = {}
-        standing: dict[str, str] = {}
+        pointer_of: dict[str, str] = {}
         faults: list[tuple[str, str]] = []
         for place, each in enumerate([*events, *([then] if then else [])]):
             new, pointer = each, [*pointers, "/then"][place]
@@ -688,15 +687,15 @@ class NaiveQueue:
                 added.append(("exists", twin))
                 continue
             work_id = new.work_id or (chosen[place] if place < len(chosen) else None) or f"unseen-{place}"
-            assert work_id.lower() not in known, f"the minted id {work_id} is taken"
+            assert work_id.lower() not in known, f"the generated id {work_id} is taken"
             item = Item(new, work_id, self.index * 4096 + self.additions_in_entry, parent, self.wall_ms)
             item.priority = new.priority
             item.submitter = by if parent is None else self.items[parent.lower()].submitter
             self.additions_in_entry += 1
             fresh[work_id.lower()] = item
-            standing[work_id.lower()] = pointer
+            pointer_of[work_id.lower()] = pointer
             added.append(("added", item))
-        faults += self._faults(fresh, standing)
+        faults += self._faults(fresh, pointer_of)
         if faults:
             raise Refused(faults[0][0], tuple(faults))
         if fresh and len(self.items | fresh) > self.limits.items_max:
@@ -708,12 +707,12 @@ class NaiveQueue:
             self._place(item)
         return added
 
-    def _faults(self, fresh: dict[str, Item], standing: dict[str, str]) -> list[tuple[str, str]]:
-        """What is wrong with the items beside one another; ``standing`` says where each is in the request."""
+    def _faults(self, fresh: dict[str, Item], pointer_of: dict[str, str]) -> list[tuple[str, str]]:
+        """The errors that involve other items or the workers. ``pointer_of`` has each item's place in the request."""
         known = self.items | fresh
         faults = []
         for name, item in fresh.items():
-            pointer = standing[name]
+            pointer = pointer_of[name]
             for place, below in enumerate(depends_on(item)):
                 if below not in known:
                     faults.append(("unknown_dependency", f"{pointer}/depends_on/{place}"))
@@ -733,8 +732,8 @@ class NaiveQueue:
         return live[0] if live else None
 
     def _place(self, item: Item) -> None:
-        """Give an item without a holder the state its dependencies ask for."""
-        item.state = self._standing(item)
+        """Give an item without a lease the state that its dependencies imply."""
+        item.state = self._state_by_dependencies(item)
         if item.state is WorkState.CANCELLED:
             self._finish(item, WorkState.CANCELLED, None)
         self._wake(item)
@@ -747,7 +746,7 @@ class NaiveQueue:
         return msgpack.unpackb(packed) if packed else {}
 
     def claimable(self, op: ops.Claim) -> list[Item]:
-        """The ready items that this claim could have, whatever their order."""
+        """The ready items that this claim could get, in any order."""
         capabilities = self.capabilities_of(op)
         return [
             item
@@ -761,36 +760,43 @@ class NaiveQueue:
         ]
 
     def held_by(self, node_id: str) -> list[Item]:
-        """What a node holds."""
+        """The items leased to a node."""
         return [item for item in self.items.values() if item.is_leased and is_held_by(item, node_id)]
 
     def room(self, op: ops.Claim) -> int:
-        """How many more leases the claim may hand to its node."""
+        """The number of further leases that the claiming node may hold."""
         held = sum(1 for item in self.items.values() if item.is_leased and item.grant and is_held_by(item, op.node_id))
         return max(0, min(op.max_items, self.limits.claim_items_max, self.limits.node_leases_max - held))
 
-    def may_mint(self, op: ops.Claim) -> bool:
-        """While campaigns are held, what waits goes first."""
+    def campaigns_may_create(self, op: ops.Claim) -> bool:
+        """Whether campaigns may create items. While they are throttled, queued items go first."""
         return not self.is_held or not self.claimable(op)
 
-    def next_for(self, op: ops.Claim, *, may_mint: bool | None = None) -> Item | Campaign | None:
-        """The class that is due first, then by its name; inside a class strictly priority, then age; what a
-        campaign would make is the youngest."""
+    def next_for(self, op: ops.Claim, *, campaigns_may_create: bool | None = None) -> Item | Campaign | None:
+        """The next item or campaign for a claim.
+
+        Classes go by due time and then name. Within a class the order is priority and then age, and a campaign's next
+        item counts as the newest.
+        """
         found: list[tuple[Any, Item | Campaign]] = []
         for item in self.claimable(op):
             if item.new.gang_size and not self.is_awaited(item):
                 continue
             found.append(((self.due(item.queue_class), item.queue_class, -item.priority, 0, item.seq, ""), item))
-        for name, one in self.able(op) if (self.may_mint(op) if may_mint is None else may_mint) else ():
+        for name, one in (
+            self.able(op)
+            if (self.campaigns_may_create(op) if campaigns_may_create is None else campaigns_may_create)
+            else ()
+        ):
             found.append(((self.due(class_of(one)), class_of(one), -one.order.priority, 1, one.spent, name), one))
         return min(found, key=lambda pair: pair[0], default=(None, None))[1]
 
     def is_awaited(self, item: Item) -> bool:
-        """A gang takes its turn while a worker for it is registered; all gangs here are of one."""
+        """Whether a gang takes turns: a worker for it must be registered. All gangs in this model have size 1."""
         return any(self._could_ever_run(node, item) for node in self.nodes.values())
 
     def idle_gang(self, op: ops.Claim) -> Item | None:
-        """What a claim has that gets nothing else: the gang that is due first."""
+        """The gang that is due first, for a claim that gets nothing else."""
         gangs = [item for item in self.claimable(op) if item.new.gang_size]
         return min(
             gangs,
@@ -804,7 +810,7 @@ class NaiveQueue:
         return sum(item.units for item in self.items.values() if item.campaign == name and not item.is_final)
 
     def units(self, name: str) -> int:
-        """What its next item would have."""
+        """The units of work in the campaign's next item."""
         one = self.campaigns[name]
         assert one.order.item_units is not None
         if one.target is None:
@@ -812,7 +818,7 @@ class NaiveQueue:
         return max(0, min(one.order.item_units, one.target - one.done - self.open_units(name)))
 
     def able(self, op: ops.Claim) -> list[tuple[str, Campaign]]:
-        """The campaigns that would make something for this claim."""
+        """The campaigns that would create an item for this claim."""
         if len(self.items) >= self.limits.items_max or self.has_more_than("", "leases", 1):
             return []
         capabilities = self.capabilities_of(op)
@@ -828,7 +834,7 @@ class NaiveQueue:
         ]
 
     def unmet_campaigns(self) -> list[str]:
-        """Those that would make something, if there were a worker that can run it."""
+        """The campaigns that would create an item if any worker could run it."""
         if len(self.items) >= self.limits.items_max:
             return []
         return [
@@ -886,7 +892,7 @@ class NaiveQueue:
             one.state = "DONE"
 
     def _count(self, item: Item) -> None:
-        """A campaign's item has become final."""
+        """Update a campaign after one of its items became final."""
         one = self.campaigns[item.campaign or ""]
         if item.state is WorkState.COMPLETED:
             one.done += item.units
@@ -897,9 +903,9 @@ class NaiveQueue:
         if one.state == "ACTIVE" and one.failures >= self.limits.campaign_failures_max:
             one.state = "PAUSED"
 
-    def _mint(self, one: Campaign, work_id: str) -> Item:
+    def _create_campaign_item(self, one: Campaign, work_id: str) -> Item:
         [name] = [name for name, each in self.campaigns.items() if each is one]
-        assert work_id.lower() not in self.items, f"the minted id {work_id} is taken"
+        assert work_id.lower() not in self.items, f"the generated id {work_id} is taken"
         units, order = self.units(name), one.order
         new = NewItem(
             order.work_type,
@@ -923,16 +929,22 @@ class NaiveQueue:
         named = seen.value["claimed"] if isinstance(seen, Done) else []
         lease_ms = op.lease_ms if op.lease_ms is not None else self.limits.lease_default_ms
         claimed, tokens = [], []
-        may_mint = self.may_mint(op)
+        campaigns_may_create = self.campaigns_may_create(op)
         for _ in range(self.room(op)):
-            kept = self.places.get(op.node_id, (None, 0))[0] if not claimed else None
-            if kept not in self.claimable(op):
-                kept = None
-            best = kept or self.next_for(op, may_mint=may_mint) or (None if claimed else self.idle_gang(op))
+            reserved = self.reservations.get(op.node_id, (None, 0))[0] if not claimed else None
+            if reserved not in self.claimable(op):
+                reserved = None
+            best = (
+                reserved
+                or self.next_for(op, campaigns_may_create=campaigns_may_create)
+                or (None if claimed else self.idle_gang(op))
+            )
             if best is None or (claimed and isinstance(best, Item) and best.new.gang_size):
                 break
             if isinstance(best, Campaign):
-                best = self._mint(best, named[len(claimed)] if len(claimed) < len(named) else f"unseen-{len(claimed)}")
+                best = self._create_campaign_item(
+                    best, named[len(claimed)] if len(claimed) < len(named) else f"unseen-{len(claimed)}"
+                )
             of_all, submitter, own = self.due(best.queue_class)
             self.turn, own = max(self.turn, of_all), max(self.accounts[submitter][1], own)
             self.accounts[submitter], self.turns[best.queue_class] = (self.turn, own), own
@@ -947,14 +959,17 @@ class NaiveQueue:
             best.started_wall_ms = None
             claimed.append(best.work_id)
             tokens.append(token)
-            if best.new.gang_size or kept is not None:
+            if best.new.gang_size or reserved is not None:
                 break
         return Done({"claimed": claimed, "tokens": tokens})
 
     # -- holding -----------------------------------------------------------------------------------------------
 
     def _held(self, verb: str, work_id: str, token: int, holder: str | None) -> tuple[Item, Grant]:
-        """The item and its newest grant, if ``token`` is that grant's; the refusals common to all verbs."""
+        """The item and its newest grant, if ``token`` belongs to that grant.
+
+        Raises the rejections common to all calls.
+        """
         item = self.items.get(work_id.lower())
         if item is None:
             raise Refused("not_found")
@@ -980,23 +995,23 @@ class NaiveQueue:
 
     def _renew_all(self, op: ops.Renew) -> Done:
         leases = [self._renew(op.node_id, ref.work_id, ref) for ref in op.leases]
-        kept = {one["work_id"].lower() for one in leases if one["ok"] and not one["cancel"]}
-        found = self._stands_in_the_way(op.node_id, [self.items[name] for name in kept])
+        renewed = {one["work_id"].lower() for one in leases if one["ok"] and not one["cancel"]}
+        found = self._preemption_for(op.node_id, [self.items[name] for name in renewed])
         if found is not None:
             low, high = found
             self._note(low, "preempted")
             self._free(low, "preempted")
-            self.places[op.node_id] = (high, self.log_ms + preempt.RESERVATION_MS)
+            self.reservations[op.node_id] = (high, self.log_ms + preempt.RESERVATION_MS)
             for one in leases:
                 if one["work_id"].lower() == low.work_id.lower():
                     one.update(ok=False, code="preempted")
                     del one["expires_at_wall_ms"], one["cancel"]
         return Done({"leases": leases})
 
-    def _stands_in_the_way(self, node_id: str, renewed: list[Item]) -> tuple[Item, Item] | None:
-        """The lowest item that can go on from a checkpoint and that a higher one waits for, and that one."""
+    def _preemption_for(self, node_id: str, renewed: list[Item]) -> tuple[Item, Item] | None:
+        """The lowest-priority item with a checkpoint that blocks a more urgent item, and that item."""
         node, margin = self.nodes.get(node_id), self.limits.preempt_margin
-        if node is None or not margin or node_id in self.places:
+        if node is None or not margin or node_id in self.reservations:
             return None
         running = [item for item in renewed if item.state is WorkState.RUNNING]
         capabilities = msgpack.unpackb(node.capabilities)
@@ -1007,20 +1022,20 @@ class NaiveQueue:
                 shape = item.queue_class, new.requirements, new.target_node, new.excluded_nodes, new.gang_size
                 first.setdefault(shape, item)
         for low in sorted(running, key=lambda item: (item.priority, item.new.gang_size, -item.seq)):
-            said = msgpack.unpackb(low.progress or b"\xc0")
+            given = msgpack.unpackb(low.progress or b"\xc0")
             others = [item for item in self.held_by(node_id) if item is not low]
-            for high in first.values() if isinstance(said, dict) else ():
-                is_expected = any(high is item for item, _ in self.places.values())
+            for high in first.values() if isinstance(given, dict) else ():
+                is_expected = any(high is item for item, _ in self.reservations.values())
                 is_old = self.wall_ms - high.created_wall_ms >= preempt.PREEMPT_AFTER_MS
                 if high.priority >= low.priority + margin and is_old and not is_expected:
                     if self._could_ever_run(node, high) and has_left(high.new.requirements, others, capabilities):
                         return low, high
         return None
 
-    def _forget_places(self) -> None:
-        self.places = {
+    def _drop_reservations(self) -> None:
+        self.reservations = {
             node_id: (item, until_ms)
-            for node_id, (item, until_ms) in self.places.items()
+            for node_id, (item, until_ms) in self.reservations.items()
             if item.ready and until_ms > self.log_ms
         }
 
@@ -1042,7 +1057,7 @@ class NaiveQueue:
         return {"work_id": work_id, "ok": True, "expires_at_wall_ms": grant.expires_wall_ms, "cancel": False}
 
     def _finishable(self, verb: str, op: Any) -> tuple[Item, Grant, Done | None]:
-        """The item that a complete or a fail is for, and the answer it had already when this is a repeat."""
+        """The item that a Complete or Fail refers to, its grant, and the earlier response if this is a repeat."""
         item, grant = self._held(verb, op.work_id, op.token, op.holder)
         if verb in grant.answers:
             return item, grant, grant.answers[verb]
@@ -1056,7 +1071,8 @@ class NaiveQueue:
         if first is not None:
             return first
         shown = seen.value if isinstance(seen, Done) else {"spawned": [], "then": None}
-        state, item.state = item.state, WorkState.COMPLETED  # the spawned may depend on it or take its unique key
+        # Spawned items may depend on this item or reuse its unique key.
+        state, item.state = item.state, WorkState.COMPLETED
         try:
             pointers = [f"/spawn/{n}" for n in range(len(op.spawn))]
             added = self._add_all(op.spawn, pointers, [*shown["spawned"], shown["then"]], item.work_id, op.then)
@@ -1108,7 +1124,7 @@ class NaiveQueue:
     # -- endings of a lease and of an item -----------------------------------------------------------------------
 
     def _lose(self, item: Item, outcome: str) -> None:
-        """The holder is gone: an attempt is spent only if it had started; ready at once."""
+        """End a lease whose holder is gone. The attempt counts only if it had started, and there is no back-off."""
         if item.state is WorkState.RUNNING:
             self._spend(item, outcome)
         else:
@@ -1116,10 +1132,10 @@ class NaiveQueue:
             self._free(item, outcome)
 
     def _spend(self, item: Item, outcome: str, by: tuple[str, int] | None = None, is_last: bool = False) -> None:
-        """One attempt went wrong; the item goes back to PENDING while it has another."""
+        """Count a failed attempt. The item returns to PENDING if it has attempts left."""
         self._note(item, outcome)
         assert item.grant is not None
-        if not item.grant.is_spent:  # a late fail after an expiry that spent it already
+        if not item.grant.is_spent:  # An expiry has already counted the attempt if this is a late Fail.
             item.attempt += 1
             item.grant.is_spent = True
         if is_last or item.attempt >= item.new.max_attempts:
@@ -1158,7 +1174,7 @@ class NaiveQueue:
 
     def _chosen(self, op: ops.Cancel | ops.Retry | ops.SetPriority) -> list[Item]:
         if op.work_id is None:
-            return [item for item in self.in_age() if item.new.group == op.group]
+            return [item for item in self.oldest_first() if item.new.group == op.group]
         item = self.items.get(op.work_id.lower())
         if item is None:
             raise Refused("not_found")
@@ -1192,7 +1208,7 @@ class NaiveQueue:
         for item in back:
             item.attempt = 0
             if item.grant:
-                item.grant.ended = "retried"  # it is not PENDING through expiry any more
+                item.grant.ended = "retried"  # A late result is no longer accepted.
             item.backoff_until_log_ms = 0
             item.final_by = None
             item.finished_wall_ms = None
@@ -1218,7 +1234,7 @@ class NaiveQueue:
             raise Refused("conflict")
         freed = 0
         if old is not None and op.incarnation > old.incarnation:
-            for item in self.in_age():
+            for item in self.oldest_first():
                 if item.is_leased and is_held_by(item, op.node_id):
                     self._lose(item, "superseded")
                     freed += 1
@@ -1228,7 +1244,7 @@ class NaiveQueue:
     # -- keys --------------------------------------------------------------------------------------------------
 
     def _remember(self, key: Key, op: Any, first: Done) -> None:
-        """Keep a key for as long as what its command made is there; what made nothing leaves no key."""
+        """Store an idempotency key for as long as its command's effect lasts. A command without effect stores none."""
         now_ms, answer = self.log_ms, lambda: first
         within_grace = lambda: self.log_ms < now_ms + self.limits.key_grace_ms  # noqa: E731
         match op:
@@ -1262,7 +1278,7 @@ class NaiveQueue:
                 if first.value.get("count") == 0 and not isinstance(op, ops.SetWeights | ops.SetShares):
                     return
                 is_alive = lambda: self.log_ms < now_ms + self.limits.retention_ms  # noqa: E731
-        self.keys[key.principal, key.key] = Remembered(key.body, first, is_alive, answer)
+        self.keys[key.principal, key.key] = StoredKey(key.body, first, is_alive, answer)
 
 
 OPEN = ("ACTIVE", "PAUSED")
@@ -1281,7 +1297,7 @@ def depends_on(item: Item) -> list[str]:
 
 
 def all_below(item: Item, known: dict[str, Item]) -> set[str]:
-    """Everything that an item depends on, through any number of steps."""
+    """All direct and indirect dependencies of an item."""
     below: set[str] = set()
     todo = depends_on(item)
     while todo:
@@ -1297,7 +1313,7 @@ def is_held_by(item: Item, node_id: str) -> bool:
 
 
 def may_have(item: Item, node_id: str, work_types: Sequence[str] | None) -> bool:
-    """Whether the item's own wishes and the node's offer leave the item open to this node."""
+    """Whether the item's target and excluded nodes, and the node's work types, allow the item on this node."""
     new = item.new
     is_offered = work_types is None or new.work_type in work_types
     return is_offered and new.target_node in (None, node_id) and node_id not in new.excluded_nodes
