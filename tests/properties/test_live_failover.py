@@ -1,6 +1,6 @@
-"""Failover of three real processes as a property: whatever schedule hits them, in whatever mode, no promise breaks.
+"""Failover of three real processes as a property: no fault schedule violates a guarantee, in any consensus mode.
 
-A counterexample prints its schedule; kept as ``chaos/scenarios/NAME.json`` it is replayed by ``bin/test --long``.
+A counterexample prints its schedule. Save that as ``chaos/scenarios/NAME.json``, and ``bin/test --long`` replays it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ targets = st.one_of(
 
 
 def fault(name: str, **given: st.SearchStrategy[Any]) -> st.SearchStrategy[ScheduledFault]:
-    """One fault of this name within the run."""
+    """A strategy for one fault of this kind at a time within the run."""
     at_s = st.floats(0.2, SECONDS - 1.0).map(lambda value: round(value, 2))
     for_s = st.floats(0.05, 2.5).map(lambda value: round(value, 2))
     return st.builds(ScheduledFault, at_s, for_s, st.just(name), st.fixed_dictionaries(given))
@@ -53,12 +53,15 @@ schedules = st.lists(faults, min_size=1, max_size=4).map(
 )
 
 
-class ShowsNothing(Exception):
-    """The faults, or a machine without a free core, left no time in which anything could have been lost."""
+class Inconclusive(Exception):
+    """The run proved nothing: the faults, or an overloaded machine, left no time in which data could have been lost."""
 
 
-def judged(plan: RunPlan) -> str:
-    """What a run of this plan breaks, with what repeats it; empty when nothing. Raises ShowsNothing."""
+def violations_of(plan: RunPlan) -> str:
+    """Run a plan. Returns its violations and the schedule that repeats them, or "" if there are none.
+
+    Raises Inconclusive.
+    """
     logging.disable(logging.WARNING)
     try:
         with tempfile.TemporaryDirectory(prefix="ringraft-property-") as folder:
@@ -68,46 +71,46 @@ def judged(plan: RunPlan) -> str:
     if not outcome.violations:
         return ""
     if {one.rule for one in outcome.violations} == {"nothing_shown"}:
-        raise ShowsNothing
+        raise Inconclusive
     notes = {**json.loads(plan.as_json()), "schedule": None}
-    kept = replace(Schedule.from_json(json.dumps(plan.schedule)), notes=notes)
-    return "\n".join([*(str(one) for one in outcome.violations), kept.as_json()])
+    scenario = replace(Schedule.from_json(json.dumps(plan.schedule)), notes=notes)
+    return "\n".join([*(str(one) for one in outcome.violations), scenario.as_json()])
 
 
-def holds(mode: str, schedule: Schedule) -> None:
+def assert_no_violation(mode: str, schedule: Schedule) -> None:
     plan = RunPlan(mode=mode, workloads=("queue",), duration_s=SECONDS, seed=7, schedule=json.loads(schedule.as_json()))
     try:
-        broken = judged(plan)
-    except ShowsNothing:
-        # No counterexample, and no example either: another one is drawn.
+        broken = violations_of(plan)
+    except Inconclusive:
+        # The run neither passed nor failed, so draw another example.
         reject()
     assert not broken, broken
 
 
-# Each example takes a cluster's life, so the default suite has a few; a failure shrinks all the same.
+# Each example starts a cluster, so the default suite runs only one. A failure is still shrunk.
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
-def test_no_schedule_breaks_a_promise(mode: str) -> None:
+def test_no_fault_schedule_violates_a_guarantee(mode: str) -> None:
     few = settings(max_examples=1, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
-    few(given(schedules)(lambda schedule: holds(mode, schedule)))()
+    few(given(schedules)(lambda schedule: assert_no_violation(mode, schedule)))()
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mode", MODES)
-def test_no_schedule_of_many_breaks_a_promise(mode: str) -> None:
+def test_none_of_many_fault_schedules_violates_a_guarantee(mode: str) -> None:
     many = settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
-    many(given(schedules)(lambda schedule: holds(mode, schedule)))()
+    many(given(schedules)(lambda schedule: assert_no_violation(mode, schedule)))()
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("path", sampled(SCENARIOS, usual=SCENARIOS[:1]), ids=lambda path: path.stem)
-def test_a_scenario_that_once_broke_something_breaks_nothing(path: Path) -> None:
+def test_a_scenario_that_once_failed_now_passes(path: Path) -> None:
     try:
-        broken = judged(read_plan(path))
+        broken = violations_of(read_plan(path))
     except CannotRun as fault:
         pytest.skip(str(fault))
-    except ShowsNothing:
-        # What broke then was seen in the faults themselves; this time they were made, and nothing was wrong with them.
+    except Inconclusive:
+        # The original failure occurred while the faults were injected, and this run injected them without one.
         return
     assert not broken, broken
