@@ -152,15 +152,22 @@ async def test_cluster_recovers_from_corruption_wipe_transfer_and_worker_faults(
         fault(0.9, 0.3, "worker_death", targets=["w1"]),
         fault(4.6, 0.1, "damage", targets=["n2"], how="flip"),
         fault(6.0, 0.1, "wipe", targets=["n2"]),
-        fault(7.0, 0.1, "older_file", targets=["n2"], how="gone"),
     )
+    deletion = fault(0.0, 0.1, "older_file", targets=["n2"], how="gone")
     async with Loopback(tmp_path) as loopback:
         await loopback.start(Setup(voters=3, workers=1))
         async with ClusterUnderTest(loopback, random.Random(1)) as cluster:
-            runner = ScheduleRunner(Schedule(1, 7.2, faults), cluster)
+            runner = ScheduleRunner(Schedule(1, 6.2, faults), cluster)
             await runner.run()
-            assert runner.problems() == []
-            counts = [event.effect.count for event in runner.events if event.effect]
+            # A deletion is detectable only after the wiped node has caught up and written its mark file.
+            wiped = loopback.nodes["n2"]
+            async with asyncio.timeout(60):
+                while not (wiped.is_ready and await applied(cluster) and (wiped.directory / "log/mark").exists()):  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+            second = ScheduleRunner(Schedule(1, 0.2, (deletion,)), cluster)
+            await second.run()
+            assert runner.problems() == second.problems() == []
+            counts = [event.effect.count for event in (*runner.events, *second.events) if event.effect]
             assert counts[1:] == [1, 1, 1, 1, 1], "only leadership transfers may have no effect"
             async with asyncio.timeout(20):
                 while await applied(cluster) == 0:  # noqa: ASYNC110
