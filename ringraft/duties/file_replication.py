@@ -130,7 +130,7 @@ class FileReplicator:
 
     async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
-        kept = await self._referenced() if collect_garbage else None
+        in_use = await self._referenced() if collect_garbage else None
         for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
             catalog.forget(node_id)
         for _ in catalog.sweep():
@@ -141,7 +141,7 @@ class FileReplicator:
 
         def make() -> tuple[Plan, Mapping[str, int]]:
             files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter)
-            return plan(files, sites, self._rules, links=links, kept=kept), by_copies(rows)
+            return plan(files, sites, self._rules, links=links, kept=in_use), by_copies(rows)
 
         # Planning a million files takes seconds, so it runs in a thread.
         found, self.by_copies = await asyncio.to_thread(make)
@@ -229,7 +229,7 @@ class FileReplicator:
             "faults": list(reversed(catalog.faults)),
         }
 
-    def _is_removable(self, removals: Sequence[Removal], kept: Set[str]) -> list[str]:
+    def _is_removable(self, removals: Sequence[Removal], in_use: Set[str]) -> list[str]:
         """Filter a node's deletions to those that are still safe.
 
         An expired file must still be unreferenced. A surplus replica needs enough other replicas on live nodes.
@@ -242,7 +242,7 @@ class FileReplicator:
             if (
                 has_enough_copies(self.catalog.remaining_holders(one.sha256) & is_up, sites, self._rules)
                 if one.why == "surplus"
-                else one.sha256 not in kept
+                else one.sha256 not in in_use
             )
         ]
 
@@ -255,8 +255,8 @@ class FileReplicator:
         removable: list[str] = []
         if removals:
             # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
-            kept = await self._referenced(self._collected_seq)
-            removable = [] if kept is None else self._is_removable(removals, kept)
+            in_use = await self._referenced(self._collected_seq)
+            removable = [] if in_use is None else self._is_removable(removals, in_use)
         return {
             "catalog": catalog.catalog_id,
             "is_known": is_known,

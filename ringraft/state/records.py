@@ -1,7 +1,7 @@
 """The records that make up the state. Each is part of the snapshot and the digest.
 
 An item is two records. ``ItemSpec`` is the request and never changes. ``Item`` is the current status and is replaced at
-every step, so it is kept small. Campaigns are split the same way.
+every step, so it is small. Campaigns are split the same way.
 
 Class and field names are part of the released command versions (``tests/golden/language_*``) and cannot be changed.
 Where such a name is not the standard term, its docstring gives the term.

@@ -366,6 +366,7 @@ def _missing_model_warning(training: Item) -> str:
     assert training.end is not None
     if trained_model(unpacked(training.end.result), unpacked(training.end.artifacts)) is not None:
         return ""
+    # Stored text: "judge" means evaluate, and "leave one artifact" means output exactly one file.
     return f"{training.spec.work_id} left no model to judge: leave one artifact, or name the model in the result"
 
 

@@ -369,18 +369,18 @@ def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> li
     """
     own = class_of_shape(one.spec.shape)
     own_due = due_at(tables, own)
-    minting: dict[ClassKey, list[ShapeKey]] = {}
+    campaign_shapes: dict[ClassKey, list[ShapeKey]] = {}
     for campaign in competing(tables):
-        minting.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
+        campaign_shapes.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
     offered = {key: of_class.shapes for key, of_class in offered_classes(tables, None)}
-    earlier = sorted(due for key in offered.keys() | minting.keys() if (due := due_at(tables, key)) < own_due)
+    earlier = sorted(due for key in offered.keys() | campaign_shapes.keys() if (due := due_at(tables, key)) < own_due)
     competitors: list[ClassKey] = []
     others: set[str] = set()
     checks_left = PAIR_CHECKS_MAX
     for *_, key in earlier:
         if key[2] in others:
             continue
-        shapes = [*offered.get(key, ()), *minting.get(key, ())]
+        shapes = [*offered.get(key, ()), *campaign_shapes.get(key, ())]
         checks_left -= len(shapes) * len(fitting)
         if checks_left < 0:
             break
