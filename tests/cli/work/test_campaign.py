@@ -96,3 +96,10 @@ def test_priorities_show_each_factors_points(node: FakeNode, run: Any) -> None:
     assert run("priorities", "hex8_2p=0.9", "hex8_3p=none")[0] == 0
     assert node.asked[-2][2] == {"curriculum": {"hex8_2p": 0.9, "hex8_3p": None}}
     assert run("priorities", "hex8_2p")[0] == 2
+
+
+def test_unmet_requirements_are_spelled_out_except_in_json(node: FakeNode, run: Any) -> None:
+    why = "none of the 2 registered workers can run it (refused 2 by gpu)"
+    node.answers["GET", "/campaigns/k"] = (200, {**CAMPAIGN, "why": why})
+    assert "can run it (2 without a suitable GPU)" in run("campaign", "show", "k")[2]
+    assert why in run("campaign", "show", "k", "--json")[1]
