@@ -1,4 +1,4 @@
-"""A cluster of one, in memory: as much of ``/work/…`` as a worker uses, with faults to order."""
+"""An in-memory fake cluster with the ``/work/…`` routes that a worker uses, and fault injection."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def refusal(status: int, code: str, *, retryable: bool = False) -> ApiError:
 
 
 class FakeCluster:
-    """Stands where ``ringraft.client.Client`` does; ``calls`` is everything that was asked, in order."""
+    """Replaces ``ringraft.client.Client``. ``calls`` records every request in order."""
 
     def __init__(self) -> None:
         self.items: dict[str, dict[str, Any]] = {}
@@ -28,23 +28,23 @@ class FakeCluster:
         self.faults: dict[str, list[ClientError]] = {}
         """Errors that the next calls of a path raise."""
         self.refuses_progress = False
-        """The next renewal that carries progress is refused, whenever it comes."""
-        self.away = False
-        self.drains = False
-        """Nothing is granted, and it says so."""
-        self.broken: set[str] = set()
-        """Items whose reports are answered with a fault of the cluster's."""
-        self.breaks_off: set[str] = set()
+        """If True, the next renewal that carries progress is refused."""
+        self.is_unreachable = False
+        self.is_draining = False
+        """If True, claims get no items and the reason ``node_draining``."""
+        self.server_errors_for: set[str] = set()
+        """Items whose reports are answered with status 500."""
+        self.drops_connection_for: set[str] = set()
         """Items whose reports break the connection."""
         self.preempted: set[str] = set()
-        """Items that their next renewal takes back."""
+        """Items that are preempted at their next renewal."""
         self.reports: dict[str, list[dict[str, Any]]] = {"complete": [], "fail": [], "release": []}
         """Accepted reports by verb."""
         self.capable: list[dict[str, Any]] = []
         """The workers that could run any item."""
         self.progress: dict[str, Any] = {}
         self.streamed: list[tuple[str, dict[str, Any]]] = []
-        """The calls that came over a stream. They are in ``calls`` too."""
+        """The calls that came over the WebSocket stream. They are in ``calls`` too."""
         self.has_stream = True
         self._tokens = itertools.count(4096)
         self._granted: dict[str, list[dict[str, Any]]] = {}
@@ -64,7 +64,7 @@ class FakeCluster:
         self._changed.set()
 
     def grant(self, work_id: str, node_id: str) -> int:
-        """Lease an item to a node; the token."""
+        """Lease an item to a node, and return the fencing token."""
         item, token = self.items[work_id], next(self._tokens)
         item.update(state="ASSIGNED", newest=token, lease={"node_id": node_id, "token": token, "expires_at": "later"})
         return token
@@ -83,7 +83,7 @@ class FakeCluster:
 
     async def get(self, path: str, **options: Any) -> Any:
         self.calls.append((path, {}))
-        if self.away:
+        if self.is_unreachable:
             raise Unreachable("nobody there", "not_applied")
         if path == "/peers":
             return [{"node_id": "w1", "addresses": ["127.0.0.1:1"]}]
@@ -105,7 +105,7 @@ class FakeCluster:
         self.keys.append(options.get("key"))
         if self.faults.get(path):
             raise self.faults[path].pop(0)
-        if self.away:
+        if self.is_unreachable:
             raise Unreachable("nobody there", "not_applied")
         match path:
             case "/nodes/register":
@@ -136,7 +136,7 @@ class FakeCluster:
         return {"status": "completed"}
 
     def call(self, verb: str, body: Any, *, deadline_s: float | None = None) -> asyncio.Future[Any]:
-        """As ``ringraft.client.Stream.call``."""
+        """Like ``ringraft.client.Stream.call``."""
 
         async def answer() -> Any:
             if not self.has_stream:
@@ -152,7 +152,7 @@ class FakeCluster:
     async def _claim(self, body: dict[str, Any], key: str | None) -> dict[str, Any]:
         if key is not None and key in self._granted:
             return {"items": self._granted[key]}
-        if self.drains:
+        if self.is_draining:
             return {"items": [], "work": None, "reasons": {"node_draining": 0}}
         end_s = asyncio.get_running_loop().time() + min(POLL_S, body["wait_s"])
         while True:
@@ -211,9 +211,9 @@ class FakeCluster:
         return {"work_id": lease["work_id"], "ok": True, "expires_at": "later", "cancel": False}
 
     def _report(self, verb: str, body: dict[str, Any]) -> dict[str, Any]:
-        if body["work_id"] in self.broken:
+        if body["work_id"] in self.server_errors_for:
             raise refusal(500, "internal")
-        if body["work_id"] in self.breaks_off:
+        if body["work_id"] in self.drops_connection_for:
             raise Unreachable("cut", "unknown")
         item = self._held(body)
         final = {"complete": "COMPLETED", "fail": "FAILED", "release": "PENDING"}[verb]
@@ -222,7 +222,7 @@ class FakeCluster:
         return {"status": verb}
 
     def application(self) -> web.Application:
-        """The same over HTTP, for workers in processes of their own."""
+        """Return an HTTP application that serves this cluster, for workers in separate processes."""
 
         async def handle(request: web.Request) -> web.Response:
             body = await request.json() if request.can_read_body else None

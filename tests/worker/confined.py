@@ -1,4 +1,4 @@
-"""Enters control groups, becomes a module: ``python -m tests.worker.confined FOLDER[,FOLDER]… MODULE [ARGUMENT]…``."""
+"""Joins control groups, then runs a module: ``python -m tests.worker.confined FOLDER[,FOLDER]… MODULE [ARG]…``."""
 
 from __future__ import annotations
 

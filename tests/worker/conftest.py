@@ -1,4 +1,4 @@
-"""A worker on a fake cluster, stopped at the end whatever happened."""
+"""Fixtures for workers on a fake cluster."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def cluster() -> FakeCluster:
 
 @pytest.fixture
 async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Start]:
-    """Makes workers on ``cluster``; all are stopped at the end."""
+    """Return a factory for workers on ``cluster``. They are all stopped after the test."""
     made: list[Worker] = []
 
     def make_one(
@@ -56,6 +56,6 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
     yield make_one
     for worker in made:
         if worker.status()["phase"] != "stopped":
-            cluster.away = True
+            cluster.is_unreachable = True
             monkeypatch.setattr("ringraft.worker.runtime.FINAL_REPORT_S", 0.1)
             await worker.stop(drain_s=0)

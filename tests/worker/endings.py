@@ -1,4 +1,4 @@
-"""Every way a task can end. Both kinds of worker run ``run``, which picks one by the item's config."""
+"""Task functions for every way that a task can end. ``run`` picks one by the item's config."""
 
 import asyncio
 import atexit
@@ -199,7 +199,7 @@ async def cancels_itself(task):
     await asyncio.sleep(600)
 
 
-# The rest needs a process of its own.
+# The following functions need their own process.
 
 
 def thread_lives(task):

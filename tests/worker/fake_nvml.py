@@ -1,4 +1,4 @@
-"""pynvml with its calls faked to answer as real cards do. Its constants and exception classes stay the real ones."""
+"""A fake pynvml whose calls answer as real GPUs do. Its constants and exception classes are the real ones."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Card:
 
 
 class Nvml:
-    """The cards of a machine, which a test may change at any time."""
+    """The GPUs of a fake machine, which a test may change at any time."""
 
     def __init__(self, monkeypatch):
         self.cards: list[Card] = []
@@ -54,7 +54,7 @@ class Nvml:
             monkeypatch.setattr(pynvml, f"nvmlDeviceGet{name}", _query(name, answer))
 
     def has(self, *names):
-        """Cards with the UUIDs GPU-a0, GPU-b1 and so on."""
+        """Replace the GPUs with cards of these names, with the UUIDs GPU-a0, GPU-b1 and so on."""
         self.cards = [Card(name, f"GPU-{'abcdefgh'[bus]}{bus}", bus=bus) for bus, name in enumerate(names)]
 
 

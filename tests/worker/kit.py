@@ -1,4 +1,4 @@
-"""A quick configuration and what tests of the worker wait for."""
+"""Shared helpers of the worker's tests: settings with short timers, a fake file transfer, and polling."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ENVIRONMENT = {"PYTHONPATH": f"{HERE.parent.parent}:{HERE}"}
 
 @dataclass(frozen=True)
 class Config:
-    """The section ``worker`` of the settings, quick."""
+    """The ``worker`` section of the settings, with short timers."""
 
     executors: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     slots: int | None = 2
@@ -49,10 +49,10 @@ class Config:
 
 
 class FakeTransfer:
-    """A file transfer that works, fails (``is_cut``) or hangs (``is_stuck``)."""
+    """A file transfer that works, fails (``is_failing``) or hangs (``is_stuck``)."""
 
     def __init__(self) -> None:
-        self.is_cut = False
+        self.is_failing = False
         self.is_stuck = False
         self.sent: list[str] = []
         self.asked = 0
@@ -69,12 +69,12 @@ class FakeTransfer:
         self.asked += 1
         if self.is_stuck:
             await asyncio.Event().wait()
-        if self.is_cut:
-            raise TransferFailed(f"{sha256} goes nowhere")
+        if self.is_failing:
+            raise TransferFailed(f"{sha256} cannot be transferred")
 
 
 def entry(name: str, **more: Any) -> dict[str, Any]:
-    """The declaration of an executor that runs a function of ``workloads``: what calls it is found by itself."""
+    """Return the declaration of an executor that runs the function ``name`` of ``workloads``."""
     return {"entry_point": f"workloads:{name}", "environment": {"PYTHONPATH": str(HERE)}, **more}
 
 
@@ -95,7 +95,7 @@ async def until(condition: Callable[[], Any], timeout_s: float = 20.0) -> Any:
 
 
 def alive(pid: int) -> bool:
-    """Whether the process runs; a zombie does not."""
+    """Whether the process is running. A zombie is not."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

@@ -1,6 +1,6 @@
-"""A training that knows nothing of ringraft. Its config, on standard input, says how it behaves.
+"""A fake training program that does not import ringraft. Its config, on standard input, controls its behaviour.
 
-It trains up to step ``pause_at`` and waits there, unless it has resumed from a checkpoint: then it trains to ``steps``.
+It trains up to step ``pause_at`` and waits there. If it has resumed from a checkpoint, it trains up to ``steps``.
 """
 
 import json

@@ -54,7 +54,7 @@ async def test_inputs_have_their_names_and_cannot_damage_the_store(run, tmp_path
     assert store.name(sha256("new")).text == "net.bin.gz", "an output with the same content does not rename it"
 
 
-def test_an_input_that_the_arguments_would_refuse_is_refused():
+def test_input_that_is_not_a_declared_argument_is_refused():
     with pytest.raises(ExecutorError, match="inputs names 'modle'"):
         declare("job", {"entry_point": "a:b", "arguments": {"model": {"type": "string"}}, "inputs": ["modle"]})
 
@@ -75,7 +75,7 @@ async def test_everything_in_a_collected_directory_is_an_artifact(run, tmp_path)
     assert "latest is not stored" in log.read_text() and "pipe is not stored" in log.read_text()
 
 
-async def test_a_listed_file_is_stored_wherever_it_lies(run, tmp_path):
+async def test_listed_file_is_stored_from_any_location(run, tmp_path):
     script = f"printf 1 > model.pt; mkdir d; printf 2 > d/x; printf 3 > {tmp_path}/far; printf 4 > $TMPDIR/../up; "
     listed = [{"path": path} for path in ("model.pt", "d", f"{tmp_path}/far", "../up", "s3://bucket/key")]
     *stored, url = (await run(script + listing(*listed)))["artifacts"]
@@ -86,15 +86,15 @@ async def test_a_listed_file_is_stored_wherever_it_lies(run, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("script", "told"),
+    ("script", "message"),
     [
         (listing({"path": "model.pt"}), "'model.pt' does not exist"),
         ("mkfifo model.pt; " + listing({"path": "model.pt"}), "model.pt is not a regular file"),
         ("ln -s /bin/sh $RINGRAFT_OUTPUT_DIR/model.pt", "model.pt is a symbolic link to"),
     ],
 )
-async def test_an_artifact_that_is_not_stored_fails_the_item_by_name(run, script, told):
-    assert told in (await run(script, collect=True))["error"]
+async def test_artifact_that_cannot_be_stored_fails_the_item_and_is_named(run, script, message):
+    assert message in (await run(script, collect=True))["error"]
 
 
 async def test_a_finished_command_is_completed_by_the_next_start_of_the_worker(make, cluster, tmp_path):

@@ -33,7 +33,7 @@ def shell(task):
     assert os.system(f"({task.config['script']}) > printed") == 0
     return {"printed": (task.bundle / "printed").read_text().split()}
 """
-"""Imports nothing new: another user may be unable to read this checkout and this interpreter."""
+"""Imports no new module, because another user may be unable to read this checkout and this interpreter."""
 
 
 @pytest.fixture
@@ -114,7 +114,7 @@ def test_only_large_products_of_a_setup_are_shared(tmp_path, monkeypatch):
     assert (tmp_path / "work/build/large").stat().st_mode & 0o222 == 0
 
 
-async def test_a_setup_that_was_cut_off_is_redone_in_a_clean_directory(start, bundle, cluster, tmp_path):
+async def test_interrupted_setup_is_redone_in_a_clean_directory(start, bundle, cluster, tmp_path):
     game = bundle(setup="echo whole >> made")
     left = tmp_path / "data" / "bundles" / game["bundle"] / "code"
     left.mkdir(parents=True)
@@ -173,7 +173,7 @@ def failed_on(node_id):
         (2, 3, [failed_on("w1"), {"node_id": "w2", "outcome": "failed", "reason": "exit code 1"}], True),
     ],
 )
-async def test_no_attempts_are_burnt_while_a_capable_worker_has_not_tried(
+async def test_no_attempts_are_spent_while_a_capable_worker_has_not_tried(
     cluster, attempt, max_attempts, history, releases
 ):
     cluster.capable = [{"node_id": "w1", "leases": 1}, {"node_id": "w2", "leases": 0}]
@@ -195,7 +195,7 @@ async def test_a_worker_without_allow_code_releases_an_item_with_a_bundle(start,
     assert not (tmp_path / "ran").exists() and cluster.reports["fail"] == cluster.reports["complete"] == []
 
 
-async def test_the_cache_is_bounded_and_keeps_what_is_in_use(start, bundle, cluster, tmp_path):
+async def test_cache_is_bounded_and_keeps_bundles_in_use(start, bundle, cluster, tmp_path):
     held, idle, newest = (bundle(name=name) for name in ("held", "idle", "newest"))
     await start(bundle_cache_gb=0)
     script = f"touch {tmp_path}/began; until [ -e {tmp_path}/go ]; do sleep .05; done"
@@ -211,7 +211,7 @@ async def test_the_cache_is_bounded_and_keeps_what_is_in_use(start, bundle, clus
 
 @pytest.mark.process
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
-async def test_setup_and_program_run_as_the_user_of_programs(cluster):
+async def test_setup_and_program_run_as_worker_user(cluster):
     with tempfile.TemporaryDirectory() as name:
         top = Path(name)
         os.chmod(top, 0o711)
@@ -251,10 +251,10 @@ async def test_only_a_setup_gets_the_workers_proxies_and_package_indexes(start, 
     assert await printed(cluster, "a") == ["proxy", "index"]
 
 
-async def test_a_worker_names_its_games_as_soon_as_the_voters_know_of_games(start, cluster, monkeypatch):
+async def test_worker_registers_its_games_once_the_voters_support_games(start, cluster, monkeypatch):
     monkeypatch.setattr("ringraft.worker.runtime.ANNOUNCE_S", 0.01)
     post, named = cluster.post, []
-    # A voter of the last release, one that waits for the others to be upgraded, and one that knows.
+    # The answers of an old voter, of an upgraded one in a mixed cluster, and of a fully upgraded cluster.
     answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True}]
 
     async def upgrading(path, body=None, **options):

@@ -1,4 +1,4 @@
-"""A control group for each item: limits that hold, and an end for all that its programs began."""
+"""Per-item control groups: their limits are enforced, and all of an item's processes are killed with it."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ PROCESSES_MAX = 24
 
 
 def roots() -> dict[str, Path]:
-    """Where this machine's groups begin, by controller."""
+    """Return the root directory of this machine's control groups, by controller."""
     root = Path("/sys/fs/cgroup")
     if (root / "cgroup.subtree_control").exists():
         return {name: root for name in CONTROLLERS if name in (root / "cgroup.subtree_control").read_text().split()}
     return {name: root / name for name in CONTROLLERS if (root / name / "cgroup.procs").exists()}
 
 
-def why_not() -> str | None:
+def skip_reason() -> str | None:
     if os.geteuid() != 0:
-        return "only root can make the control group that a worker divides"
+        return "only root can make the control group that a worker needs"
     lacking = set(CONTROLLERS) - roots().keys()
     if lacking:
         return f"no control groups here for {', '.join(sorted(lacking))}"
     return None if os.access(roots()["pids"], os.W_OK) else "control groups cannot be written here"
 
 
-WHY_NOT = why_not()
-live = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
+SKIP_REASON = skip_reason()
+live = pytest.mark.skipif(SKIP_REASON is not None, reason=str(SKIP_REASON))
 
 EXECUTORS = {
     "t-daemon": {"command": ["/bin/sh", "-c", "setsid sleep 1000 & echo $!"]},
@@ -52,7 +52,7 @@ EXECUTORS = {
 
 @pytest.fixture(scope="module")
 def own() -> Iterator[Group]:
-    """The group that the worker is started in."""
+    """The control group that the worker is started in."""
     group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in roots().items()})
     group.make({})
     yield group
@@ -79,14 +79,14 @@ def ended(cluster: Cluster, work_type: str) -> dict[str, Any]:
 
 
 @live
-def test_a_program_that_left_its_session_ends_with_its_item(cluster: Cluster) -> None:
+def test_program_that_left_its_session_is_killed_with_its_item(cluster: Cluster) -> None:
     item = ended(cluster, "t-daemon")
     assert item["state"] == "COMPLETED"
     assert not alive(int(cluster.get("n1", f"/work/item/{item['work_id']}/log").raw))
 
 
 @live
-def test_an_item_that_needs_more_memory_than_it_may_have_says_so(cluster: Cluster) -> None:
+def test_item_over_its_memory_limit_fails_with_the_reason(cluster: Cluster) -> None:
     item = ended(cluster, "t-hungry")
     assert item["state"] == "FAILED"
     assert "for lack of memory; one item may use 0.1 GiB here (worker.item_memory_gb)" in item["error"]
@@ -94,25 +94,25 @@ def test_an_item_that_needs_more_memory_than_it_may_have_says_so(cluster: Cluste
 
 
 @live
-def test_an_item_begins_no_more_processes_than_it_may(cluster: Cluster) -> None:
+def test_item_cannot_exceed_its_process_limit(cluster: Cluster) -> None:
     item = ended(cluster, "t-forks")
     assert "Resource temporarily unavailable" in str(item["error"]), (item, cluster.nodes["w1"].errors())
 
 
-def test_who_requires_groups_starts_nowhere_else(tmp_path: Path) -> None:
-    said = refused_start("ringraft.cli.worker", "--node-id", "w1", "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1",
+def test_worker_refuses_to_start_without_required_cgroups(tmp_path: Path) -> None:
+    stderr = refused_start("ringraft.cli.worker", "--node-id", "w1", "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1",
                          "--data-dir", str(tmp_path / "w1"), "--set", "worker.groups=required")  # fmt: skip
-    assert "worker.groups is required" in said
-    assert "Delegate=yes" in said
+    assert "worker.groups is required" in stderr
+    assert "Delegate=yes" in stderr
 
 
-def test_a_group_that_others_are_in_is_not_divided() -> None:
+def test_cgroup_shared_with_other_processes_is_not_used() -> None:
     with pytest.raises(NoGroups, match=r"is shared with process|no controller"):
         take(own_folders())
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_limits_are_written_as_each_version_has_them(tmp_path: Path, version: int) -> None:
+def test_limits_are_written_in_the_format_of_each_cgroup_version(tmp_path: Path, version: int) -> None:
     own = {name: tmp_path / name if version == 1 else tmp_path for name in CONTROLLERS}
     for folder in own.values():
         folder.mkdir(exist_ok=True)

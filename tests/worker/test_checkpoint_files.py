@@ -27,7 +27,7 @@ def pack(store, directory, serial, before=None, tree=None):
     return packer.pack(tree or scan(directory), before)
 
 
-def test_a_directory_comes_back_with_its_times_modes_and_links(store, tmp_path):
+def test_directory_is_restored_with_its_times_modes_and_links(store, tmp_path):
     source, target = tmp_path / "from", tmp_path / "to"
     (source / "epoch 1" / "empty").mkdir(parents=True)
     files = {"epoch 1/model.pt": LARGE, "nothing": b"", "é" * 100: b"long", os.fsdecode(b"\xff"): b"odd"}
@@ -86,7 +86,7 @@ def test_an_archive_cannot_write_outside_the_directory(store, tmp_path, names):
     assert not (tmp_path / "out").exists()
 
 
-def test_the_rest_of_a_cut_off_upload_is_deleted_sooner_than_that_of_another_file(store):
+def test_partial_checkpoint_upload_is_deleted_sooner_than_other_partial_files(store):
     for name, start in (("a" * 64, Origin("a", 1, 1).header()), ("b" * 64, b"a model")):
         partial = store.begin(name, 1000)
         partial.write(start)

@@ -1,4 +1,4 @@
-"""Stopping real programs, and what is stored of their checkpoints, output and metrics."""
+"""Stopping real programs, and storing their checkpoints, output and metrics."""
 
 import asyncio
 
@@ -63,7 +63,7 @@ async def test_a_program_behind_a_shell_script_gets_its_grace_period(make, clust
 @pytest.mark.parametrize("how", ["cancel", "expire"])
 async def test_the_end_of_a_lease_sends_sigterm_first(make, cluster, tmp_path, how):
     await started(make, cluster, shell("trap 'echo 7 >$d/step; exit 1' TERM; wait_here", grace_s=60), slots=1)
-    cluster.drains = True
+    cluster.is_draining = True
     getattr(cluster, how)("a")
     await until(lambda: "checkpoint" in cluster.items["a"])
     assert stored(cluster, tmp_path) == {"step": "7\n"}
@@ -84,7 +84,7 @@ async def test_a_replaced_attempt_is_killed_without_notice_and_stores_nothing(ma
         ("exec 3>$d/model; echo half >&3; wait_here", "model was being written when SIGTERM ended the program"),
     ],
 )
-async def test_a_save_that_a_signal_cuts_off_is_not_stored(make, cluster, script, reason):
+async def test_save_interrupted_by_a_signal_is_not_stored(make, cluster, script, reason):
     worker = await started(make, cluster, shell(script, grace_s=1), checkpoint_s=0.05)
     await asyncio.sleep(3 * checkpoints.QUIET_S)
     await worker.stop()
@@ -92,12 +92,12 @@ async def test_a_save_that_a_signal_cuts_off_is_not_stored(make, cluster, script
     assert reason in output(worker)
 
 
-async def test_a_crash_during_a_save_keeps_the_checkpoint_before(make, cluster, tmp_path, monkeypatch):
+async def test_crash_during_a_save_keeps_the_previous_checkpoint(make, cluster, tmp_path, monkeypatch):
     script = f"echo 1 >$d/step; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo >$d/step; kill -9 $$"
     await started(make, cluster, shell(script), checkpoint_s=0.05, slots=1)
     await until(lambda: "checkpoint" in cluster.items["a"])
     monkeypatch.setattr(checkpoints, "QUIET_S", 60)
-    cluster.drains = True
+    cluster.is_draining = True
     (tmp_path / "go").touch()
     await until(lambda: cluster.reports["fail"])
     assert stored(cluster, tmp_path) == {"step": "1\n"}
@@ -105,17 +105,17 @@ async def test_a_crash_during_a_save_keeps_the_checkpoint_before(make, cluster, 
 
 async def test_a_checkpoint_is_recorded_only_after_its_files_are_replicated(make, cluster):
     transfer = FakeTransfer()
-    transfer.is_cut = True
+    transfer.is_failing = True
     worker = await started(make, cluster, shell("echo 1 >$d/step; wait_here"), transfer=transfer, checkpoint_s=0.05)
     await until(lambda: "the checkpoint was not stored" in output(worker))
     assert "checkpoint" not in cluster.items["a"]
-    transfer.is_cut = False
+    transfer.is_failing = False
     await until(lambda: "checkpoint" in cluster.items["a"])
     await asyncio.sleep(3 * checkpoints.QUIET_S)
     assert transfer.sent == cluster.items["a"]["checkpoint"]["files"], "an unchanged directory is not sent again"
 
 
-async def test_a_file_that_is_replaced_without_pause_is_stored(make, cluster, tmp_path):
+async def test_file_that_is_continually_replaced_by_rename_is_stored(make, cluster, tmp_path):
     script = "echo ready; while :; do echo whole >$d/step.tmp; mv $d/step.tmp $d/step; sleep 0.1; done"
     await started(make, cluster, shell(script), checkpoint_s=0.05)
     await until(lambda: "checkpoint" in cluster.items["a"], 60)
@@ -124,7 +124,7 @@ async def test_a_file_that_is_replaced_without_pause_is_stored(make, cluster, tm
 
 async def test_a_checkpoint_that_cannot_be_fetched_fails_all_attempts_but_the_last(make, cluster):
     transfer = FakeTransfer()
-    transfer.is_cut = True
+    transfer.is_failing = True
     worker = make(Config(shell("ls $d")), transfer=transfer)
     lost = {"checkpoint": {"files": ["0" * 64]}, "max_attempts": 2}
     cluster.add("early", "job", **lost)
@@ -136,7 +136,7 @@ async def test_a_checkpoint_that_cannot_be_fetched_fails_all_attempts_but_the_la
     assert output(worker).startswith("ringraft: starting without the checkpoint")
 
 
-async def test_a_silent_item_causes_no_further_request(make, cluster, tmp_path):
+async def test_item_without_output_causes_no_output_or_checkpoint_request(make, cluster, tmp_path):
     worker = make(Config(shell("true")))
     cluster.add("a", "job")
     await worker.start()
@@ -146,7 +146,7 @@ async def test_a_silent_item_causes_no_further_request(make, cluster, tmp_path):
     assert not list((tmp_path / "data" / "files").glob("??"))
 
 
-async def test_output_waits_while_the_voters_are_away_and_does_not_delay_the_result(make, cluster):
+async def test_output_is_buffered_while_voters_are_unreachable_and_does_not_delay_the_result(make, cluster):
     cluster.faults["/work/output"] = [Unreachable("nobody there", "not_applied")] * 2
     await started(make, cluster, shell("echo ready"))
     await until(lambda: cluster.paths().count("/work/output") == 3)
@@ -165,7 +165,7 @@ async def test_an_entry_point_has_metrics_and_a_checkpoint_directory(make, clust
     )
     executors = {"job": {"entry_point": "train:run", "environment": {"PYTHONPATH": str(tmp_path)}}}
     worker = await started(make, cluster, executors, slots=1)
-    cluster.drains = True
+    cluster.is_draining = True
     await until(lambda: cluster.reports["fail"])
     assert stored(cluster, tmp_path) == {"step": "1"}
     assert "metrics.model cannot be stored" in output(worker)

@@ -1,4 +1,4 @@
-"""Offers, slots, the memory gate and item limits follow the smaller of host and container."""
+"""Offered resources, slots, the memory check and item limits follow the smaller of the host and the container."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ UNLIMITED_V1 = 9223372036854771712
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    """Lays out control groups on a host with 64 CPUs and 256 GiB, half of it free; returns their top."""
+    """Return a function that creates fake control groups on a host with 64 CPUs and 256 GiB, half of it free."""
     top = tmp_path / "sys fs"
     host = SimpleNamespace(total=256 * GIB, available=128 * GIB)
     monkeypatch.setattr(container, "PROC", tmp_path)
@@ -90,7 +90,7 @@ def test_without_control_groups_the_affinity_and_the_host_count(machine, monkeyp
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize(("cache_mib", "percent", "is_healthy"), [(0, 97.7, False), (400, 19.5, True)])
-async def test_the_gate_and_health_see_the_containers_memory_without_its_file_cache(
+async def test_memory_check_and_load_use_the_containers_memory_without_its_file_cache(
     machine, tmp_path, version, cache_mib, percent, is_healthy
 ):
     stat = "{0}active_file {1}\n{0}inactive_file {1}".format("total_" if version == 1 else "", cache_mib << 20)
@@ -124,7 +124,7 @@ def test_the_cpu_load_is_measured_against_the_quota(machine, monkeypatch, versio
 
 
 @pytest.mark.parametrize(("accounted_in", "loads"), [("job", [0, 75]), ("", [20, 20])])
-def test_cpu_accounting_that_is_mounted_apart_counts_only_for_the_same_group(machine, monkeypatch, accounted_in, loads):
+def test_separately_mounted_cpu_accounting_is_used_only_for_the_same_group(machine, monkeypatch, accounted_in, loads):
     monkeypatch.setattr(container.psutil, "cpu_percent", lambda percpu: [20] * 64)
     meter, found = container.CpuMeter(), []
     for now_s, used_s in ((100, 10), (104, 16)):
@@ -140,7 +140,7 @@ def test_cpu_accounting_that_is_mounted_apart_counts_only_for_the_same_group(mac
 
 
 @pytest.mark.parametrize(("item_gb", "limit"), [(None, int(0.9 * GIB)), (8, GIB)])
-def test_an_items_limits_stay_within_those_of_a_group_above(machine, item_gb, limit):
+def test_item_limits_stay_within_those_of_an_ancestor_group(machine, item_gb, limit):
     own = machine(2, v2(100_000, GIB) | v2("max", "max", "unit/"), "/unit") / "unit"
     Groups(dict.fromkeys(CONTROLLERS, own), replace(Config(), item_cpus=4, item_memory_gb=item_gb)).make("a")
     written = [(own / "item-a" / name).read_text() for name in ("memory.max", "cpu.max")]

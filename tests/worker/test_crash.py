@@ -1,4 +1,4 @@
-"""A worker process that is killed with -9, or told to end, over real HTTP."""
+"""A worker process that gets SIGKILL or SIGTERM, over real HTTP."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Launch = Callable[[int], Awaitable[Process]]
 
 @pytest.fixture
 async def launch(cluster: FakeCluster, tmp_path: Path) -> AsyncIterator[Launch]:
-    """Starts the worker as a process against ``cluster``; ends it at the end."""
+    """Return a function that starts a worker process against ``cluster``. The process is killed after the test."""
     async with launching(cluster, tmp_path) as start:
         yield start
 
@@ -54,15 +54,15 @@ async def test_kill_9_loses_no_result_and_leaves_nothing_running(
     pids = (await until(lambda: cluster.progress.get("running")))["pids"]
     cluster.add("spooled", "wait", {"until": str(tmp_path / "go")})
     await until(lambda: cluster.state("done") == "COMPLETED" and "spooled" in cluster.progress)
-    cluster.away = True
+    cluster.is_unreachable = True
     (tmp_path / "go").touch()
     results = tmp_path / "data" / "spool" / "results"
     await until(lambda: list(results.glob("*.json")))
     first.send_signal(signal.SIGKILL)
     await first.wait()
-    await until(lambda: not alive(pids[0]))  # its child may outlive it until the next start
+    await until(lambda: not alive(pids[0]))  # Its child may survive until the worker's next start.
 
-    cluster.away = False
+    cluster.is_unreachable = False
     asked = len(cluster.calls)
     second = await launch(2)
     await until(lambda: cluster.state("spooled") == "COMPLETED")

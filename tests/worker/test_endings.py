@@ -1,4 +1,4 @@
-"""One table of endings, against ``ringraft-worker`` and the library's ``Worker``, on a real cluster."""
+"""Every way that a task can end, under ``ringraft-worker`` and the client library's ``Worker``, on a real cluster."""
 
 import asyncio
 import json
@@ -114,7 +114,7 @@ async def test_ringraft_worker_handles_every_ending(url, work_type, table):
 
 
 @pytest.mark.parametrize("function", [endings.run, endings.run_async], ids=["function", "async"])
-async def test_the_librarys_worker_handles_every_ending_alike_and_goes_on(url, function):
+async def test_client_library_worker_handles_every_ending_and_keeps_running(url, function):
     async with Client([url]) as client:
         work_type, worker = fresh(), Worker(client, node_id=fresh())
         worker.task(work_type)(function)
@@ -127,7 +127,7 @@ async def test_the_librarys_worker_handles_every_ending_alike_and_goes_on(url, f
             await asyncio.wait({running})
 
 
-async def test_cancelling_the_librarys_worker_spends_no_attempt(url):
+async def test_cancelling_the_client_library_worker_spends_no_attempt(url):
     async with Client([url]) as client:
         queue, work_type, began = Queue(client), fresh(), asyncio.Event()
         worker = Worker(client, node_id=fresh())
@@ -146,8 +146,8 @@ async def test_cancelling_the_librarys_worker_spends_no_attempt(url):
         assert (item.state, item.attempt) == ("PENDING", 0)
 
 
-async def test_the_librarys_worker_has_a_thread_for_each_slot(url):
-    slots = 33  # The pool of an event loop has at most 32.
+async def test_client_library_worker_has_a_thread_for_each_slot(url):
+    slots = 33  # An event loop's default thread pool has at most 32 threads.
     async with Client([url]) as client:
         queue, work_type, together = Queue(client), fresh(), threading.Barrier(slots, timeout=60)
         worker = Worker(client, node_id=fresh(), slots=slots)
@@ -161,7 +161,7 @@ async def test_the_librarys_worker_has_a_thread_for_each_slot(url):
             await asyncio.wait({running})
 
 
-def test_a_claimed_block_that_exits_or_leaves_a_bad_result_fails_its_item(url):
+def test_claim_block_that_exits_or_sets_a_bad_result_fails_its_item(url):
     with SyncQueue([url]) as queue:
         work_type = fresh()
         exits = queue.add(work_type, max_attempts=1)

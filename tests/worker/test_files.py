@@ -1,4 +1,4 @@
-"""What an item needs and what it makes, when the way to the others is cut or its files are odd."""
+"""An item's input files and artifacts, with failing transfers and unusual paths."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def transfer() -> FakeTransfer:
 
 
 def leave_finished(data: Path, artifacts: Any, *, token: int) -> Path:
-    """What a worker leaves behind that was killed when its item had just ended."""
+    """Create the run directory that a worker leaves when it is killed just after its item has finished."""
     directory = data / "runs" / f"k.{token}"
     directory.mkdir(parents=True)
     item = {"work_id": "k", "token": token, "entry_point": "workloads:keep"}
@@ -43,7 +43,7 @@ def an_artifact(data: Path) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", ["a\0b", "loop/x", "x" * 5000, ""])
-async def test_an_artifact_with_an_impossible_path_stops_no_worker(
+async def test_artifact_with_an_invalid_path_does_not_stop_the_worker(
     make: Start, cluster: FakeCluster, tmp_path: Path, path: str
 ) -> None:
     output = tmp_path / "data" / "output"
@@ -56,7 +56,7 @@ async def test_an_artifact_with_an_impossible_path_stops_no_worker(
     await until(lambda: "/work/claim" in cluster.paths() and not directory.exists())
 
 
-async def test_a_disk_that_refuses_an_artifact_fails_the_item_and_stops_no_worker(
+async def test_disk_error_on_an_artifact_fails_the_item_but_not_the_worker(
     make: Start, cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(store: Store, source: Path, uid: int | None) -> Any:
@@ -73,25 +73,25 @@ async def test_a_disk_that_refuses_an_artifact_fails_the_item_and_stops_no_worke
     await until(lambda: len(cluster.reports["fail"]) == 2)
 
 
-async def test_what_an_older_self_finished_is_not_lost_to_a_cluster_that_is_away(
+async def test_leftover_result_survives_an_unreachable_cluster(
     make: Start, cluster: FakeCluster, tmp_path: Path, transfer: FakeTransfer
 ) -> None:
     cluster.add("k", "elsewhere")
     leave_finished(tmp_path / "data", [an_artifact(tmp_path / "data")], token=cluster.grant("k", "w1"))
-    cluster.away = transfer.is_cut = True
+    cluster.is_unreachable = transfer.is_failing = True
     await make(transfer=transfer).start()
     await until(lambda: transfer.asked >= 2)
-    cluster.away = transfer.is_cut = False
+    cluster.is_unreachable = transfer.is_failing = False
     await until(lambda: cluster.state("k") == "COMPLETED")
     assert transfer.sent == [artifact["sha256"] for artifact in cluster.reports["complete"][0]["artifacts"]]
 
 
-async def test_what_can_be_brought_nowhere_is_given_up_when_the_lease_is_over(
+async def test_leftover_that_cannot_be_replicated_is_abandoned_when_its_lease_is_lost(
     make: Start, cluster: FakeCluster, tmp_path: Path, transfer: FakeTransfer
 ) -> None:
     cluster.add("k", "elsewhere")
     leave_finished(tmp_path / "data", [an_artifact(tmp_path / "data")], token=cluster.grant("k", "w1"))
-    transfer.is_cut = True
+    transfer.is_failing = True
     await make(transfer=transfer).start()
     await until(lambda: transfer.asked >= 2)
     assert "/nodes/register" not in cluster.paths()
@@ -100,24 +100,24 @@ async def test_what_can_be_brought_nowhere_is_given_up_when_the_lease_is_over(
     assert cluster.items["k"]["lease"]["node_id"] == "w2"
 
 
-async def test_a_finished_item_outlives_a_long_cut_and_a_lease_that_ran_out(
+async def test_finished_item_survives_a_long_partition_and_an_expired_lease(
     make: Start, cluster: FakeCluster, transfer: FakeTransfer
 ) -> None:
     clock = ManualClock()
     worker = make(clock=clock, transfer=transfer)
     await worker.start()
-    transfer.is_cut = True
+    transfer.is_failing = True
     cluster.add("k", "keep")
     await until(lambda: transfer.asked)
-    cluster.away = True
+    cluster.is_unreachable = True
     clock.advance_ms(3_601_000)
     asked = len(cluster.calls)
     await until(lambda: cluster.paths()[asked:].count("/work/renew") >= 2)
     cluster.items["k"].update(state="PENDING", lease=None, work_type="elsewhere")
-    cluster.away = False
+    cluster.is_unreachable = False
     asked = len(cluster.calls)
     await until(lambda: cluster.paths()[asked:].count("/work/renew") >= 2)
-    transfer.is_cut = False
+    transfer.is_failing = False
     await until(lambda: cluster.state("k") == "COMPLETED")
     assert cluster.reports["release"] == []
 
@@ -135,58 +135,58 @@ async def test_an_item_that_waits_for_its_files_is_released_by_a_stop(
     assert [body["work_id"] for body in cluster.reports["release"]] == ["a"]
 
 
-async def test_an_item_waits_for_a_file_that_nobody_can_give_yet_and_spends_no_attempt(
+async def test_item_waits_for_an_unavailable_file_without_spending_an_attempt(
     make: Start, cluster: FakeCluster, transfer: FakeTransfer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
     monkeypatch.setattr("ringraft.worker.staging.FETCH_RETRY_S", 0.01)
-    transfer.is_cut = True
+    transfer.is_failing = True
     await make(transfer=transfer, wait_s=60.0).start()
     cluster.add("a", "answer")
     await until(lambda: transfer.asked > 2)
     assert cluster.reports["fail"] == []
     [log] = (tmp_path / "data" / "work-logs").glob("a.*.log")
     assert log.read_text() == f"waiting up to 60 s for files that no node has: {MODEL}\n"
-    transfer.is_cut = False
+    transfer.is_failing = False
     await until(lambda: cluster.state("a") == "COMPLETED")
 
 
-async def test_a_file_that_nobody_ever_gives_is_named_by_the_failure(
+async def test_failure_names_the_file_that_cannot_be_fetched(
     make: Start, cluster: FakeCluster, transfer: FakeTransfer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
-    transfer.is_cut = True
+    transfer.is_failing = True
     await make(transfer=transfer).start()
     cluster.add("a", "answer")
     await until(lambda: cluster.reports["fail"])
     assert MODEL in cluster.reports["fail"][0]["error"] and cluster.reports["fail"][0]["retryable"]
 
 
-def test_a_training_goes_on_with_the_games_that_could_be_had() -> None:
+def test_training_can_run_with_only_some_of_its_files() -> None:
     training = Executor("training", entry_point="a:b", inputs=("model", "files"), partial_input="files")
     config = {"model": "a" * 64, "files": ["b" * 64, "c" * 64]}
     assert training.can_do_without(config, ["b" * 64])
     assert not training.can_do_without(config, ["b" * 64, "c" * 64]), "there is nothing to learn from"
-    assert not training.can_do_without(config, ["a" * 64]), "it would begin from another model"
+    assert not training.can_do_without(config, ["a" * 64]), "the initial model is required"
     assert not Executor("selfplay", entry_point="a:b", inputs=("model",)).can_do_without(config, ["a" * 64])
 
 
-async def test_what_ends_while_the_worker_drains_is_still_delivered(
+async def test_item_that_finishes_during_a_drain_is_still_reported(
     make: Start, cluster: FakeCluster, transfer: FakeTransfer, tmp_path: Path
 ) -> None:
     worker = make(Config({"keep": WORKLOADS["keep"]}, drain_s=4.0), transfer=transfer)
     await worker.start()
-    transfer.is_cut = True
+    transfer.is_failing = True
     cluster.add("k", "keep")
     await until(lambda: transfer.asked)
     stopping = asyncio.create_task(worker.stop())
     await until(lambda: worker._runs and all(run._ending for run in worker._runs.values()))
-    transfer.is_cut = False
+    transfer.is_failing = False
     await stopping
     assert cluster.state("k") == "COMPLETED"
 
 
-async def test_an_item_whose_dependency_is_lost_fails_and_is_not_claimed_for_ever(
+async def test_item_with_a_missing_dependency_fails_instead_of_being_released(
     make: Start, cluster: FakeCluster
 ) -> None:
     await make().start()
@@ -197,7 +197,7 @@ async def test_an_item_whose_dependency_is_lost_fails_and_is_not_claimed_for_eve
     assert cluster.reports["release"] == []
 
 
-async def test_the_results_of_dependencies_are_not_written_on_the_loop(
+async def test_dependency_results_are_written_off_the_event_loop(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrote: list[int] = []

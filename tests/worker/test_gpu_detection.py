@@ -1,4 +1,4 @@
-"""A worker offers the GPUs that NVML lists and CUDA shows it, and says where the settings differ."""
+"""A worker offers the GPUs that NVML lists and CUDA makes visible, and reports mismatches with the settings."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def nvml(monkeypatch):
         ("NVIDIA H200 MIG 1g.18gb", 16384, 18), ("NVIDIA A10-12Q", 12288, 12), ("NVIDIA L40S", 20480, 20),
     ],
 )  # fmt: skip
-def test_a_card_is_offered_with_the_memory_that_it_is_sold_with(nvml, name, mib, nominal_gb):
+def test_gpu_is_offered_with_its_nominal_memory(nvml, name, mib, nominal_gb):
     nvml.cards = [Card(name, "GPU-a", mib)]
     assert detect({}).offered == [{"name": name, "vram_gb": nominal_gb}]
 
 
 @pytest.mark.parametrize("code", [pynvml.NVML_ERROR_NOT_SUPPORTED, pynvml.NVML_ERROR_NO_PERMISSION])
-def test_a_card_that_does_not_tell_its_memory_or_load_is_offered(nvml, code):
+def test_gpu_that_does_not_report_its_memory_or_load_is_offered(nvml, code):
     raises = dict.fromkeys(("MemoryInfo", "UtilizationRates", "PciInfo"), code)
     nvml.cards = [Card("NVIDIA GB10", "GPU-a", raises=raises), Card("NVIDIA Thor", "GPU-b", raises=raises)]
     found = detect({})
@@ -61,7 +61,7 @@ def test_a_card_that_does_not_tell_its_memory_or_load_is_offered(nvml, code):
         ("UtilizationRates", pynvml.NVML_ERROR_RESET_REQUIRED),
     ],
 )
-def test_a_lost_card_is_reported_hides_no_other_and_keeps_its_number(nvml, monkeypatch, query, code):
+def test_lost_gpu_is_reported_and_the_others_keep_their_indexes(nvml, monkeypatch, query, code):
     nvml.has(H100, H100, H100)
     nvml.cards[1].raises = {query: code}
     found = detect({})
@@ -72,7 +72,7 @@ def test_a_lost_card_is_reported_hides_no_other_and_keeps_its_number(nvml, monke
     assert list(found.gpus) == ["GPU-c2"] and not found.failures, "another worker's card is not this one's fault"
 
 
-def test_a_card_that_a_device_cgroup_denies_has_no_number(nvml, monkeypatch):
+def test_gpu_denied_by_a_device_cgroup_has_no_index(nvml, monkeypatch):
     nvml.has(H100, H100)
     nvml.cards[0].raises = {"*": pynvml.NVML_ERROR_NO_PERMISSION}
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
@@ -114,7 +114,7 @@ def test_mig_slices_are_offered_instead_of_their_card(nvml, monkeypatch, visible
 )
 def test_cuda_visible_devices_is_read_as_cuda_reads_it(nvml, monkeypatch, visible, order, ids, is_wrong):
     nvml.has(T4, H100, RTX_4090, H100)
-    nvml.cards.reverse()  # NVML promises no order.
+    nvml.cards.reverse()  # NVML guarantees no order.
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
     if order is not None:
         monkeypatch.setenv("CUDA_DEVICE_ORDER", order)
@@ -123,7 +123,7 @@ def test_cuda_visible_devices_is_read_as_cuda_reads_it(nvml, monkeypatch, visibl
 
 
 def host(tmp_path, entry):
-    """What a worker detects whose entry in the host list is this."""
+    """Return the GPU detection of a worker that has this entry in the host list."""
     file = tmp_path / "hosts.yaml"
     file.write_text(f"cluster:\n  nodes:\n    w1: {{host: 127.0.0.1, {entry}}}\n")
     worker = load_settings({"node.node_id": "w1"}, env={}, files=[file]).worker

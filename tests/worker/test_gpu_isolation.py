@@ -1,4 +1,4 @@
-"""Which GPUs a program sees, and what a running worker does when its cards fail."""
+"""The GPUs that a program sees, and a running worker's reaction to failing GPUs."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def two_cards(**options):
         (TRAINING, {}, True, ()),
     ],
 )
-async def test_what_an_item_sees_that_asks_for_no_gpu(executor, more, isolate, visible):
+async def test_gpus_visible_to_an_item_that_requests_none(executor, more, isolate, visible):
     assert await seen(two_cards(isolate=isolate), (item(1, **more), executor)) == [visible]
 
 

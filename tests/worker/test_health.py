@@ -1,4 +1,4 @@
-"""A machine that is not well takes no more work, says why, and goes on by itself."""
+"""A worker on an unhealthy machine stops claiming, reports the reason, and resumes when the machine recovers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GPU = Gpu("A100", "GPU-1", 80, 1, 0, 60, 0)
 
 
 class Machine:
-    """What the sensors say; well unless it is changed."""
+    """Fake sensor readings, which are healthy by default."""
 
     def __init__(self) -> None:
         self.free_gb, self.memory_percent = 50.0, 40.0
@@ -46,7 +46,7 @@ def _hot(machine: Machine, celsius: float) -> None:
 
 
 @pytest.mark.parametrize(
-    ("break_it", "nearly", "mend", "told"),
+    ("break_it", "nearly", "repair", "message"),
     [
         (lambda m: setattr(m, "free_gb", 9.5), lambda m: setattr(m, "free_gb", 10.5),
          lambda m: setattr(m, "free_gb", 12), "has 9.50 GiB free (worker.disk_free_min_gb is 10)"),
@@ -60,35 +60,35 @@ def _hot(machine: Machine, celsius: float) -> None:
     ],
     ids=["disk", "memory", "heat", "errors", "gone"],
 )  # fmt: skip
-def test_each_fault_is_found_said_once_and_over_only_when_it_is_well_over(
-    break_it: Callable[[Machine], None], nearly: Callable[[Machine], None], mend: Callable[[Machine], None], told: str,
-    machine: Machine, tmp_path: Path, caplog: pytest.LogCaptureFixture,
+def test_each_fault_is_detected_logged_once_and_cleared_with_hysteresis(
+    break_it: Callable[[Machine], None], nearly: Callable[[Machine], None], repair: Callable[[Machine], None],
+    message: str, machine: Machine, tmp_path: Path, caplog: pytest.LogCaptureFixture,
 ) -> None:  # fmt: skip
     caplog.set_level(logging.INFO)
     clock = ManualClock()
-    gate = Health(LIMITS, tmp_path, clock)
-    assert gate.check() and gate.faults == []
+    checks = Health(LIMITS, tmp_path, clock)
+    assert checks.check() and checks.faults == []
     break_it(machine)
-    assert gate.check(), "it was well a moment ago"
+    assert checks.check(), "the passed check is still cached"
     clock.advance_ms(round(1000 * HEALTHY_CACHE_S))
-    assert not gate.check()
-    [fault] = gate.faults
-    assert told in fault
+    assert not checks.check()
+    [fault] = checks.faults
+    assert message in fault
     nearly(machine)
-    assert not gate.check()
+    assert not checks.check()
     assert caplog.text.count("action=unhealthy") == 1
-    mend(machine)
-    assert gate.check() and gate.faults == []
+    repair(machine)
+    assert checks.check() and checks.faults == []
     assert caplog.text.count("action=healthy") == 1
 
 
-def test_what_has_no_limit_is_no_fault(machine: Machine, tmp_path: Path) -> None:
+def test_check_without_a_limit_is_disabled(machine: Machine, tmp_path: Path) -> None:
     machine.free_gb, machine.memory_percent = 0, 100
     machine.gpus = (replace(GPU, celsius=120, errors=9),)
     assert Health(Config(), tmp_path, ManualClock()).check()
 
 
-async def test_a_worker_claims_nothing_until_its_machine_is_well_again(
+async def test_worker_claims_nothing_until_its_machine_is_healthy_again(
     make: Start, cluster: FakeCluster, machine: Machine
 ) -> None:
     machine.free_gb = 1

@@ -62,7 +62,7 @@ async def working(
 
 @asynccontextmanager
 async def serving(node: Node, data_dir: Path, incarnation: int) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A worker in a process of its own."""
+    """Run a worker in its own process."""
     arguments = ("-m", "tests.worker.service", node.url, str(data_dir), str(incarnation))
     process = await asyncio.create_subprocess_exec(
         sys.executable, *arguments, env=ENVIRONMENT, stderr=asyncio.subprocess.PIPE
@@ -120,7 +120,7 @@ async def test_a_cancelled_item_is_stopped(client: Client, tmp_path: Path) -> No
         assert (await client.get("/work/item/f"))["state"] == "CANCELLED"
 
 
-async def test_work_that_made_room_for_higher_work_goes_on_from_its_checkpoint(
+async def test_preempted_item_resumes_from_its_checkpoint(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
@@ -138,14 +138,14 @@ async def test_work_that_made_room_for_higher_work_goes_on_from_its_checkpoint(
     assert [(entry["attempt"], entry["outcome"]) for entry in low["history"]] == [(1, "preempted"), (1, "completed")]
 
 
-async def test_two_workers_make_room_for_a_gang_and_go_on_after_it(
+async def test_items_preempted_for_a_gang_resume_after_it(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     config = Config(WORKLOADS, lease_s=2.0, slots=1)
     async with working(client, tmp_path / "w1", config), working(client, tmp_path / "w2", config, node_id="w2"):
         for name, node_id in (("a", "w1"), ("b", "w2")):
-            # The stores of these workers are their own: each has its checkpoint where it began.
+            # These workers do not exchange files, so each item must resume on the worker that has its checkpoint.
             body = {"work_type": "resume", "work_id": name, "until": str(tmp_path / "go"), "target_node": node_id}
             await client.post("/work/add", body)
             await item_when(client, name, lambda item: item["progress"])
@@ -173,9 +173,7 @@ async def test_a_stop_releases_without_spending_an_attempt(client: Client, tmp_p
     assert item["history"][-1]["outcome"] == "released"
 
 
-async def test_a_killed_worker_comes_back_and_its_items_are_free_at_once(
-    node: Node, client: Client, tmp_path: Path
-) -> None:
+async def test_restarted_worker_frees_its_previous_leases_at_once(node: Node, client: Client, tmp_path: Path) -> None:
     await client.post("/work/add", {"work_type": "wait", "work_id": "w", "until": str(tmp_path / "go")})
     async with serving(node, tmp_path / "w1", 1) as first:
         pid = (await item_when(client, "w", lambda item: item["progress"]))["progress"]["pid"]
@@ -199,8 +197,8 @@ async def test_a_worker_paused_beyond_its_lease_loses_to_the_next_holder(
         item = await item_when(client, "z", lambda item: item["progress"])
         zombie.send_signal(signal.SIGSTOP)
         await item_when(client, "z", lambda item: item["state"] == "PENDING")
-        # The paused worker may have a long poll of its own waiting: then it is granted the item once more,
-        # and w2 gets it when that lease has ended too.
+        # The paused worker may have a pending long poll. It is then granted the item once more, and w2 gets the item
+        # when that lease has expired too.
         claim = {"node_id": "w2", "lease_s": 60, "wait_s": WAIT_S}
         granted = await client.post("/work/claim", claim, wait_s=WAIT_S)
         token = granted["work"]["lease"]["token"]

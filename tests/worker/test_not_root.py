@@ -1,4 +1,4 @@
-"""Root ignores file modes, so when the tests run as root, the worker's run once more as an ordinary user."""
+"""Root ignores file modes, so when the tests run as root, the worker's tests are run again as an ordinary user."""
 
 import os
 import shutil
@@ -12,10 +12,10 @@ from ringraft.worker.scratch import remove_tree
 from tests.worker.kit import HERE
 
 FILES = tuple(f"test_{name}.py" for name in ("programs", "process", "files", "artifacts", "bundles", "output", "spool"))
-"""Those that depend on file modes."""
-WAYS = (
+"""The test files that depend on file modes."""
+WRAPPERS = (
     ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"),
-    # For an interpreter or a checkout below /root: the owner of root's files, without any of root's capabilities.
+    # For an interpreter or a checkout under /root: a user that owns root's files, but has none of root's capabilities.
     ("unshare", "--user", "--map-user=65534", "--map-group=65534"),
 )
 
@@ -25,20 +25,20 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="the tests already run
 def as_ordinary_user():
     # Through env, because setpriv itself still has root's rights when it executes a program.
     probe = ("env", sys.executable, "-c", "import pytest, tests.worker.kit")
-    for way in WAYS:
-        if shutil.which(way[0]):
-            tried = subprocess.run([*way, *probe], cwd=HERE.parent.parent, capture_output=True, check=False)
+    for wrapper in WRAPPERS:
+        if shutil.which(wrapper[0]):
+            tried = subprocess.run([*wrapper, *probe], cwd=HERE.parent.parent, capture_output=True, check=False)
             if tried.returncode == 0:
-                return way
+                return wrapper
     pytest.skip("needs setpriv with a Python and a checkout that all users can read, or unshare with user namespaces")
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("files", [FILES, pytest.param(("",), marks=pytest.mark.long)], ids=["file_modes", "all"])
 def test_the_workers_tests_pass_as_an_ordinary_user(files):
-    way = as_ordinary_user()
+    wrapper = as_ordinary_user()
     home = subprocess.run(
-        [*way, "mktemp", "-d", "-p", "/tmp"], capture_output=True, text=True, check=True
+        [*wrapper, "mktemp", "-d", "-p", "/tmp"], capture_output=True, text=True, check=True
     ).stdout.strip()
     variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     command = [
@@ -57,7 +57,7 @@ def test_the_workers_tests_pass_as_an_ordinary_user(files):
     ]
     try:
         done = subprocess.run(
-            [*way, *command, f"--basetemp={home}/tests", *(HERE / name for name in files)],
+            [*wrapper, *command, f"--basetemp={home}/tests", *(HERE / name for name in files)],
             cwd=HERE.parent.parent, env=variables | {"HOME": home, "TMPDIR": home}, capture_output=True, text=True,
             check=False,
         )  # fmt: skip

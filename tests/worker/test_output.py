@@ -1,4 +1,4 @@
-"""The first copies of artifacts: gone after a day, and nothing else with them."""
+"""Cleanup of the output directory: stored artifacts are deleted after a day, and other files are left alone."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from ringraft.worker.output import RETENTION_S, mark, tidy
 
 
-def test_an_artifact_goes_after_a_day_and_what_else_lies_there_stays(tmp_path: Path) -> None:
+def test_stored_artifact_is_deleted_after_a_day_and_other_files_stay(tmp_path: Path) -> None:
     folder = tmp_path / "selfplay" / "hex8"
     folder.mkdir(parents=True)
     for name in ("artifact", "changed", "other"):

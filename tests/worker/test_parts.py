@@ -1,4 +1,4 @@
-"""Logs are bounded, declarations are checked, resources can be overridden."""
+"""Small parts of the worker: item logs, executor declarations, resource overrides, GPU assignment and progress."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_the_last_line_of_a_log_has_no_colour_codes(tmp_path: Path) -> None:
         assert log.last_line(100) == "out of memory"
 
 
-def test_a_log_keeps_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_log_keeps_its_tail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "LOG_BYTES_MAX", 1000)
     with logs.Logs(tmp_path).open("w", 1) as log:
         for i in range(500):
@@ -96,13 +96,13 @@ def test_declared_arguments_are_checked() -> None:
         assert part in bad
 
 
-def test_a_type_asked_for_without_executor_is_said() -> None:
+def test_configured_work_type_without_an_executor_is_reported() -> None:
     executors = Executors.load({"training": {"command": ["true"]}}, ("training", "render"))
     assert list(executors.offered) == ["training"]
     assert "worker.executors has no 'render'" in executors.missing["render"]
 
 
-def test_an_executor_declared_by_another_name_runs_the_type_itself() -> None:
+def test_executor_declared_under_an_alias_runs_the_canonical_type() -> None:
     executors = Executors.load({"gauntlet": {"command": ["true"]}}, ("validation",))
     assert list(executors.offered) == ["evaluation"]
 
@@ -114,7 +114,7 @@ def test_detected_resources_can_be_overridden() -> None:
     assert resources.capabilities(override, Detection()) == {**found, **override}
 
 
-async def test_a_gpu_is_one_items_at_a_time_and_the_smallest_that_fits() -> None:
+async def test_item_gets_exclusive_use_of_the_smallest_gpu_that_fits() -> None:
     sizes = {"a": 80, "b": 24, "c": 80}
     gpus = Gpus([{"name": "A100" if size == 80 else "RTX 4090", "vram_gb": size} for size in sizes.values()], [*sizes])
     assert await gpus.take(1, {"min_vram_gb": 8}) == ("b",)
@@ -129,7 +129,7 @@ async def test_a_gpu_is_one_items_at_a_time_and_the_smallest_that_fits() -> None
     assert await waiting == ("a", "c")
 
 
-def test_progress_is_bounded_and_whole(tmp_path: Path) -> None:
+def test_progress_file_has_the_latest_report_without_oversized_fields(tmp_path: Path) -> None:
     task = Task("w", "t", 1, {}, tmp_path, tmp_path)
     task.progress({"games": 1})
     task.progress({"games": 2})

@@ -1,4 +1,4 @@
-"""What an older self left is ended or taken over, and nobody else is touched."""
+"""Leftovers of a previous worker process: its programs are killed and its finished results are recovered."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def until(condition: Any) -> None:
         time.sleep(0.01)
 
 
-def test_a_leftover_is_ended_with_its_children(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
+def test_leftover_process_is_killed_with_its_children(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
     until(lambda: group(sleeper.pid))
     children = group(sleeper.pid)
     directory = leave(tmp_path, sleeper.pid, psutil.Process(sleeper.pid).create_time())
@@ -61,7 +61,7 @@ def test_a_leftover_is_ended_with_its_children(tmp_path: Path, sleeper: subproce
     assert not directory.exists()
 
 
-def test_orphans_of_an_ended_process_are_ended(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
+def test_orphans_of_an_exited_leftover_are_killed(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
     until(lambda: group(sleeper.pid))
     children = group(sleeper.pid)
     born_s = psutil.Process(sleeper.pid).create_time()
@@ -72,13 +72,13 @@ def test_orphans_of_an_ended_process_are_ended(tmp_path: Path, sleeper: subproce
     until(lambda: not any(alive(pid) for pid in children))
 
 
-def test_a_stranger_with_the_same_number_is_left_alone(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
+def test_unrelated_process_with_a_reused_pid_is_left_alone(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
     leave(tmp_path, sleeper.pid, psutil.Process(sleeper.pid).create_time() - 1000)
     clear_leftovers(tmp_path)
     assert sleeper.poll() is None
 
 
-def test_a_finished_result_that_was_not_reported_is_taken_over(tmp_path: Path) -> None:
+def test_finished_but_unreported_result_is_recovered(tmp_path: Path) -> None:
     directory = leave(tmp_path, 2**22 - 1, 0.0)
     (directory / "result.json").write_text(json.dumps({"result": {"n": 1}, "artifacts": []}))
     (found,) = clear_leftovers(tmp_path)
@@ -86,7 +86,7 @@ def test_a_finished_result_that_was_not_reported_is_taken_over(tmp_path: Path) -
     assert directory.exists()
 
 
-def test_what_a_program_left_half_done_is_not_a_result(tmp_path: Path) -> None:
+def test_possibly_incomplete_result_of_a_command_is_not_recovered(tmp_path: Path) -> None:
     directory = leave(tmp_path, 2**22 - 1, 0.0, entry_point=None, command=["/bin/true"])
     (directory / "result.json").write_text(json.dumps({"result": {"n": 1}}))
     assert clear_leftovers(tmp_path) == []
@@ -94,6 +94,6 @@ def test_what_a_program_left_half_done_is_not_a_result(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"n": 100000000000000000000}', '"\\ud800"', "[" * 900 + "]" * 900], ids=len)
-def test_progress_that_no_request_can_carry_is_not_sent(tmp_path: Path, text: str) -> None:
+def test_progress_that_cannot_be_encoded_is_not_sent(tmp_path: Path, text: str) -> None:
     (tmp_path / PROGRESS_FILE).write_text(text)
     assert read_progress(tmp_path) is None

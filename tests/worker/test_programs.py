@@ -1,4 +1,4 @@
-"""A program runs under the worker as it does by hand, and nothing that it leaves stops the worker."""
+"""A program runs under the worker as it does in a shell, and nothing that it leaves behind stops the worker."""
 
 import ast
 import importlib.util
@@ -46,7 +46,7 @@ def script(path, text):
 
 @pytest.fixture
 def run(make, cluster):
-    """Runs one item with a new worker; its report, with what it printed as ``output``."""
+    """Return a function that runs one item on a new worker. It returns the item's report, with its ``output``."""
 
     async def run_one(declaration, config=None, passed=(), **fields):
         worker = make(Config({"program": declaration}, lease_s=30, pass_environment=passed))
@@ -61,7 +61,7 @@ def run(make, cluster):
 
 @pytest.fixture
 def under_nohup():
-    """This process ignores and blocks signals, as a worker that a script has started in the background does."""
+    """Ignore and block signals in this process, as in a worker that a script has started in the background."""
     before = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGHUP, signal.SIGINT)}
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
     yield
@@ -80,12 +80,12 @@ async def test_a_pipeline_ends_when_its_reader_does(run):
 
 async def test_a_command_has_no_signal_ignored_or_blocked(run, under_nohup):
     output = (await run({"command": ["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]}))["output"]
-    standard_signals = 2**31 - 1  # the C library keeps the next ones for itself
+    standard_signals = 2**31 - 1  # The C library reserves the next signals.
     assert [int(mask, 16) & standard_signals for mask in output.split()[1::2]] == [0, 0]
 
 
-async def test_a_program_gets_no_more_rights_than_the_worker_has(run):
-    """What would make it another user, as sudo does, has no effect below the worker."""
+async def test_program_cannot_gain_privileges(run):
+    """Setuid programs such as sudo cannot gain privileges under the worker."""
     report = await run({"command": ["grep", "NoNewPrivs", "/proc/self/status"]})
     assert report["output"].split() == ["NoNewPrivs:", "1"]
 
@@ -126,7 +126,7 @@ async def test_requests_larger_than_the_launchers_socket_arrive_whole(make, clus
     await until(lambda: len(cluster.reports["complete"]) == 4)
 
 
-async def test_a_command_inherits_no_file_and_the_limits_of_the_workers_start(run, monkeypatch, tmp_path):
+async def test_command_inherits_no_open_files_and_the_workers_initial_limits(run, monkeypatch, tmp_path):
     assert 0 < launcher.OPEN_FILES <= resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     monkeypatch.setattr(launcher, "OPEN_FILES", 200)
     umask = os.umask(0o027)
@@ -178,7 +178,7 @@ async def test_thread_counts_follow_the_items_cpus(run, cpus, threads):
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-async def test_home_is_writable_and_stays(run, monkeypatch, tmp_path, is_there):
+async def test_home_is_writable_and_persistent(run, monkeypatch, tmp_path, is_there):
     monkeypatch.setenv("HOME", str(tmp_path / "own"))
     if is_there:
         (tmp_path / "own").mkdir()
@@ -198,12 +198,12 @@ async def test_a_program_is_looked_up_in_the_path_that_it_runs_with(run, monkeyp
     assert report["output"].split() == ["declared" if is_declared else "worker"] * 2
 
 
-async def test_a_missing_program_costs_only_its_executor(make, cluster):
+async def test_missing_program_disables_only_its_executor(make, cluster):
     worker = make(Config({"sync": {"command": ["no-such-program"]}, "fine": {"command": ["true"]}}))
     await worker.start()
     cluster.add("a", "fine")
     await until(lambda: cluster.state("a") == "COMPLETED")
-    assert "sync" not in worker.status()["work_types"], "the built-in executor does not stand in"
+    assert "sync" not in worker.status()["work_types"], "the built-in executor is not used instead"
     assert "there is no program 'no-such-program'" in worker.status()["missing"]["sync"]
 
 
@@ -216,7 +216,7 @@ async def test_a_spare_home_that_an_item_left_read_only_is_writable_for_the_next
     assert not cluster.reports["fail"]
 
 
-async def test_a_script_that_is_not_executable_is_not_called_missing(make, tmp_path):
+async def test_script_that_is_not_executable_is_not_reported_as_missing(make, tmp_path):
     (tmp_path / "train.py").write_text("")
     worker = make(Config({"train": {"command": [str(tmp_path / "train.py")]}}))
     await worker.start()
@@ -233,7 +233,7 @@ async def test_a_passed_variable_replaces_its_default_but_not_the_executors(run,
     assert report["output"] == f"/srv/mine:/srv/lib:{environment.RINGRAFT_ONLY} 7 POSIX 0\n"
 
 
-async def test_a_script_without_a_first_line_is_run_by_the_shell(run, tmp_path):
+async def test_script_without_a_shebang_is_run_by_the_shell(run, tmp_path):
     assert (await run({"command": [script(tmp_path / "plain", "echo $1"), "hi"]}))["output"] == "hi\n"
 
 
@@ -300,7 +300,7 @@ async def test_open_files_are_flushed_and_exit_functions_run(run, tmp_path, thre
     assert (output / "log").read_text() == "last line"
 
 
-async def test_progress_goes_out_without_what_cannot_be_stored(make, cluster):
+async def test_progress_is_sent_without_its_unstorable_fields(make, cluster):
     worker = make(Config({"program": function("reports")}))
     await worker.start()
     cluster.add("a", "program")
@@ -319,7 +319,7 @@ async def test_progress_goes_out_without_what_cannot_be_stored(make, cluster):
     ],
     ids=["not_finite", "bom", "long_integer", "printf", "bare"],
 )
-async def test_a_result_file_follows_the_same_rules(run, text, result, error):
+async def test_result_file_follows_the_same_rules_as_a_return_value(run, text, result, error):
     report = await run(shell('printf %s "$TEXT" > "$RINGRAFT_RESULT_FILE"', environment={"TEXT": text}))
     assert report["result"] == result
     assert report["error"] is None if error is None else (error in report["error"] and not report["retryable"])
@@ -352,7 +352,7 @@ LEFT = {
 
 
 @pytest.mark.parametrize("left", LEFT)
-async def test_whatever_a_program_leaves_is_removed(run, tmp_path, left):
+async def test_any_files_left_by_a_program_are_removed(run, tmp_path, left):
     kept = tmp_path / "kept"
     script(kept / "file", "")
     kept.chmod(0o555)
@@ -370,7 +370,7 @@ async def test_an_output_directory_that_was_left_read_only_is_writable_again(run
 
 
 def deep_tree(top):
-    """Deeper than Python recurses, and longer than a path may be."""
+    """Create a tree that is deeper than Python's recursion limit and longer than the maximum path."""
     top.mkdir()
     directory = os.open(top, os.O_RDONLY)
     for _ in range(1100):
@@ -381,7 +381,7 @@ def deep_tree(top):
     os.close(directory)
 
 
-async def test_a_worker_starts_beside_whatever_a_killed_one_has_left(run, tmp_path):
+async def test_worker_starts_despite_any_files_left_by_a_killed_worker(run, tmp_path):
     runs = tmp_path / "data" / "runs"
     runs.mkdir(parents=True)
     script(runs / "read-only.1" / "file", "")
@@ -413,7 +413,7 @@ def test_a_result_that_an_entry_point_has_returned_outlives_its_worker(tmp_path)
     assert (found.work_id, found.token, found.finished.result) == ("a.b", 7, 1)
 
 
-def test_a_deep_tree_in_the_output_directory_stops_nothing(tmp_path):
+def test_deep_tree_in_the_output_directory_does_not_break_cleanup(tmp_path):
     deep_tree(tmp_path / "output")
     try:
         assert tidy(tmp_path / "output", 0) == 0
@@ -422,7 +422,7 @@ def test_a_deep_tree_in_the_output_directory_stops_nothing(tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root can remove anything")
-def test_what_cannot_be_removed_is_logged_and_stays(tmp_path, caplog):
+def test_unremovable_directory_is_logged_and_left(tmp_path, caplog):
     script(tmp_path / "run" / "file", "")
     tmp_path.chmod(0o500)
     assert not remove_tree(tmp_path / "run")

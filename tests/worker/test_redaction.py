@@ -11,7 +11,7 @@ KEY = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\n-----END KEY-----\n'
 
 
 @given(st.lists(st.text("abc", min_size=1, max_size=5), min_size=1, max_size=3), st.lists(st.text("abc", max_size=6)))
-def test_chunk_borders_change_nothing(secrets, chunks):
+def test_redaction_is_independent_of_chunk_boundaries(secrets, chunks):
     redactor = Redactor(secrets)
     written = b"".join(redactor.feed(chunk.encode()) for chunk in chunks) + redactor.flush()
     assert written.decode() == Redactor(secrets).text("".join(chunks))

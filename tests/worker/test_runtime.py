@@ -1,4 +1,4 @@
-"""What a worker promises from claim to report."""
+"""The worker's guarantees from claim to report, against a fake cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.worker.cluster import FakeCluster, refusal
 from tests.worker.kit import WORKLOADS, Config, Start, alive, entry, until
 
 
-async def test_an_item_is_run_and_its_result_handed_in_once(make: Start, cluster: FakeCluster, tmp_path: Path) -> None:
+async def test_item_is_run_and_its_result_is_reported_once(make: Start, cluster: FakeCluster, tmp_path: Path) -> None:
     worker = make()
     await worker.start()
     cluster.add("a1", "answer", {"n": 21})
@@ -39,7 +39,7 @@ async def test_an_item_is_run_and_its_result_handed_in_once(make: Start, cluster
     assert worker.log_path("unknown") is None
 
 
-async def test_each_attempt_is_told_with_its_outcome_in_the_trace_of_its_item(
+async def test_each_attempt_has_a_span_with_its_outcome_in_the_items_trace(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recorder = Recorder()
@@ -52,16 +52,16 @@ async def test_each_attempt_is_told_with_its_outcome_in_the_trace_of_its_item(
     await until(lambda: "gone" in cluster.progress)
     cluster.cancel("gone")
     await until(lambda: len(recorder.told) == 3)
-    told = {one.attributes["ringraft.work_id"]: one for one in recorder.told}
-    assert (told["good"].within, told["bad"].within) == (place, "")
-    assert told["good"].attributes == {
+    spans = {one.attributes["ringraft.work_id"]: one for one in recorder.told}
+    assert (spans["good"].within, spans["bad"].within) == (place, "")
+    assert spans["good"].attributes == {
         "ringraft.work_id": "good",
         "ringraft.work_type": "answer",
         "ringraft.attempt": 2,
         "ringraft.outcome": "complete",
     }
-    assert (told["bad"].attributes["ringraft.outcome"], told["bad"].has_failed) == ("fail", True)
-    assert (told["gone"].attributes["ringraft.outcome"], told["gone"].has_failed) == ("cancelled", False)
+    assert (spans["bad"].attributes["ringraft.outcome"], spans["bad"].has_failed) == ("fail", True)
+    assert (spans["gone"].attributes["ringraft.outcome"], spans["gone"].has_failed) == ("cancelled", False)
 
 
 # The program exits only when its child is in a new session. Until then the child would be killed with the old one.
@@ -69,7 +69,7 @@ NEW_SESSION = "mkfifo moved; setsid sh -c 'echo > moved; exec sleep 600' & read 
 
 
 @pytest.mark.parametrize("leaves", ["sleep 600 & echo $!", NEW_SESSION], ids=["same session", "new session"])
-async def test_an_item_ends_with_its_program_whoever_holds_the_output(
+async def test_item_ends_with_its_program_even_if_a_child_holds_the_output_pipe(
     make: Start, cluster: FakeCluster, leaves: str
 ) -> None:
     worker = make(Config({"leaves": {"command": ["/bin/sh", "-c", leaves]}}))
@@ -97,7 +97,7 @@ async def test_a_worker_claims_only_what_it_has_slots_for(make: Start, cluster: 
     await until(lambda: len(cluster.reports["complete"]) == 5)
 
 
-async def test_a_drained_worker_finishes_what_it_has_and_says_that_it_gets_no_more(
+async def test_drained_worker_finishes_its_items_and_reports_that_it_is_drained(
     make: Start, cluster: FakeCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -106,17 +106,17 @@ async def test_a_drained_worker_finishes_what_it_has_and_says_that_it_gets_no_mo
     await worker.start()
     await until(lambda: "held" in cluster.progress)
     assert worker.status()["is_drained"] is False
-    cluster.drains = True
+    cluster.is_draining = True
     await until(lambda: worker.status()["is_drained"])
     cluster.add("later", "answer", {"n": 1})
     (tmp_path / "go").touch()
     await until(lambda: cluster.state("held") == "COMPLETED")
     assert cluster.state("later") == "PENDING"
-    cluster.drains = False
+    cluster.is_draining = False
     await until(lambda: cluster.state("later") == "COMPLETED")
     assert worker.status()["is_drained"] is False
-    told = [record.message for record in caplog.records if "action=drained" in record.message]
-    assert len(told) == 1
+    lines = [record.message for record in caplog.records if "action=drained" in record.message]
+    assert len(lines) == 1
 
 
 async def test_an_item_granted_just_before_the_credential_changes_is_run_with_the_new_one(
@@ -131,9 +131,7 @@ async def test_an_item_granted_just_before_the_credential_changes_is_run_with_th
     assert first == second, "it is the same grant"
 
 
-async def test_arguments_that_do_not_fit_fail_the_item_for_good_before_it_starts(
-    make: Start, cluster: FakeCluster
-) -> None:
+async def test_invalid_arguments_fail_the_item_permanently_before_it_starts(make: Start, cluster: FakeCluster) -> None:
     arguments = {"n": {"type": "integer", "minimum": 1, "required": True}, "mode": {"type": "string"}}
     worker = make(Config({"answer": entry("answer", arguments=arguments)}))
     await worker.start()
@@ -158,7 +156,7 @@ async def test_arguments_that_do_not_fit_fail_the_item_for_good_before_it_starts
         ("nonsense", "the result file is not JSON", False),
     ],
 )
-async def test_each_bad_ending_says_what_happened(
+async def test_each_kind_of_failure_has_a_clear_error(
     make: Start, cluster: FakeCluster, work_type: str, error: str, retryable: bool
 ) -> None:
     programs = {
@@ -220,10 +218,10 @@ async def test_items_that_ask_for_a_gpu_each_see_their_own(
     await until(lambda: len(cluster.reports["complete"]) == 3)
     seen = [report["result"] for report in cluster.reports["complete"]]
     assert sorted(seen[:2]) == ["4", "7"], "both ran at once, each on its own"
-    assert seen[2] == "4,7", "who asks for none sees what the worker was given"
+    assert seen[2] == "4,7", "an item that requests no GPU sees all of the worker's"
 
 
-async def test_artifacts_are_described_and_stay(make: Start, cluster: FakeCluster) -> None:
+async def test_artifacts_are_described_and_their_files_remain(make: Start, cluster: FakeCluster) -> None:
     await make().start()
     cluster.add("k", "keep")
     await until(lambda: cluster.reports["complete"])
@@ -232,7 +230,7 @@ async def test_artifacts_are_described_and_stay(make: Start, cluster: FakeCluste
     assert await asyncio.to_thread(Path(artifact["path"]).read_text) == "data"
 
 
-async def test_progress_goes_with_the_renewals(make: Start, cluster: FakeCluster, tmp_path: Path) -> None:
+async def test_progress_is_sent_with_renewals(make: Start, cluster: FakeCluster, tmp_path: Path) -> None:
     await make().start()
     cluster.add("w", "wait", {"until": str(tmp_path / "go")})
     await until(lambda: cluster.progress)
@@ -240,7 +238,7 @@ async def test_progress_goes_with_the_renewals(make: Start, cluster: FakeCluster
 
 
 @pytest.mark.parametrize("how", ["cancel", "expire"])
-async def test_what_is_cancelled_or_leased_no_more_is_stopped_with_all_its_children(
+async def test_cancelled_or_expired_item_is_stopped_with_all_its_children(
     make: Start, cluster: FakeCluster, how: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = make(Config(WORKLOADS, work_types=("family",)))
@@ -254,7 +252,7 @@ async def test_what_is_cancelled_or_leased_no_more_is_stopped_with_all_its_child
     assert "action=run_stopped work_id=f" in caplog.text
 
 
-async def test_a_cluster_that_is_away_for_an_hour_gets_the_result_when_it_is_back(
+async def test_result_is_delivered_after_the_cluster_was_unreachable_for_an_hour(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     clock = ManualClock()
@@ -262,20 +260,21 @@ async def test_a_cluster_that_is_away_for_an_hour_gets_the_result_when_it_is_bac
     await worker.start()
     cluster.add("w", "wait", {"until": str(tmp_path / "go")})
     await until(lambda: cluster.progress)
-    cluster.away = True
+    cluster.is_unreachable = True
     clock.advance_ms(3_599_000)
     asked = len(cluster.calls)
     await until(lambda: cluster.paths()[asked:].count("/work/renew") >= 2)
     assert worker.status()["running"][0]["work_id"] == "w"
     (tmp_path / "go").touch()
     await until(lambda: worker.status()["spooled"] == 1 and not worker.status()["running"])
-    cluster.away = False
+    cluster.is_unreachable = False
     await until(lambda: cluster.state("w") == "COMPLETED")
     assert len(cluster.reports["complete"]) == 1
-    await until(lambda: cluster.paths().count("/nodes/register") == 2)  # it may have been forgotten meanwhile
+    # The cluster may have removed the node meanwhile.
+    await until(lambda: cluster.paths().count("/nodes/register") == 2)
 
 
-async def test_work_goes_on_while_the_output_is_tidied(
+async def test_work_continues_during_output_cleanup(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_over = threading.Event()
@@ -289,19 +288,19 @@ async def test_work_goes_on_while_the_output_is_tidied(
         is_over.set()
 
 
-async def test_what_runs_keeps_its_lease_and_its_gpu_when_the_worker_registers_again(
+async def test_running_item_keeps_its_lease_and_gpu_when_the_worker_registers_again(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     clock = ManualClock()
     config = Config(WORKLOADS, capabilities={"gpus": [{"name": "A100", "vram_gb": 80}] * 2})
-    numbers = count(1)  # The node's may rise while it runs; a higher one would free what the lower one holds.
+    numbers = count(1)  # A node's incarnation may rise while it runs. Registering a higher one would revoke its leases.
     worker = make(config, clock=clock, incarnation=lambda: next(numbers))
     await worker.start()
     cluster.add("first", "wait", {"until": str(tmp_path / "go")}, requirements={"gpu": "A100"})
     await until(lambda: "first" in cluster.progress)
-    cluster.away = True
+    cluster.is_unreachable = True
     clock.advance_ms(100_000)
-    cluster.away = False
+    cluster.is_unreachable = False
     await until(lambda: cluster.paths().count("/nodes/register") == 2)
     assert {body["incarnation"] for path, body in cluster.calls if path == "/nodes/register"} == {1}
     cluster.add("second", "environment", requirements={"gpu": "A100"})
@@ -310,7 +309,7 @@ async def test_what_runs_keeps_its_lease_and_its_gpu_when_the_worker_registers_a
     (tmp_path / "go").touch()
 
 
-async def test_a_run_is_given_up_after_orphan_s_and_released_when_the_cluster_is_back(
+async def test_run_is_stopped_after_orphan_s_and_released_when_the_cluster_is_back(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     clock = ManualClock()
@@ -318,16 +317,16 @@ async def test_a_run_is_given_up_after_orphan_s_and_released_when_the_cluster_is
     await worker.start()
     cluster.add("w", "wait", {"until": str(tmp_path / "never")})
     pid = (await until(lambda: cluster.progress.get("w")))["pid"]
-    cluster.away = True
+    cluster.is_unreachable = True
     clock.advance_ms(3_601_000)
     await until(lambda: not worker.status()["running"])
     assert not alive(pid)
     cluster.items["other"] = {**cluster.items["w"], "work_id": "other", "state": "COMPLETED"}
-    cluster.away = False
+    cluster.is_unreachable = False
     await until(lambda: cluster.reports["release"])
 
 
-async def test_a_worker_ends_what_a_renewal_takes_back_and_claims_again(
+async def test_worker_stops_a_preempted_item_and_claims_again(
     make: Start, cluster: FakeCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = make(Config(WORKLOADS, slots=1))
@@ -344,10 +343,10 @@ async def test_a_worker_ends_what_a_renewal_takes_back_and_claims_again(
     assert "why=lease_gone:preempted" in caplog.text
 
 
-async def test_a_result_that_comes_too_late_is_dropped_with_a_line(
+async def test_stale_result_is_dropped_and_logged(
     make: Start, cluster: FakeCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A worker paused beyond its lease: the item went to another, and only that one counts."""
+    """The worker was paused beyond its lease. The item went to another worker, and only that one's result counts."""
     worker = make(Config(WORKLOADS, lease_s=300))
     await worker.start()
     cluster.add("z", "wait", {"until": str(tmp_path / "go")})
@@ -361,7 +360,7 @@ async def test_a_result_that_comes_too_late_is_dropped_with_a_line(
     assert "code=stale_token" in caplog.text
 
 
-async def test_a_result_whose_lease_ran_out_still_counts_while_nobody_else_has_the_item(
+async def test_result_after_lease_expiry_counts_if_no_other_worker_has_the_item(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     worker = make(Config(WORKLOADS, lease_s=300, slots=1))
@@ -373,7 +372,7 @@ async def test_a_result_whose_lease_ran_out_still_counts_while_nobody_else_has_t
     await until(lambda: cluster.state("z") == "COMPLETED")
 
 
-async def test_draining_lets_what_can_finish_finish_and_releases_the_rest(
+async def test_drain_lets_short_items_finish_and_releases_the_rest(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
     worker = make(Config(WORKLOADS, drain_s=1.0))
@@ -393,7 +392,7 @@ async def test_draining_lets_what_can_finish_finish_and_releases_the_rest(
     assert worker.status()["phase"] == "stopped"
 
 
-async def test_a_claim_cut_short_by_the_stop_is_handed_back(make: Start, cluster: FakeCluster) -> None:
+async def test_item_granted_to_an_interrupted_claim_is_released_on_stop(make: Start, cluster: FakeCluster) -> None:
     worker = make()
     await worker.start()
     await until(lambda: "/work/claim" in cluster.paths())
@@ -410,12 +409,12 @@ async def test_a_stop_without_a_cluster_keeps_the_reports_for_the_next_start(
     await worker.start()
     cluster.add("w", "wait", {"until": str(tmp_path / "go")})
     await until(lambda: cluster.progress)
-    cluster.away = True
+    cluster.is_unreachable = True
     (tmp_path / "go").touch()
     await until(lambda: worker.status()["spooled"] == 1)
     stopping = asyncio.create_task(worker.stop(drain_s=0.1))
     await stopping
-    cluster.away = False
+    cluster.is_unreachable = False
     asked = len(cluster.calls)
     again = make(incarnation=2)
     await again.start()
@@ -427,7 +426,7 @@ async def test_a_stop_without_a_cluster_keeps_the_reports_for_the_next_start(
     assert [body["incarnation"] for body in registered] == [1, 2]
 
 
-async def test_a_claim_with_unknown_ending_is_repeated_with_its_key(make: Start, cluster: FakeCluster) -> None:
+async def test_claim_with_an_unknown_outcome_is_retried_with_the_same_key(make: Start, cluster: FakeCluster) -> None:
     cluster.faults["/work/claim"] = [Unreachable("cut", "unknown"), refusal(503, "no_leader", retryable=True)]
     worker = make()
     await worker.start()
@@ -438,7 +437,7 @@ async def test_a_claim_with_unknown_ending_is_repeated_with_its_key(make: Start,
     assert len(set(keys)) == len(keys) - 1
 
 
-async def test_a_result_the_cluster_cannot_take_fails_the_item(make: Start, cluster: FakeCluster) -> None:
+async def test_result_that_the_cluster_rejects_fails_the_item(make: Start, cluster: FakeCluster) -> None:
     cluster.faults["/work/complete"] = [refusal(422, "invalid_field")]
     await make().start()
     cluster.add("a", "answer")
@@ -447,7 +446,7 @@ async def test_a_result_the_cluster_cannot_take_fails_the_item(make: Start, clus
     assert report["retryable"] is False and "refused the result" in report["error"]
 
 
-async def test_an_error_too_long_for_the_cluster_is_cut(make: Start, cluster: FakeCluster) -> None:
+async def test_error_too_long_for_the_cluster_is_truncated(make: Start, cluster: FakeCluster) -> None:
     cluster.faults["/work/fail"] = [refusal(422, "invalid_field")]
     code = "import sys; print('x' * 500); sys.exit(1)"
     await make(Config({"program": {"command": [sys.executable, "-c", code]}})).start()
@@ -456,7 +455,7 @@ async def test_an_error_too_long_for_the_cluster_is_cut(make: Start, cluster: Fa
     assert cluster.reports["fail"][0]["error"] == "exit code 1: ".ljust(64, "x")
 
 
-async def test_a_refused_credential_loses_no_result_and_holds_nothing_up(
+async def test_refused_credential_loses_no_result_and_blocks_no_other_report(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringraft.worker.reports.FORBIDDEN_RETRY_S", 0.2)
@@ -469,10 +468,10 @@ async def test_a_refused_credential_loses_no_result_and_holds_nothing_up(
     await until(lambda: cluster.state("a") == "COMPLETED")
 
 
-async def test_a_report_that_only_gets_faults_waits_by_itself_and_the_others_pass(
+async def test_report_that_causes_server_errors_backs_off_without_blocking_others(
     make: Start, cluster: FakeCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster.broken = {"a"}
+    cluster.server_errors_for = {"a"}
     worker = make()
     await worker.start()
     cluster.add("a", "answer")
@@ -484,16 +483,16 @@ async def test_a_report_that_only_gets_faults_waits_by_itself_and_the_others_pas
     assert "500" in held["error"]
     await until(lambda: worker.status()["spooled"] == 1)
     await until(lambda: worker.status()["held_reports"][0]["tries"] >= 3)
-    cluster.broken.clear()
+    cluster.server_errors_for.clear()
     await until(lambda: cluster.state("a") == "COMPLETED")
     assert worker.status()["held_reports"] == []
 
 
-async def test_a_restarted_worker_does_not_wait_for_ever_for_a_report_that_nobody_can_take(
+async def test_restarted_worker_does_not_wait_forever_for_a_failing_report(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringraft.worker.reports.RETRY_BASE_S", 0.001)
-    cluster.broken = {"a"}
+    cluster.server_errors_for = {"a"}
     first = make()
     await first.start()
     cluster.add("a", "answer")
@@ -504,14 +503,12 @@ async def test_a_restarted_worker_does_not_wait_for_ever_for_a_report_that_nobod
     cluster.add("b", "answer")
     await until(lambda: cluster.state("b") == "COMPLETED")
     await until(lambda: again.status()["spooled"] == 1)
-    cluster.broken.clear()
+    cluster.server_errors_for.clear()
     await until(lambda: cluster.state("a") == "COMPLETED")
 
 
-async def test_a_report_on_which_every_answer_breaks_off_is_not_the_next_one_to_ask_with(
-    make: Start, cluster: FakeCluster
-) -> None:
-    cluster.breaks_off = {"a"}
+async def test_report_that_breaks_every_connection_does_not_block_others(make: Start, cluster: FakeCluster) -> None:
+    cluster.drops_connection_for = {"a"}
     worker = make()
     await worker.start()
     cluster.add("a", "answer")
@@ -519,11 +516,11 @@ async def test_a_report_on_which_every_answer_breaks_off_is_not_the_next_one_to_
     cluster.add("b", "answer")
     await until(lambda: cluster.state("b") == "COMPLETED")
     await until(lambda: worker.status()["spooled"] == 1)
-    cluster.breaks_off.clear()
+    cluster.drops_connection_for.clear()
     await until(lambda: cluster.state("a") == "COMPLETED")
 
 
-async def test_progress_that_is_refused_costs_no_lease(
+async def test_refused_progress_does_not_lose_the_lease(
     make: Start, cluster: FakeCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.refuses_progress = True
@@ -537,7 +534,7 @@ async def test_progress_that_is_refused_costs_no_lease(
     await until(lambda: cluster.state("w") == "COMPLETED")
 
 
-async def test_registering_is_tried_until_the_incarnation_is_high_enough(make: Start, cluster: FakeCluster) -> None:
+async def test_registration_is_retried_until_the_incarnation_is_high_enough(make: Start, cluster: FakeCluster) -> None:
     cluster.faults["/nodes/register"] = [refusal(409, "conflict")]
     numbers = iter([1, 7, 7, 7, 7])
     await make(incarnation=lambda: next(numbers, 7)).start()
@@ -574,6 +571,6 @@ async def test_a_worker_without_the_extra_says_what_to_install(
     await until(lambda: "/nodes/register" in cluster.paths())
     body: dict[str, Any] = next(body for path, body in cluster.calls if path == "/nodes/register")
     assert "selfplay" not in body["work_types"]
-    assert body["games"] == {}, "voters take a worker that says nothing of games for one of release 0.1"
+    assert body["games"] == {}, "without this field, voters treat the worker as release 0.1"
     assert "ringraft[selfplay]" in caplog.text and "open-spiel" in caplog.text
     assert "ringraft[selfplay]" in worker.status()["missing"]["selfplay"]

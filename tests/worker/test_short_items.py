@@ -18,7 +18,7 @@ EXECUTORS = {"quick": entry("on_demand", warm=True), "slow": entry("wait")}
 
 @pytest.fixture(autouse=True)
 def on_any_machine(monkeypatch):
-    """Whatever has completed counts as short, and as recent."""
+    """Make every completed item count as short and recent, regardless of the machine's speed."""
     monkeypatch.setattr(speeds, "SHORT_S", 1000)
     monkeypatch.setattr(backlog, "AHEAD_S", 1000)
     monkeypatch.setattr(backlog, "WAIT_S_MAX", 1000)
@@ -127,7 +127,7 @@ async def test_results_are_on_disk_while_the_cluster_is_away(start, cluster, tmp
         cluster.add(f"s{number}", "quick", {"until": str(tmp_path / "go")})
     await until(lambda: len(cluster.reports["complete"]) == 20 and worker.status()["claimed_ahead"])
     await until(lambda: cluster.state("s0") == cluster.state("s1") == "RUNNING")
-    cluster.away = True
+    cluster.is_unreachable = True
     (tmp_path / "go").touch()
     # Items that were claimed ahead run too, but only until a batch fails. Later ones wait for the cluster.
     await until(lambda: {"s0", "s1"}.isdisjoint(run["work_id"] for run in worker.status()["running"]))
@@ -137,7 +137,7 @@ async def test_results_are_on_disk_while_the_cluster_is_away(start, cluster, tmp
     ]
     on_disk = {json.loads(line)["work_id"] for line in lines}
     assert {"s0", "s1"} <= on_disk and len(on_disk) >= spooled
-    cluster.away = False
+    cluster.is_unreachable = False
     await until(lambda: len(cluster.reports["complete"]) == 30, 60)
 
 

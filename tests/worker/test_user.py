@@ -1,4 +1,4 @@
-"""Programs of work that run as another user than their worker, which only root can have."""
+"""Running programs as another user than the worker's, which requires root."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NOBODY = "nobody"
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
 
 
-def test_as_whom_nobody_can_run_work_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unusable_worker_user_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(NoSuchUser, match="useradd --system no-such-user"):
         User.find("no-such-user")
     with pytest.raises(NoSuchUser, match="this user is root"):
@@ -36,7 +36,7 @@ def test_as_whom_nobody_can_run_work_is_said(monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.fixture
 def open_path() -> Iterator[Path]:
-    """A folder that other users can reach, unlike those of pytest."""
+    """A directory that other users can access, unlike pytest's."""
     path = Path(tempfile.mkdtemp())
     path.chmod(0o711)
     yield path
@@ -54,11 +54,11 @@ echo hello > "$RINGRAFT_OUTPUT_DIR/own"
 ln -s {secret} "$RINGRAFT_OUTPUT_DIR/link"; ln -s {data} "$RINGRAFT_OUTPUT_DIR/folder"
 echo '{{"artifacts": [{{"path": "'"$RINGRAFT_OUTPUT_DIR"'/own"}}]}}' > "$RINGRAFT_RESULT_FILE"
 """
-"""What a program tries: what is its own, then what is the worker's."""
+"""A script that accesses its own files, and then tries the worker's."""
 
 
 @as_root
-def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path: Path) -> None:
+def test_program_can_read_its_own_files_but_not_the_workers(open_path: Path) -> None:
     secret = open_path / "secret"
     secret.touch(0o600)
     secret.write_text(SECRET)
@@ -68,7 +68,7 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
     closed = [secret, data / "cluster.json", data / "peers.json", open_path / "n1" / "state.db"]
     script = READS.format(closed=" ".join(map(str, closed)), data=data, secret=secret, model=open_path / "model")
     (open_path / "model").write_text("readable")
-    # A result that is a link to what only root may read: the worker would tell everybody.
+    # The result file links to a file that only root may read. Following the link would publish that file.
     steals = f'ln -s {data}/cluster.json "$RINGRAFT_RESULT_FILE"'
     executors = {
         name: {"command": ["/bin/sh", "-c", text]} for name, text in (("t-reads", script), ("t-steals", steals))
@@ -78,9 +78,9 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
         cluster.start().worker("w1", "--set", f"auth.secret_file={secret}", *flags)
         work_id = cluster.add(work_type="t-reads", max_attempts=1)
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
-        told = cluster.get("n1", f"/work/item/{work_id}/log").raw.decode()
-        assert item["state"] == "COMPLETED", (item["error"], told)
-        assert told.split() == [str(User.find(NOBODY).uid), "1", "item", "readable", NOBODY]
+        output = cluster.get("n1", f"/work/item/{work_id}/log").raw.decode()
+        assert item["state"] == "COMPLETED", (item["error"], output)
+        assert output.split() == [str(User.find(NOBODY).uid), "1", "item", "readable", NOBODY]
         assert item["artifacts"][0]["bytes"] == len("hello\n")
         work_id = cluster.add(work_type="t-steals", max_attempts=1)
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
@@ -96,7 +96,7 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
 
 
 @as_root
-def test_of_the_store_it_reads_what_is_named_only(open_path: Path) -> None:
+def test_user_can_read_only_the_granted_store_files(open_path: Path) -> None:
     user = User.find(NOBODY)
     store = Store(open_path / "data" / "files", free_bytes_min=0)
     (open_path / "data").chmod(0o700)
@@ -114,15 +114,15 @@ def test_of_the_store_it_reads_what_is_named_only(open_path: Path) -> None:
 
 
 @as_root
-def test_a_wrong_user_is_one_sentence_at_the_start(tmp_path: Path) -> None:
-    said = refused_start("ringraft.cli.worker", "--node-id", "w1", "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1",
+def test_unknown_user_is_reported_at_startup(tmp_path: Path) -> None:
+    stderr = refused_start("ringraft.cli.worker", "--node-id", "w1", "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1",
                          "--data-dir", str(tmp_path / "w1"), "--set", "worker.user=no-such-user")  # fmt: skip
-    assert "worker.user no-such-user: this machine has no such user" in said
+    assert "worker.user no-such-user: this machine has no such user" in stderr
 
 
 @as_root
-async def test_what_is_another_users_is_no_artifact(open_path: Path) -> None:
-    """A hard link, or a link among the folders that was not there a moment before."""
+async def test_file_of_another_user_is_refused_as_an_artifact(open_path: Path) -> None:
+    """Another user's file could be reached through a hard link, or through a directory just replaced by a link."""
     user, store = User.find(NOBODY), Store(open_path / "files", free_bytes_min=0)
     (open_path / "own").write_text("own")
     (open_path / "other").write_text("other")

@@ -1,4 +1,4 @@
-"""Warm executors keep their process between items, and keep the items apart."""
+"""Warm executors reuse their process between items, and isolate the items from each other."""
 
 import asyncio
 import itertools
@@ -37,7 +37,7 @@ class Runner:
         await self.worker.start()
 
     async def __call__(self, work_type, config=None, **fields):
-        """The item's report, with its output."""
+        """Run one item, and return its report with its output."""
         work_id, cluster = f"i{next(self._numbers)}", self._cluster
         cluster.add(work_id, work_type, config, **fields)
         await until(lambda: cluster.state(work_id) in ("COMPLETED", "FAILED") and not self.worker.status()["running"])
@@ -106,7 +106,7 @@ async def test_a_stop_ends_the_process_of_that_item_only(run, cluster, tmp_path,
     assert "first" not in cluster.progress
 
 
-async def test_an_idle_process_ends_after_its_time(run, tmp_path):
+async def test_idle_process_ends_after_warm_idle_s(run, tmp_path):
     await run.start(warm_idle_s=0.1)
     pid = await run.pid("command")
     await until(lambda: not alive(pid) and not list((tmp_path / "data" / "runs").iterdir()))
@@ -197,7 +197,7 @@ async def test_the_result_of_a_long_item_outlives_a_worker_that_has_not_read_it(
 
 
 @pytest.mark.parametrize("size", [1, 3, 1000])
-def test_answers_are_found_however_the_output_is_cut(size):
+def test_answers_are_found_regardless_of_chunk_boundaries(size):
     data = b'10%\r{"a": 1}\r\n{\'loss\': 1}\n\n\xef\xbb\xbf {"b": NaN}\ntext {"c": 1}\n[1]\n{"d": 1}'
     logged = []
     answers = Answers(logged.append)
@@ -208,7 +208,7 @@ def test_answers_are_found_however_the_output_is_cut(size):
     assert b"".join(logged) == b"10%\r{'loss': 1}\n\ntext {\"c\": 1}\n[1]\n"
 
 
-def test_an_endless_answer_is_refused():
+def test_oversized_answer_is_refused():
     answers = Answers(lambda data: None)
     answers.feed(b'{"a": "' + b"x" * ANSWER_BYTES_MAX)
     assert interpret(answers.found, "w") == AttemptFailure(

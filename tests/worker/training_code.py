@@ -1,4 +1,4 @@
-"""Entry points written as ordinary training code is."""
+"""Entry points that are written like ordinary training code."""
 
 import argparse
 import atexit
@@ -31,7 +31,7 @@ def square(n):
 
 def pools(task):
     context = multiprocessing.get_context(task.config["method"])
-    # Both stay open, as in a script that relies on its own end.
+    # Both stay open, as in a script that relies on its exit to clean up.
     task.config["kept"] = manager, pool = context.Manager(), context.Pool(1)
     return {"squares": list(manager.list(pool.map(square, [2, 3])))}
 

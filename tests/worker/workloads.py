@@ -18,7 +18,7 @@ def answer(task: Task) -> dict[str, Any]:
 
 
 def wait(task: Task) -> dict[str, Any]:
-    """Run until the file named in the config is there."""
+    """Run until the file named in the config exists."""
     task.progress({"waiting": True, "pid": os.getpid()})
     while not Path(task.config["until"]).exists():
         time.sleep(0.01)
@@ -26,7 +26,7 @@ def wait(task: Task) -> dict[str, Any]:
 
 
 def resume(task: Task) -> dict[str, Any]:
-    """As ``wait``, from the checkpoint on that an earlier attempt has named."""
+    """Like ``wait``, but resume from the checkpoint in an earlier attempt's progress."""
     begun = task.file(task.reported["files"][0]).read_text() if task.reported else "anew"
     path = task.directory / "checkpoint"
     path.write_text(f"{task.work_id}, {begun}")
@@ -37,7 +37,7 @@ def resume(task: Task) -> dict[str, Any]:
 
 
 def family(task: Task) -> dict[str, Any]:
-    """Run with a child of its own."""
+    """Start a child process, report both pids, and sleep."""
     child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
     task.progress({"pids": [os.getpid(), child.pid]})
     time.sleep(600)
@@ -73,7 +73,7 @@ def shell(task: Task) -> dict[str, Any]:
 
 
 def on_demand(task: Task) -> Any:
-    """Does what its config asks for, and describes its process and what it found at its start."""
+    """Act as the config requests, and return facts about the process and its initial state."""
     config = task.config
     found = {
         "work_id": task.work_id,
