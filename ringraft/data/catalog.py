@@ -17,7 +17,7 @@ from ringraft.data.plan import Copy, File, Link, Plan, Removal
 FILES_MAX: Final = 1_000_000
 """Maximum number of tracked files, at about 300 bytes each. Further announced files are ignored."""
 ORDER_S: Final = 600.0
-"""How long a node has to fetch a file before another node may be chosen. Large files get more time."""
+"""Time allowed for a node to fetch a file before another node may be chosen. Large files get more time."""
 REMOVAL_S: Final = 60.0
 """A removal that was not delivered within this time is planned again, since an item may refer to the file by then."""
 ORDERS_AT_ONCE: Final = 64

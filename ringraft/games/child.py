@@ -29,7 +29,7 @@ LAST_LINE_CHARS_MAX: Final = 1000
 READ_BYTES: Final = 1 << 16
 POLL_S: Final = 0.1
 OUTPUT_END_S: Final = 1.0
-"""How long output is still read after the command has exited: a process that it started may hold the pipes."""
+"""Output is still read for this long after the command has exited, because its children may hold the pipes."""
 _LINE_END: Final = re.compile(rb"[\r\n]")
 
 

@@ -30,7 +30,7 @@ READ_BYTES: Final = 1 << 16
 DRAIN_READS_MAX: Final = 16
 """Enough to empty a pipe of the largest size that a program can set, 1 MiB."""
 OUTPUT_END_S: Final = 1.0
-"""How long to wait for more output after a process exits, because a stray child may hold the pipe open."""
+"""Time to wait for more output after a process exits, because a stray child may hold the pipe open."""
 
 
 class Child:

@@ -83,7 +83,7 @@ class Reports:
         self._held: dict[int, Held] = {}
         """Reports that were rejected and will be retried, by number."""
         self._unreachable: Counter[int] = Counter()
-        """How often the cluster was unavailable for each report, by number."""
+        """The number of times that the cluster was unavailable for each report, by number."""
         self._batched: set[int] = set()
         """Reports that the caller of ``put_for_batch`` is delivering, by number."""
         self._is_unsynced = asyncio.Event()

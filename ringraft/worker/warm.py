@@ -57,7 +57,7 @@ logger = logging.getLogger(__name__)
 IDLE_PER_SLOT: Final = 2
 """The limit on idle processes, for each slot. A training loop alternates between two or three kinds of item."""
 EXIT_S: Final = 2.0
-"""How long a process may take to exit after its standard input is closed."""
+"""Time allowed for a process to exit after its standard input is closed."""
 REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY, CHECKPOINT_DIRECTORY})
 
 
