@@ -347,7 +347,8 @@ LEFT = {
     "read_only": 'mkdir -p a/b "$TMPDIR/c"; touch a/b/f "$TMPDIR/c/f"; chmod -R a-w . "$TMPDIR"',
     "closed": f"mkdir -p a/b; chmod 0 a/b a . {RUN_DIR}",
     "special": 'mkfifo pipe "$RINGRAFT_PROGRESS_FILE"; ln -s loop loop; touch "$(printf "\\377\\n")"',
-    "gone": f"rm -r {RUN_DIR}",
+    # The worker may create process.json, once, while rm is emptying the directory.
+    "gone": f"rm -r {RUN_DIR} 2> /dev/null || rm -r {RUN_DIR}",
 }
 
 

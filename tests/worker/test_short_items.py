@@ -114,8 +114,9 @@ async def test_an_item_whose_start_is_refused_is_stopped(start, cluster, tmp_pat
 
 
 async def test_an_item_that_was_lost_before_does_not_run_until_its_start_is_recorded(start, cluster):
-    await start(1)
-    await until(lambda: cluster.reports["complete"])
+    worker = await start(1)
+    # The type counts as short only once the first run has ended, which is after its report.
+    await until(lambda: cluster.reports["complete"] and not worker.status()["running"])
     cluster.add("again", "quick", history=[{"outcome": "expired", "node_id": "w2", "reason": None}])
     await until(lambda: cluster.state("again") == "COMPLETED")
     assert [verb for verb, _ in cluster.streamed] == ["complete_batch"]
