@@ -46,7 +46,7 @@ TABLE = {
     "half_surrogate": fails_once(r"^result\.name cannot be stored"),
     "many_keys": fails_once(r"^result\.visits cannot be stored: it has 1001 keys"),
     "cycle": fails_once(r"^result\.tree\.parent.*contains itself"),
-    "large": fails_once(r"the (most|maximum) is 65536.*largest: result\.history\.loss"),
+    "large": fails_once(r"the (limit|maximum) is 65536.*largest: result\.history\.loss"),
     "huge_array": fails_once(r"^result\.weights cannot be stored: the array has 1000000000000 elements"),
     "bad_spawn": fails_once(r"^the cluster refused the result: .*/spawn/0"),
     "refuses": fails_once("^bad arguments: n must be even$"),
