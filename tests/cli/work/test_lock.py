@@ -39,7 +39,7 @@ def test_locks_are_taken_shown_and_let_go(lone_node: tuple[object, str], tmp_pat
 def test_a_command_is_ended_when_its_lock_is_lost(lone_node: tuple[object, str], tmp_path: Path) -> None:
     addr = ("--addr", lone_node[1])
     command = [sys.executable, "-c", "import time; print('begun', flush=True); time.sleep(60)"]
-    words = ["lock", "run", "train", "--ttl", "0.6", *addr, "--", *command]
+    words = ["lock", "run", "train", "--ttl", "6", *addr, "--", *command]
     process = subprocess.Popen(
         [sys.executable, "-m", "ringraft", *words], env=environment(tmp_path), cwd=tmp_path, text=True,
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True,
