@@ -1,7 +1,7 @@
-"""Histories whose truth is known: a seeded random program run against the real state machine.
+"""Generates histories that are known to be linearizable, by running random operations on the real state machine.
 
-Operations are decided one after the other; each one's call lies a little before its decision and its
-answer a little after it, so that they overlap. Answers get lost, and some lost ones never happened.
+The operations are applied one at a time. Each is invoked shortly before it is applied and returns shortly after, so
+operations overlap. Some responses are lost, and some operations with a lost response are never applied.
 """
 
 from __future__ import annotations
@@ -25,8 +25,11 @@ NODES = ("w1", "w2", "w3")
 
 
 @dataclass
-class Play:
-    """One program. ``overlap_s``: how far calls and answers lie from decisions at most."""
+class RandomProgram:
+    """One seeded sequence of random operations.
+
+    ``overlap_s`` is the longest time between applying an operation and its invocation or response.
+    """
 
     seed: int
     steps: int = 60
@@ -64,60 +67,60 @@ class Play:
         return FinalState(node, self.machine.index, self.machine.digest(), held, dict(self.archived))
 
     def _step(self) -> None:
-        chance = self._random
-        verb = chance.choice(["add", "add", "claim", "claim", "get", "get", "act", "act", "act", "cancel", "retry"])
-        if self._sent and chance.random() < 0.1:
-            verb, args = chance.choice(self._sent)
+        rng = self._random
+        verb = rng.choice(["add", "add", "claim", "claim", "get", "get", "act", "act", "act", "cancel", "retry"])
+        if self._sent and rng.random() < 0.1:
+            verb, args = rng.choice(self._sent)
             return self._do(verb, args)
         if verb == "add":
             return self._do("add", self._new_item())
         if verb == "claim":
-            key = {"idempotency_key": f"k{self._number}"} if chance.random() < 0.7 else {}
-            args = {"node_id": chance.choice(NODES), "max_items": chance.choice([1, 1, 2]), "lease_s": LEASE_S}
+            key = {"idempotency_key": f"k{self._number}"} if rng.random() < 0.7 else {}
+            args = {"node_id": rng.choice(NODES), "max_items": rng.choice([1, 1, 2]), "lease_s": LEASE_S}
             return self._do("claim", args | key)
-        name = chance.choice(sorted(self.machine.tables.items) or ["nothing"])
+        name = rng.choice(sorted(self.machine.tables.items) or ["nothing"])
         if verb == "get":
             return self._do("get", {"work_id": name, "consistency": "linearizable"})
         if verb in ("cancel", "retry"):
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 return self._do(verb, {"group": "g"})
-            return self._do(verb, {"work_id": name}) if chance.random() < 0.4 else None
+            return self._do(verb, {"work_id": name}) if rng.random() < 0.4 else None
         return self._act(name)
 
     def _new_item(self) -> dict[str, Any]:
-        chance = self._random
-        args: dict[str, Any] = {"max_attempts": chance.choice([1, 2, 3])}
-        if chance.random() < 0.7:
-            args["work_id"] = f"i{chance.randrange(8)}"
-        if chance.random() < 0.8:
+        rng = self._random
+        args: dict[str, Any] = {"max_attempts": rng.choice([1, 2, 3])}
+        if rng.random() < 0.7:
+            args["work_id"] = f"i{rng.randrange(8)}"
+        if rng.random() < 0.8:
             args["idempotency_key"] = f"k{self._number}"
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             args["group"] = "g"
-        if chance.random() < 0.2 and self.machine.tables.items:
-            args["depends_on"] = [chance.choice(sorted(self.machine.tables.items))]
-        if chance.random() < 0.2:
+        if rng.random() < 0.2 and self.machine.tables.items:
+            args["depends_on"] = [rng.choice(sorted(self.machine.tables.items))]
+        if rng.random() < 0.2:
             args["timeout_s"] = 2
         if "work_id" in args:
-            # One id has one body, so that a second add of it is a repeat.
+            # An id always gets the same body, so that a second add with that id is a retry.
             fixed = random.Random(args["work_id"])
             args = {name: args[name] for name in ("work_id", "idempotency_key") if name in args}
             args["max_attempts"] = fixed.choice([1, 2, 3])
         return args
 
     def _act(self, name: str) -> None:
-        chance = self._random
+        rng = self._random
         item = self.machine.tables.item(name)
         token = item.grant.token if item is not None and item.grant is not None else 4096
-        if chance.random() < 0.15:
-            token -= chance.choice([1, 4096, 8192])
+        if rng.random() < 0.15:
+            token -= rng.choice([1, 4096, 8192])
         args: dict[str, Any] = {"work_id": name, "token": token}
-        verb = chance.choice(["start", "start", "renew", "complete", "complete", "fail", "release", "complete_batch"])
+        verb = rng.choice(["start", "start", "renew", "complete", "complete", "fail", "release", "complete_batch"])
         if verb == "complete":
             args["result"] = {"by": self._number}
-            if chance.random() < 0.2:
+            if rng.random() < 0.2:
                 args["spawn"] = [{"max_attempts": 2}]
         elif verb == "fail":
-            args |= {"error": "it broke", "retryable": chance.random() < 0.8}
+            args |= {"error": "it broke", "retryable": rng.random() < 0.8}
         elif verb == "renew":
             node_id = item.grant.node_id if item is not None and item.grant is not None else "w1"
             args = {"node_id": node_id, "leases": [args]}
@@ -126,21 +129,21 @@ class Play:
         self._do(verb, args)
 
     def _do(self, verb: str, args: dict[str, Any]) -> None:
-        chance = self._random
+        rng = self._random
         if args.get("idempotency_key") is not None:
             self._sent.append((verb, args))
-        invoked_s = max(0.0, self._now_s - chance.random() * self.overlap_s)
+        invoked_s = max(0.0, self._now_s - rng.random() * self.overlap_s)
         for one in (args, *args.get("leases", ()), *args.get("items", ())):
-            # Nobody names a token before the claim that granted it was called.
+            # A client cannot use a token before the claim that granted it was invoked.
             invoked_s = max(invoked_s, self._called_s.get(one.get("token", 0) // TOKENS_PER_ENTRY, 0.0))
             named = self.machine.tables.item(one.get("work_id") or "")
             if named is not None:
-                # Nor an item before what added it was called.
+                # A client cannot use an item before the operation that added it was invoked.
                 invoked_s = max(invoked_s, self._called_s.get(named.spec.seq // SEQS_PER_ENTRY, 0.0))
-        returned_s: float | None = self._now_s + chance.random() * self.overlap_s
-        is_lost = chance.random() < self.loss
+        returned_s: float | None = self._now_s + rng.random() * self.overlap_s
+        is_lost = rng.random() < self.loss
         ending, answer = Ending.UNKNOWN, None
-        if not (is_lost and chance.random() < 0.4):
+        if not (is_lost and rng.random() < 0.4):
             ending, answer = self._decide(verb, args, invoked_s)
         if is_lost:
             ending, answer, returned_s = Ending.UNKNOWN, None, None

@@ -1,4 +1,4 @@
-"""The checker of the checkpoints workload finds each fault that it is there for."""
+"""The checker of the checkpoints workload reports each kind of violation."""
 
 from dataclasses import replace
 
@@ -25,5 +25,5 @@ GOOD = Observed(b"data", {4: 1, 8: 2}, weights(b"data", STEPS), "from 1\nstep 2\
         (ITEM, {"steps": [1, 2, 2, 3]}, ["wrong_metrics"]),
     ],
 )
-def test_each_rule(item, changes, rules):
+def test_each_violation_is_reported_under_its_rule(item, changes, rules):
     assert [violation.rule for violation in check("a", item, replace(GOOD, **changes))] == rules

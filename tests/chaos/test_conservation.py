@@ -1,4 +1,4 @@
-"""The books: each rule finds what it is for, in sentences, and is quiet about a clean run."""
+"""The conservation, convergence, lease and unique-key checkers report each violation and accept valid histories."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from chaos.checkers.history import Ending, FinalState, History, Op, Violation
 from chaos.checkers.leases import LoggedGrant
 from chaos.checkers.report import report
 from chaos.checkers.run_settings import RunSettings
-from tests.chaos.random_histories import Play
+from tests.chaos.random_histories import RandomProgram
 
 
 def op(
     number: int, verb: str, args: dict[str, Any], answer: dict[str, Any] | None, *, ending: Ending = Ending.DONE
 ) -> Op:
-    """The operation called at ``number`` seconds, and answered half a second later."""
+    """Return an operation that is invoked at ``number`` seconds and returns half a second later."""
     returned_s = number + 0.5 if ending is not Ending.UNKNOWN else None
     return Op(f"c{number}", 0, verb, args, "n1", float(number), returned_s, ending, answer)
 
@@ -44,7 +44,7 @@ def rules(violations: list[Violation]) -> list[str]:
     return [violation.rule for violation in violations]
 
 
-def test_an_acknowledged_item_that_is_gone_is_named_with_its_add() -> None:
+def test_lost_item_is_reported_with_its_add() -> None:
     history = History([add(0, "a"), add(1, "b")])
     (violation,) = conservation.check(history, [final(a="PENDING")])
     assert violation.rule == "lost_add"
@@ -65,7 +65,7 @@ def test_more_items_than_were_asked_for_are_unexpected() -> None:
     assert rules(totals.violations) == ["unexpected_item"]
 
 
-def test_what_was_not_applied_is_not_there() -> None:
+def test_item_from_a_not_applied_add_is_reported() -> None:
     refused = [op(number, "add", {"work_id": "b"}, None, ending=Ending.NOT_APPLIED) for number in (1, 2)]
     history = History([add(0, "a"), *refused])
     found = conservation.check(history, [final(a="PENDING", b="PENDING")])
@@ -74,33 +74,33 @@ def test_what_was_not_applied_is_not_there() -> None:
     assert conservation.check(History([*history, again]), [final(a="PENDING", b="PENDING")]) == []
 
 
-def test_two_completions_of_one_item() -> None:
+def test_double_completion_is_reported() -> None:
     history = History([add(0, "a"), claim(1, "a", 1), claim(2, "a", 2), complete(3, "a", 1), complete(4, "a", 2)])
     assert rules(conservation.check(history, [])) == ["double_completion"]
 
 
-def test_a_completion_without_a_claim() -> None:
+def test_completion_without_a_claim_is_reported() -> None:
     history = History([add(0, "a"), complete(3, "a", 5)])
     assert rules(conservation.check(history, [])) == ["completed_unclaimed"]
     lost = op(1, "claim", {"node_id": "w"}, None, ending=Ending.UNKNOWN)
     assert conservation.check(History([*history, lost]), []) == []
 
 
-def test_an_acknowledged_completion_stands_at_the_end() -> None:
+def test_acknowledged_completion_must_be_in_the_final_state() -> None:
     history = History([add(0, "a"), claim(1, "a", 1), complete(2, "a", 1)])
     assert rules(conservation.check(history, [final(a="PENDING")])) == ["lost_completion"]
     other = {"a": {"work_id": "a", "state": "COMPLETED", "result": 77}}
     assert rules(conservation.check(history, [replace(final(), items=other)])) == ["foreign_result"]
 
 
-def test_tokens_that_fall_or_are_shared() -> None:
+def test_decreasing_or_shared_tokens_are_reported() -> None:
     assert rules(conservation.check(History([claim(1, "a", 9), claim(2, "a", 5)]), [])) == ["token_fell"]
     assert rules(conservation.one_grant_per_token(History([claim(1, "a", 9), claim(2, "a", 9)]))) == ["token_shared"]
     again = [claim(1, "a", 9, idempotency_key="k"), claim(2, "a", 9, idempotency_key="k")]
     assert conservation.check(History(again), []) == []
 
 
-def test_a_key_that_was_forgotten() -> None:
+def test_idempotency_key_with_two_effects_is_reported() -> None:
     run = RunSettings(retention_s=1000.0, key_grace_s=120.0)
     twice = History([add(0, "a", idempotency_key="k"), add(1, "b", idempotency_key="k")])
     assert rules(conservation.one_effect_per_key(twice, run)) == ["key_forgotten"]
@@ -109,14 +109,14 @@ def test_a_key_that_was_forgotten() -> None:
     assert conservation.one_effect_per_key(History(claims), RunSettings()) == []
 
 
-def test_the_record_of_an_item_is_in_order() -> None:
+def test_attempts_out_of_order_are_reported() -> None:
     entries = [{"token": 5, "outcome": "completed"}, {"token": 4, "outcome": "completed"}]
     item = {"work_id": "a", "state": "COMPLETED", "history": entries}
     found = conservation.attempts_in_order([replace(final(), items={"a": item})])
     assert rules(found) == ["token_fell", "double_completion"]
 
 
-def test_nodes_that_differ_or_stay_behind_or_leave_work_undone() -> None:
+def test_lagging_nodes_diverged_states_and_unfinished_items_are_reported() -> None:
     finals = [final(a="COMPLETED"), final("n2", digest="e", a="PENDING"), final("n3", index=4)]
     found = convergence.check(History(), finals)
     assert rules(found) == ["left_behind", "diverged", "unfinished"]
@@ -125,7 +125,7 @@ def test_nodes_that_differ_or_stay_behind_or_leave_work_undone() -> None:
     assert convergence.check(History(), [final(a="COMPLETED"), final("n2", a="COMPLETED")]) == []
 
 
-def test_two_leases_in_real_time() -> None:
+def test_leases_that_overlap_in_real_time_are_reported() -> None:
     early = [claim(0, "a", 1), claim(20, "a", 2)]
     (found,) = leases.check(History(early), [])
     assert found.rule == "two_leases"
@@ -133,7 +133,7 @@ def test_two_leases_in_real_time() -> None:
     assert leases.check(History([claim(0, "a", 1), claim(31, "a", 2)]), []) == []
     ended = op(10, "release", {"work_id": "a", "token": 1}, None, ending=Ending.UNKNOWN)
     assert leases.check(History([*early, ended]), []) == []
-    # A leader's clock that runs twice as fast ends leases in half the time.
+    # A leader whose clock runs twice as fast expires leases in half the time.
     assert leases.check(History(early), [], rate_max=2.0) == []
 
 
@@ -149,7 +149,7 @@ def test_a_renewed_lease_lasts_longer() -> None:
     assert rules(leases.check(History([*history, renewed]), [])) == ["two_leases"]
 
 
-def test_leases_in_log_time() -> None:
+def test_overlap_and_early_expiry_in_log_time_are_reported() -> None:
     first = LoggedGrant("a", 1, "w1", 0, 5000, 4000, "released")
     second = LoggedGrant("a", 2, "w2", 4000, 9000, None, "")
     assert leases.exclusive_in_log_time([second, first]) == []
@@ -162,7 +162,7 @@ def unique_rules(*ops: Op) -> list[str]:
     return rules(unique.analyze(History(ops)).violations)
 
 
-def test_a_unique_key_has_one_live_item() -> None:
+def test_unique_key_allows_one_unfinished_item() -> None:
     first, second = add(0, "a", unique_key="u", max_attempts=9), add(5, "b", unique_key="u", max_attempts=9)
     assert unique_rules(first, second) == ["unique_key_shared"]
     assert unique_rules(first, claim(1, "a", 1), complete(2, "a", 1), second) == []
@@ -174,13 +174,13 @@ def test_a_unique_key_has_one_live_item() -> None:
     assert unique_rules(first, claim(1, "a", 1), complete(2, "a", 1), exists) == ["unique_key_shared"]
 
 
-def test_a_key_whose_item_time_may_have_ended_is_left_out() -> None:
+def test_unique_key_is_skipped_if_the_last_attempt_may_have_expired() -> None:
     first, second = add(0, "a", unique_key="u", max_attempts=1), add(5, "b", unique_key="u")
     assert unique_rules(first, claim(1, "a", 1), second) == []
 
 
-def test_a_clean_run_is_clean_and_says_how_much_was_judged() -> None:
-    play = Play(11, steps=150)
-    result = report(play.history(), [play.final()], play.run, drained=False)
+def test_valid_history_passes_and_the_report_counts_checked_histories() -> None:
+    program = RandomProgram(11, steps=150)
+    result = report(program.history(), [program.final()], program.run, drained=False)
     assert result.is_clean
     assert str(result).startswith(f"{result.histories} histories checked, ")

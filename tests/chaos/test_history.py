@@ -1,4 +1,4 @@
-"""A history survives its file, and says which line is damaged."""
+"""Histories: saving and loading, validation of records, and the functions that extract facts from operations."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def op(verb: str, args: dict[str, object], answer: dict[str, object] | None, num
     return Op("c1", number, verb, args, "n1", float(number), number + 0.5, Ending.DONE, answer)
 
 
-def test_a_history_survives_its_file(tmp_path: Path) -> None:
+def test_history_round_trips_through_a_file(tmp_path: Path) -> None:
     lost = Op("c2", 0, "claim", {"node_id": "w1", "max_items": 1}, "n2", 0.25, None, Ending.UNKNOWN)
     history = History([op("add", {"work_id": "a"}, {"status": "added", "work_id": "a"}), lost])
     history.save(tmp_path / "history.jsonl")
@@ -22,13 +22,13 @@ def test_a_history_survives_its_file(tmp_path: Path) -> None:
     assert [one.ending for one in again] == [Ending.DONE, Ending.UNKNOWN]
 
 
-def test_operations_stand_in_the_order_of_their_calls() -> None:
+def test_operations_are_sorted_by_invocation() -> None:
     later, earlier = op("start", {}, {}, 3), op("start", {}, {}, 1)
     assert History([later, earlier]).ops == [earlier, later]
     assert History([later, earlier]).of("claim") == []
 
 
-def test_a_damaged_line_is_named() -> None:
+def test_invalid_line_is_reported_with_its_number() -> None:
     with pytest.raises(ValueError, match="line 2 is not a valid history record"):
         History.parse([next(History([op("start", {}, {})]).lines()), '{"client": "c1"}'])
 
@@ -42,14 +42,14 @@ def test_a_damaged_line_is_named() -> None:
         {"answer": None},
     ],
 )
-def test_an_operation_that_cannot_be_is_refused(wrong: dict[str, object]) -> None:
+def test_inconsistent_operation_is_rejected(wrong: dict[str, object]) -> None:
     fields = {"client": "c", "number": 0, "verb": "start", "args": {}, "node": "n1", "invoked_s": 0.0}
     fields |= {"returned_s": 1.0, "ending": Ending.DONE, "answer": {}}
     with pytest.raises(AssertionError):
         Op(**(fields | wrong))  # type: ignore[arg-type]
 
 
-def test_readers_know_where_a_fact_stands() -> None:
+def test_grants_added_items_and_completions_are_extracted() -> None:
     claim = op("claim", {"node_id": "w1"}, {"items": [{"work_id": "a", "lease": {"token": 7}}]})
     assert granted(claim) == [("a", 7)]
     batch = op(

@@ -1,4 +1,4 @@
-"""The simulator repeats itself exactly, and the code that ships keeps its promises in it."""
+"""The simulator is deterministic, and the production code violates no invariant in it."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def test_another_seed_gives_another_trace() -> None:
 
 
 @pytest.mark.parametrize("seed", sampled(range(10), usual=range(2)))
-def test_no_seed_breaks_a_promise(seed: int) -> None:
-    """A taste: the checks on a change run more seeds, for longer (``.ci/run``)."""
+def test_seed_has_no_violation(seed: int) -> None:
+    """This is a small sample. ``.ci/run`` runs more seeds, and longer ones."""
     result = simulate(SeedSpec(seed, 30.0, None))
     assert result.violation is None, f"{result.violation}\npython -m chaos.sim replay {seed} --seconds 30 --timeline"
     assert result.endings["done"] > 20
 
 
 @pytest.mark.parametrize("seed", sampled(range(5), usual=[0]))
-def test_faults_within_the_recovery_from_others_break_no_promise(seed: int) -> None:
+def test_dense_faults_cause_no_violation(seed: int) -> None:
     result = simulate(SeedSpec(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
     assert len(result.plan.faults) > 15
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"

@@ -1,4 +1,4 @@
-"""What ``python -m chaos.sim`` tells: the shortest way to a broken promise, and what recorded runs come to."""
+"""The ``python -m chaos.sim`` command: shrinking a failing seed, resuming a long run, and summarizing results."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from chaos.sim.results import clean_seeds, recorded, seeds_left
 from chaos.sim.table import render, render_kinds
 
 
-def test_a_seed_that_fails_is_told_with_its_shortest_schedule_and_timeline() -> None:
-    asked = ["run", "--seeds", "1", "--seconds", "10", "--nodes", "3", "--jobs", "1", "--shrink", "6"]
+def test_failing_seed_is_printed_with_its_shortest_schedule_and_timeline() -> None:
+    given = ["run", "--seeds", "1", "--seconds", "10", "--nodes", "3", "--jobs", "1", "--shrink", "6"]
     with MUTANTS["no_sync_before_an_answer"].planted():
-        told = CliRunner().invoke(main, asked)
-    assert told.exit_code == 1, told.output
-    assert "python -m chaos.sim replay" in told.output
-    assert " after " in told.output and " runs: " in told.output
-    timeline = told.output.rsplit("faults for", 1)[1]
-    assert "● n1" in timeline, "a process begins"
-    assert "✗ not_held" in timeline, "the broken promise"
+        result = CliRunner().invoke(main, given)
+    assert result.exit_code == 1, result.output
+    assert "python -m chaos.sim replay" in result.output
+    assert " after " in result.output and " runs: " in result.output
+    timeline = result.output.rsplit("faults for", 1)[1]
+    assert "● n1" in timeline, "the timeline must show a process start"
+    assert "✗ not_held" in timeline, "the timeline must show the violation"
 
 
 def row(commit: str, **other: Any) -> dict[str, Any]:
@@ -36,7 +36,7 @@ def row(commit: str, **other: Any) -> dict[str, Any]:
             "from": 0, "seconds": 120.0, **other}  # fmt: skip
 
 
-def test_parts_of_a_run_are_added_up_by_commit() -> None:
+def test_recorded_batches_are_summed_by_commit() -> None:
     lines = render([row("aaa"), row("bbb", violations=[{"seed": 7, "told": "lost"}]), row("aaa", cpu_s=180.0)])
     assert lines.splitlines()[2:] == [
         "| aaa | 20 | 10 | 1.0 | 0.25 | 2,000 | 4 | 0 |",
@@ -45,7 +45,7 @@ def test_parts_of_a_run_are_added_up_by_commit() -> None:
     ]
 
 
-def test_a_clean_seed_counts_once_under_the_options_of_its_newest_run() -> None:
+def test_passing_seed_counts_once_under_the_options_of_its_latest_run() -> None:
     usual = row("aaa", command="more --minutes 5", ops={"ok": 19_000, "fail": 1000}, elections=100)
     dense = row("aaa", command="run --ops 4 --dense", ops={"ok": 4000}, elections=300, **{"from": 6})
     assert render_kinds([usual, {**dense, "violations": [{"seed": 7}]}]).splitlines()[2:] == [
@@ -54,38 +54,38 @@ def test_a_clean_seed_counts_once_under_the_options_of_its_newest_run() -> None:
     ]
 
 
-def test_the_long_run_takes_the_options_of_a_run_but_no_short_seeds(
+def test_more_accepts_simulation_options_but_rejects_short_seeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, ran = tmp_path / "sim.jsonl", []
-    words = ["more", "--goal", "1", "--jobs", "1", "--record", str(path), "--dense", "--nodes", "1"]
-    monkeypatch.setattr("sys.argv", ["sim", *words])
-    monkeypatch.setattr(batch, "run_one", lambda asked: ran.append(asked) or run_one(replace(asked, seconds=1.0)))
-    assert "only seeds of at least 120 s count" in CliRunner().invoke(main, [*words, "--seconds", "5"]).output
-    CliRunner().invoke(main, words, catch_exceptions=False)
+    arguments = ["more", "--goal", "1", "--jobs", "1", "--record", str(path), "--dense", "--nodes", "1"]
+    monkeypatch.setattr("sys.argv", ["sim", *arguments])
+    monkeypatch.setattr(batch, "run_one", lambda given: ran.append(given) or run_one(replace(given, seconds=1.0)))
+    assert "only seeds of at least 120 s count" in CliRunner().invoke(main, [*arguments, "--seconds", "5"]).output
+    CliRunner().invoke(main, arguments, catch_exceptions=False)
     assert ran == [SeedSpec(0, 120.0, 1, is_dense=True)]
     assert recorded(path)[0]["command"].endswith("--record sim.jsonl --dense --nodes 1")
 
 
-def test_short_seeds_and_those_that_broke_a_promise_last_do_not_count() -> None:
+def test_short_seeds_and_seeds_whose_latest_run_failed_do_not_count() -> None:
     rows = [row("aaa"), row("bbb", violations=[{"seed": 7}]), row("bbb", seconds=60.0, **{"from": 50})]
     assert clean_seeds(rows) == set(range(10)) - {7}
     assert seeds_left(rows, goal=12) == range(60, 63)
     assert not seeds_left(rows, goal=5)
 
 
-def test_the_long_run_goes_on_where_time_or_ctrl_c_ended_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_resumes_after_its_time_limit_or_ctrl_c(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, interrupted = tmp_path / "sim.jsonl", {4}
 
-    def briefly(asked: SeedSpec) -> SeedSummary:
-        if asked.seed in interrupted:
+    def briefly(given: SeedSpec) -> SeedSummary:
+        if given.seed in interrupted:
             interrupted.clear()
             raise KeyboardInterrupt
-        return run_one(replace(asked, seconds=1.0, nodes=1))
+        return run_one(replace(given, seconds=1.0, nodes=1))
 
-    def parts_after(*words: str) -> list[tuple[int, int]]:
+    def parts_after(*arguments: str) -> list[tuple[int, int]]:
         CliRunner().invoke(
-            main, ["more", "--goal", "6", "--jobs", "1", "--record", str(path), *words], catch_exceptions=False
+            main, ["more", "--goal", "6", "--jobs", "1", "--record", str(path), *arguments], catch_exceptions=False
         )
         return [(part["from"], part["seeds"]) for part in recorded(path)]
 
@@ -96,6 +96,6 @@ def test_the_long_run_goes_on_where_time_or_ctrl_c_ended_it(tmp_path: Path, monk
     assert parts_after() == parts_after() == [(0, 1), (1, 2), (3, 1), (4, 2)]
 
 
-def test_seeds_in_other_processes_come_in_order_and_with_the_same_traces() -> None:
-    asked = [SeedSpec(0, 8.0, 5), SeedSpec(1, 1.0, 1), SeedSpec(2, 1.0, 1)]
-    assert [one.trace for one in run_many(asked, jobs=2)] == [one.trace for one in run_many(asked, jobs=1)]
+def test_parallel_seeds_return_in_order_with_the_same_traces() -> None:
+    given = [SeedSpec(0, 8.0, 5), SeedSpec(1, 1.0, 1), SeedSpec(2, 1.0, 1)]
+    assert [one.trace for one in run_many(given, jobs=2)] == [one.trace for one in run_many(given, jobs=1)]

@@ -1,4 +1,4 @@
-"""The simulator's front does with a call what the service does."""
+"""The simulator's frontend forwards and retries requests as the real API does."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from ringraft.state.model import Command, Done, Outcome, Rejected
 End = Callable[[str, Answer | None], None]
 
 
-class Leaders:
-    """Another node leads and never answers; the third try finds this node leading."""
+class FakeCluster:
+    """A fake replica and network. Two tries go to a leader that never responds, and then this node is the leader."""
 
     machine = None
 
@@ -38,37 +38,37 @@ class Leaders:
         end("no_answer", None)
 
 
-def answered(leaders: Leaders, request: Request) -> Answer:
+def serve(cluster: FakeCluster, request: Request) -> Answer:
     async def ask() -> Answer:
         loop = cast(NodeLoop, asyncio.get_running_loop())
-        door = Frontend("n1", loop, cast(Replica, leaders), cast(Calls, leaders), random.Random(0))
-        serving = asyncio.ensure_future(door.serve(request))
+        frontend = Frontend("n1", loop, cast(Replica, cluster), cast(Calls, cluster), random.Random(0))
+        serving = asyncio.ensure_future(frontend.serve(request))
         while not serving.done():
-            door.leadership_changed()
+            frontend.leadership_changed()
             await asyncio.sleep(0)
         return serving.result()
 
     return asyncio.run(ask())
 
 
-def asked(key: str | None) -> list[str | None]:
-    leaders = Leaders(Done({"status": "added", "work_id": "a"}))
-    assert answered(leaders, Request("add", {"work_type": "selfplay"}, key)).ending is Ending.DONE
-    return leaders.keys
+def keys_used(key: str | None) -> list[str | None]:
+    cluster = FakeCluster(Done({"status": "added", "work_id": "a"}))
+    assert serve(cluster, Request("add", {"work_type": "selfplay"}, key)).ending is Ending.DONE
+    return cluster.keys
 
 
-def test_the_refusal_of_a_repeat_without_a_key_says_that_nobody_knows() -> None:
-    """The first try may have started the item, and its lease be over."""
+def test_rejected_retry_without_a_key_has_an_unknown_outcome() -> None:
+    """The first try may have started the item, and the lease may have expired since."""
     start = Request("start", {"work_id": "a", "token": 1}, None)
-    assert answered(Leaders(Rejected("wrong_state", "it waits")), start).ending is Ending.UNKNOWN
+    assert serve(FakeCluster(Rejected("wrong_state", "it waits")), start).ending is Ending.UNKNOWN
 
 
-def test_a_call_without_a_key_that_is_passed_on_gets_one_for_all_its_tries() -> None:
-    keys = asked(None)
+def test_forwarded_request_without_a_key_gets_one_key_for_all_tries() -> None:
+    keys = keys_used(None)
     assert len(keys) == 3
     assert keys[0] is not None
     assert len(set(keys)) == 1
 
 
-def test_a_callers_key_stays() -> None:
-    assert asked("mine") == ["mine"] * 3
+def test_clients_idempotency_key_is_preserved() -> None:
+    assert keys_used("mine") == ["mine"] * 3

@@ -1,4 +1,4 @@
-"""A simulated process does all the work that it gives to its threads, in order."""
+"""A simulated event loop runs all jobs of one executor, in order."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from chaos.sim.clock import NodeClock
 from chaos.sim.loop import EventQueue, NodeLoop
 
 
-def test_work_behind_a_piece_that_stands_still_is_done_after_it() -> None:
+def test_jobs_queued_behind_a_paused_job_run_after_it() -> None:
     queue = EventQueue()
     loop = NodeLoop(queue, NodeClock(queue), "n1")
     loop.splits = lambda: True

@@ -1,4 +1,4 @@
-"""The times of a profile suit the lines that it is for."""
+"""The time-outs of the ``wan`` profile cause no needless elections on slow, lossy links."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from chaos.sim.world import World
 from ringraft.config import load_settings
 
 RESEND_S = (0.2, 0.7)
-"""After how long TCP sends a lost packet again where the round trip takes 200 ms: at a hint, or at its time-out."""
+"""The range of TCP's retransmission delay at a round-trip time of 200 ms, from fast retransmit to time-out."""
 
 
 @pytest.mark.parametrize(
     ("mode", "for_s"), [("raft", 120), *(pytest.param(mode, 3600, marks=pytest.mark.long) for mode in MODES)]
 )
-def test_a_long_line_brings_no_election(mode: str, for_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_high_latency_causes_no_extra_election(mode: str, for_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(net, "RESEND_S", RESEND_S)
     raft = load_settings({"membership.profile": "wan"}, env={}).raft
     plan = Plan(
@@ -29,4 +29,6 @@ def test_a_long_line_brings_no_election(mode: str, for_s: int, monkeypatch: pyte
     with quiet():
         result = World(plan).run()
     assert result.violation is None
-    assert result.elections <= (1 if mode == "raft" else 2), "the first, and the one that the priorities ask for"
+    assert result.elections <= (1 if mode == "raft" else 2), (
+        "expected the first election, and at most one more that node priorities cause"
+    )

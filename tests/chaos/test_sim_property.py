@@ -1,5 +1,4 @@
-"""Failover as a property: whatever faults hit three or five voters, no promise breaks in any mode; a counterexample is
-short."""
+"""Property test: no fault schedule on three or five voters violates an invariant, in any consensus mode."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ def _targets(voters: int) -> st.SearchStrategy[tuple[int, ...]]:
 
 @st.composite
 def plans(draw: Any, mode: str) -> Plan:
-    """A small cluster and up to six faults, without what needs a disk."""
+    """Generate a plan with a small cluster and up to six faults, none of them disk faults."""
     voters = draw(st.sampled_from([3, 5]))
 
     def fault(kind: str, nodes: st.SearchStrategy[tuple[int, ...]], **args: st.SearchStrategy[Any]) -> Any:
@@ -58,7 +57,7 @@ def plans(draw: Any, mode: str) -> Plan:
 @pytest.mark.parametrize("mode", MODES)
 @settings(max_examples=by_tier(2, long=8), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
-def test_no_schedule_of_failures_breaks_a_promise(mode: str, data: st.DataObject) -> None:
+def test_no_fault_schedule_causes_a_violation(mode: str, data: st.DataObject) -> None:
     plan = data.draw(plans(mode))
     with quiet():
         result = World(plan).run()

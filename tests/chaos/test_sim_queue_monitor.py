@@ -1,4 +1,4 @@
-"""The simulator's books know how long a key of an add lives: as long as one item that it made is held."""
+"""The queue monitor checks that an add's idempotency key is valid exactly as long as one of its items is retained."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ KEY = Key("anybody", "k", b"b" * 32)
 BATCH = ops.AddBatch((NewItem("selfplay", b"\x80", "named"), NewItem("selfplay", b"\x80")))
 
 
-class Books:
-    """A state machine whose every entry goes through a ledger."""
+class MonitoredMachine:
+    """A state machine whose entries are all checked by a queue monitor."""
 
     def __init__(self) -> None:
         self._machine = StateMachine(strict=True)
@@ -47,40 +47,40 @@ class Books:
             self.apply(log_ms, ops.Cancel(outcome.value["items"][number]["work_id"]))
 
 
-def test_a_repeat_is_a_new_add_once_all_items_of_its_key_have_retired() -> None:
-    books = Books()
-    _, first = books.add(1)
-    books.cancel(2, first, 0, 1)
-    _, repeat = books.add(3)
+def test_retry_is_a_new_add_once_all_items_of_its_key_are_retired() -> None:
+    monitored = MonitoredMachine()
+    _, first = monitored.add(1)
+    monitored.cancel(2, first, 0, 1)
+    _, repeat = monitored.add(3)
     assert repeat.outcomes == first.outcomes
-    _, again = books.add(3 + 2 * RETENTION_MS)
+    _, again = monitored.add(3 + 2 * RETENTION_MS)
     assert [event.type for event in again.events if event.type != "WORK_RETIRED"] == ["WORK_ADDED"] * 2
-    _, repeat = books.add(4 + 2 * RETENTION_MS)
+    _, repeat = monitored.add(4 + 2 * RETENTION_MS)
     assert repeat.outcomes == again.outcomes
 
 
 def test_a_key_lives_as_long_as_the_last_of_its_items() -> None:
-    books = Books()
-    _, first = books.add(1)
-    books.cancel(2, first, 0)
-    _, repeat = books.add(3 + 2 * RETENTION_MS)
+    monitored = MonitoredMachine()
+    _, first = monitored.add(1)
+    monitored.cancel(2, first, 0)
+    _, repeat = monitored.add(3 + 2 * RETENTION_MS)
     assert repeat.outcomes == first.outcomes
 
 
-def test_a_key_that_makes_other_items_while_one_is_held_is_found() -> None:
-    books = Books()
-    _, first = books.add(1)
-    books.cancel(2, first, 0)
-    books.apply(3 + 2 * RETENTION_MS, ops.Tick())
-    entry, forgotten = books.apply(4 + 2 * RETENTION_MS, BATCH)
+def test_key_that_adds_new_items_while_one_is_retained_is_reported() -> None:
+    monitored = MonitoredMachine()
+    _, first = monitored.add(1)
+    monitored.cancel(2, first, 0)
+    monitored.apply(3 + 2 * RETENTION_MS, ops.Tick())
+    entry, forgotten = monitored.apply(4 + 2 * RETENTION_MS, BATCH)
     with pytest.raises(InvariantViolated, match="key_twice: idempotency key k of anybody added"):
-        books.check_entry(replace(entry, commands=(Command(BATCH, KEY),)), replace(forgotten, events=()))
+        monitored.check_entry(replace(entry, commands=(Command(BATCH, KEY),)), replace(forgotten, events=()))
 
 
 def test_a_key_that_outlives_its_items_is_found() -> None:
-    books = Books()
-    entry, first = books.add(1)
-    books.cancel(2, first, 0, 1)
-    books.apply(3 + 2 * RETENTION_MS, ops.Tick())
+    monitored = MonitoredMachine()
+    entry, first = monitored.add(1)
+    monitored.cancel(2, first, 0, 1)
+    monitored.apply(3 + 2 * RETENTION_MS, ops.Tick())
     with pytest.raises(InvariantViolated, match="key_outlived: idempotency key k of anybody still returns named"):
-        books.check_entry(entry, replace(first, events=()))
+        monitored.check_entry(entry, replace(first, events=()))

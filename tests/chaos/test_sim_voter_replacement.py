@@ -1,4 +1,4 @@
-"""Voters leave and join through the log while the simulated world watches."""
+"""Simulated membership changes: voters are removed and added again without violating an invariant."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_leader_is_replaced_and_nothing_is_lost() -> None:
     assert [note.text for note in result.notes if note.kind == "replaced"] == ["votes again"]
 
 
-def test_a_node_that_was_removed_by_nobody_is_found() -> None:
+def test_unrequested_removal_is_reported() -> None:
     world = World(plan())
     with pytest.raises(InvariantViolated, match="removed"):
         world.removed(world.machines["n1"])
@@ -43,7 +43,7 @@ def test_other_faults_of_a_seed_do_not_depend_on_replacements() -> None:
 
 
 @pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
-def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: str) -> None:
+def test_cluster_shrinks_to_one_voter_and_regrows_with_a_fault_at_each_change(mode: str) -> None:
     resize = Fault(RESIZE, 2.5, nodes=(0, 1, 2, 4), args={"away_s": 9.0, "lingers_s": 1.0, "struck": 1.0})
     world = World(Plan(seed=3, voters=5, fault_s=18.0, mode=mode, ops_per_s=4.0, faults=(resize,)))
     with quiet():
@@ -53,10 +53,10 @@ def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: 
     assert sum(result.counts[kind] for kind in FAULTS_AT_CHANGE) >= 4
 
 
-def test_a_majority_is_one_of_the_voters_then_or_one_change_before() -> None:
-    book = VoterTracker(["n1"])
+def test_majority_may_be_of_the_current_or_the_previous_voter_set() -> None:
+    tracker = VoterTracker(["n1"])
     for index, node_id in ((10, "n2"), (15, "n2"), (20, "n3")):
-        book.on_event(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
-    assert [book.is_majority(["n1"], index) for index in (9, 19, 20)] == [True, True, False]
-    assert [book.is_majority(["n2", "n3"], index) for index in (19, 20)] == [False, True]
-    assert book.is_majority(["n1"], 20, since=9)
+        tracker.on_event(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
+    assert [tracker.is_majority(["n1"], index) for index in (9, 19, 20)] == [True, True, False]
+    assert [tracker.is_majority(["n2", "n3"], index) for index in (19, 20)] == [False, True]
+    assert tracker.is_majority(["n1"], 20, since=9)

@@ -1,4 +1,4 @@
-"""The monitor of votes: which second vote under one name in one term is a fault, and which is not."""
+"""The monitors report a node's second vote in one term, unless the node was wiped and readmitted in an earlier term."""
 
 from __future__ import annotations
 
@@ -32,6 +32,6 @@ def test_a_second_vote_is_found(is_wiped: bool, admitted_in: int | None) -> None
         votes_again(is_wiped=is_wiped, admitted_in=admitted_in)
 
 
-def test_a_new_directory_that_was_admitted_in_an_earlier_term_has_a_vote_of_its_own() -> None:
-    """Seed 16589."""
+def test_wiped_node_readmitted_in_an_earlier_term_may_vote_again() -> None:
+    """A regression test for simulator seed 16589."""
     votes_again(is_wiped=True, admitted_in=TERM - 1)

@@ -1,4 +1,4 @@
-"""Whatever a reader is given, it takes or refuses it, in no time. ``python -m chaos.fuzz`` goes on from here."""
+"""Every parser quickly accepts or cleanly rejects mutated inputs. ``python -m chaos.fuzz`` runs them for longer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ COUNTS = {
     "bodies": 100_000, "frames": 50_000, "relay": 10_000, "gossip": 5_000,
     "journal": 4_000, "snapshot": 6_000, "backup": 5_000, "image": 2_500, "entry": 2_000, "settings": 500,
 }  # fmt: skip
-"""Inputs of each kind with ``--long``, else a tenth of them. The last six are files."""
+"""The number of inputs per target with ``--long``; otherwise a tenth is used. The last six targets read files."""
 LIVE = by_tier(500, long=3_000)
 STOPS_THE_NODE = ("/admin/shutdown", "/admin/reset")
 
@@ -33,19 +33,19 @@ def known(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target
         yield {target.name: target for target in (*network.targets(), *on_disk)}
 
 
-# A stall is measured for each input, in processor time. The time limit is for the sum on a busy machine.
+# Stalls are detected per input, in CPU time. This time-out only bounds the whole test on a busy machine.
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", COUNTS)
-def test_every_input_is_taken_or_refused_without_a_stall(known: dict[str, Target], name: str) -> None:
+def test_every_input_is_accepted_or_rejected_without_a_stall(known: dict[str, Target], name: str) -> None:
     stats = run_target(known[name], SEED, inputs=by_tier(COUNTS[name] // 10, long=COUNTS[name]))
-    assert 0 < stats.accepted < stats.inputs, "inputs that are all good, or all bad, try nothing"
+    assert 0 < stats.accepted < stats.inputs, "the parser must accept some inputs and reject others"
 
 
-def test_every_reader_is_tried(known: dict[str, Target]) -> None:
+def test_every_target_is_fuzzed(known: dict[str, Target]) -> None:
     assert known.keys() == COUNTS.keys()
 
 
-def test_a_fault_is_found_and_told_with_its_input() -> None:
+def test_crash_is_reported_with_its_input() -> None:
     def feed(data: bytes) -> bool:
         return bool(1 // (len(data) % 7))
 
@@ -55,7 +55,7 @@ def test_a_fault_is_found_and_told_with_its_input() -> None:
     assert found.value.data == bytes(7)
 
 
-def test_a_live_node_answers_odd_bodies_with_reasons(tmp_path: Path) -> None:
+def test_real_node_handles_mutated_bodies_without_an_internal_error(tmp_path: Path) -> None:
     cluster, rng = Cluster(tmp_path, voters=1), random.Random(SEED)
     bodies = network.RequestBodyTarget()
     mutators = {
@@ -73,9 +73,9 @@ def test_a_live_node_answers_odd_bodies_with_reasons(tmp_path: Path) -> None:
             body = mutator.next()
             connection.request(method, f"{path}?timeout_s=1", body=body, headers={"Content-Type": JSON_TYPE})
             answer = connection.getresponse()
-            said = answer.read()
-            # 503 and 504 say that the cluster could not, which an odd request may well ask for.
-            assert answer.status < 500 or answer.status in (503, 504), (method, path, body[:2000], said)
+            response_body = answer.read()
+            # 503 and 504 mean that the cluster could not serve the request in time, which a mutated request can cause.
+            assert answer.status < 500 or answer.status in (503, 504), (method, path, body[:2000], response_body)
         assert node.alive
         assert "Traceback" not in node.errors()
         assert cluster.get("n1", "/health").body["status"] in ("ok", "degraded")
