@@ -253,7 +253,7 @@ class DiskHandle:
             self._loop.ahead_s += self._disk.delay_s()
 
     def yield_to_loop(self) -> None:
-        """Let the event loop run during an fsync in a helper thread."""
+        """Let the event loop run during an fsync in an executor thread."""
         loop = self._loop
         if loop.paused_job is not None and loop.paused_job.is_current():
             loop.paused_job.wait()

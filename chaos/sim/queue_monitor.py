@@ -83,7 +83,7 @@ class QueueMonitor:
                     leader_id = command.op.leader_id
                     known = self._begun.setdefault(entry.epoch, leader_id)
                     if known != leader_id:
-                        self._violate("two_begin", f"{leader_id} began epoch {entry.epoch}, but {known} already had")
+                        self._violate("two_begin", f"{leader_id} began epoch {entry.epoch}, which {known} leads")
         self._log_ms = log_ms
 
     def _check_key(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
