@@ -59,7 +59,7 @@ def test_every_step_has_two_failpoints() -> None:
     [
         ("vote.sync.before", "name:count:action"),
         ("vote.sing.before:1:kill", "no failpoint"),
-        ("vote.sync.before:0:kill", "from 1"),
+        ("vote.sync.before:0:kill", "at least 1"),
         ("vote.sync.before:1:dance", "kill, eio, enospc"),
     ],
 )
