@@ -1,4 +1,4 @@
-"""A disk in memory that can die, fail and lose power at any operation."""
+"""An in-memory disk that can simulate a process crash, an I/O error or a power cut at any operation."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ import random
 from pathlib import Path
 
 DEATHS = ("before", "torn", "after")
-"""Where in its last operation the process dies; a torn write leaves a prefix."""
+"""The points in a disk operation at which the process can crash. A torn write leaves a prefix."""
 
 
 class Died(BaseException):
-    """The process is gone. Not an Exception: no code of ours may catch it."""
+    """The simulated process has crashed. This is not an ``Exception``, so that product code cannot catch it."""
 
 
 SECTOR = 512
 
 
 class Inode:
-    """A file's bytes: in the page cache (``data``), on the medium for certain (``durable``), and perhaps."""
+    """A file's contents: in the page cache (``data``), synced (``durable``), and written but not synced."""
 
     def __init__(self, data: bytes = b"") -> None:
         self.data = bytearray(data)
         self.durable = bytes(data)
-        self.perhaps: dict[int, list[bytes]] = {}
-        """By sector: what it held at times since the last sync, any of which may be on the medium."""
+        self.unsynced: dict[int, list[bytes]] = {}
+        """For each sector: its contents after each write since the last sync. A power cut may leave any of them."""
         self.sizes: list[int] = []
         """The sizes that the file had since the last sync."""
 
@@ -32,7 +32,7 @@ class Inode:
         self.data.extend(bytes(max(0, offset - len(self.data))))
         self.data[offset : offset + len(data)] = data
         for sector in range(offset // SECTOR, (offset + len(data) - 1) // SECTOR + 1 if data else 0):
-            self.perhaps.setdefault(sector, []).append(bytes(self.data[sector * SECTOR : (sector + 1) * SECTOR]))
+            self.unsynced.setdefault(sector, []).append(bytes(self.data[sector * SECTOR : (sector + 1) * SECTOR]))
         self.sizes.append(len(self.data))
 
     def cut(self, size: int) -> None:
@@ -41,29 +41,29 @@ class Inode:
 
     def sync(self) -> None:
         self.durable = bytes(self.data)
-        self.perhaps, self.sizes = {}, []
+        self.unsynced, self.sizes = {}, []
 
     def copy(self) -> Inode:
-        """The same file for the next process."""
+        """Copy the file, including its unsynced state, for the next process."""
         other = Inode(self.durable)
         other.data = bytearray(self.data)
-        other.perhaps = {sector: list(versions) for sector, versions in self.perhaps.items()}
+        other.unsynced = {sector: list(versions) for sector, versions in self.unsynced.items()}
         other.sizes = list(self.sizes)
         return other
 
-    def after_power_cut(self, chance: random.Random | None) -> Inode:
-        """What is on the medium: without ``chance`` what was synced, else any mix of what was written since."""
-        if chance is None:
+    def after_power_cut(self, rng: random.Random | None) -> Inode:
+        """The file after a power cut: the synced data and, if a random generator is given, some of the later writes."""
+        if rng is None:
             return Inode(self.durable)
-        size = chance.choice([len(self.durable), *self.sizes])
-        if self.sizes and chance.random() < 0.3:
-            size = chance.randint(min(len(self.durable), *self.sizes), max(len(self.durable), *self.sizes))
-        keeps = chance.choice([0.1, 0.5, 0.9, 1.0])
+        size = rng.choice([len(self.durable), *self.sizes])
+        if self.sizes and rng.random() < 0.3:
+            size = rng.randint(min(len(self.durable), *self.sizes), max(len(self.durable), *self.sizes))
+        keeps = rng.choice([0.1, 0.5, 0.9, 1.0])
         data = bytearray(self.durable)
         data.extend(bytes(max(0, max([size, *self.sizes]) - len(data))))
-        for sector, versions in sorted(self.perhaps.items()):
-            if chance.random() < keeps:
-                version = versions[-1] if chance.random() < 0.8 else chance.choice(versions)
+        for sector, versions in sorted(self.unsynced.items()):
+            if rng.random() < keeps:
+                version = versions[-1] if rng.random() < 0.8 else rng.choice(versions)
                 data[sector * SECTOR : sector * SECTOR + len(version)] = version
         return Inode(bytes(data[:size]))
 
@@ -105,13 +105,13 @@ class MemoryFile:
 
 
 class MemoryDisk:
-    """``die_at`` counts operations from 1; so does ``fail_at``, whose operation ends in an OSError."""
+    """A ``Disk`` that crashes at operation ``die_at`` and raises OSError at ``fail_at``. Both count from 1."""
 
     def __init__(self) -> None:
         self.inodes: dict[Path, Inode] = {}
         self.durable: dict[Path, Inode] = {}
-        self.perhaps: dict[Path, list[dict[Path, Inode]]] = {}
-        """By directory: the names in it at times since it was synced, any of which may be on the medium."""
+        self.unsynced: dict[Path, list[dict[Path, Inode]]] = {}
+        """For each directory: its entries after each change since its last sync. A power cut may leave any of them."""
         self.operations = 0
         self.log: list[str] = []
         self.die_at: int | None = None
@@ -137,9 +137,9 @@ class MemoryDisk:
         act()
 
     def _named(self, directory: Path) -> None:
-        """The names in a directory changed."""
+        """Record an unsynced change of the entries in ``directory``."""
         names = {path: inode for path, inode in self.inodes.items() if path.parent == directory}
-        self.perhaps.setdefault(directory, []).append(names)
+        self.unsynced.setdefault(directory, []).append(names)
 
     def open(self, path: Path, *, create: bool = False) -> MemoryFile:
         if create:
@@ -175,7 +175,7 @@ class MemoryDisk:
 
     def sync_directory(self, directory: Path) -> None:
         def keep() -> None:
-            self.perhaps.pop(directory, None)
+            self.unsynced.pop(directory, None)
             for path in [path for path in self.durable if path.parent == directory]:
                 del self.durable[path]
             for path, inode in self.inodes.items():
@@ -187,30 +187,30 @@ class MemoryDisk:
     def salt(self) -> int:
         return self._random.getrandbits(32)
 
-    # What is left for the next process
+    # The disk after a crash
 
     def after_kill(self) -> MemoryDisk:
-        """What the page cache holds; nothing more of it is synced than was."""
+        """The disk after the process was killed. The page cache survives, and unsynced data stays unsynced."""
         disk = self._blank()
         copies = {id(inode): inode.copy() for inode in self._all_inodes()}
         disk.inodes = {path: copies[id(inode)] for path, inode in self.inodes.items()}
         disk.durable = {path: copies[id(inode)] for path, inode in self.durable.items()}
-        disk.perhaps = {
+        disk.unsynced = {
             directory: [{path: copies[id(inode)] for path, inode in names.items()} for names in versions]
-            for directory, versions in self.perhaps.items()
+            for directory, versions in self.unsynced.items()
         }
         return disk
 
-    def after_power_cut(self, chance: random.Random | None = None) -> MemoryDisk:
-        """What was synced, under the names that were; with ``chance`` also any part of what was not."""
+    def after_power_cut(self, rng: random.Random | None = None) -> MemoryDisk:
+        """The disk after a power cut: the synced files and names and, given a random generator, some unsynced ones."""
         names = dict(self.durable)
-        if chance is not None:
-            for directory, versions in sorted(self.perhaps.items()):
+        if rng is not None:
+            for directory, versions in sorted(self.unsynced.items()):
                 kept = {path: inode for path, inode in names.items() if path.parent == directory}
                 names = {path: inode for path, inode in names.items() if path.parent != directory}
-                names.update(chance.choice([kept, *versions]))
+                names.update(rng.choice([kept, *versions]))
         disk = self._blank()
-        disk.inodes = {path: inode.after_power_cut(chance) for path, inode in sorted(names.items())}
+        disk.inodes = {path: inode.after_power_cut(rng) for path, inode in sorted(names.items())}
         disk.durable = dict(disk.inodes)
         return disk
 
@@ -219,14 +219,14 @@ class MemoryDisk:
 
     @classmethod
     def holding(cls, contents: dict[Path, bytes]) -> MemoryDisk:
-        """A disk that holds these files, synced."""
+        """Create a disk with these files, all synced."""
         disk = cls()
         disk.inodes = {path: Inode(data) for path, data in contents.items()}
         disk.durable = dict(disk.inodes)
         return disk
 
     def _all_inodes(self) -> list[Inode]:
-        versions = [names for versions in self.perhaps.values() for names in versions]
+        versions = [names for versions in self.unsynced.values() for names in versions]
         return [inode for names in (self.inodes, self.durable, *versions) for inode in names.values()]
 
     def _blank(self) -> MemoryDisk:

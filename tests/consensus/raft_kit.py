@@ -1,4 +1,4 @@
-"""A cluster in one thread on a clock that jumps to the next deadline: no waiting, no chance but the seed's."""
+"""A deterministic Raft cluster in one thread, on a virtual clock that jumps to the next timer."""
 
 from __future__ import annotations
 
@@ -36,22 +36,22 @@ DIRECTORY = Path("/data")
 
 @dataclass(eq=False)
 class Work:
-    """What a node asked a thread to do."""
+    """A call that a node has submitted to an executor."""
 
     executor: Any
     act: Callable[[], Any]
     future: asyncio.Future[Any]
     runs_late: bool
-    """It happens when it ends, not when it begins."""
+    """Whether the call takes effect at the end of its simulated duration instead of at the start."""
     timer: asyncio.TimerHandle | None = None
 
     def run(self) -> tuple[Any, Exception | None]:
         try:
             return self.act(), None
-        except Exception as error:  # noqa: BLE001 - as a thread's: whoever waits for it gets it
+        except Exception as error:  # noqa: BLE001  # passed to the future, as an executor does
             return None, error
 
-    def tell(self, result: Any, error: Exception | None) -> None:
+    def resolve(self, result: Any, error: Exception | None) -> None:
         if self.future.done():
             return
         if error is not None:
@@ -61,10 +61,10 @@ class Work:
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Time stands still while anything can run, then jumps to the next timer.
+    """An event loop on virtual time. Time stands still while any callback is ready, then jumps to the next timer.
 
-    Threads' work runs inline, or takes as long as ``work_takes_s`` says and happens either when it
-    begins or when it ends: whoever dies in between has or has not done it.
+    Executor calls run inline, or take the time that ``work_takes_s`` returns. Such a call takes effect at its start or
+    at its end, so a node that crashes in between may or may not have made it.
     """
 
     def __init__(self) -> None:
@@ -72,13 +72,13 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self.now_s = 1000.0
         self._clock_resolution = 1e-9
         self.work_takes_s: Callable[[Any], tuple[float, bool]] = lambda executor: (0.0, False)
-        """(how long, whether it happens at the end), for an executor."""
+        """For an executor: (duration of a call in seconds, whether the call takes effect at its end)."""
         self.works: list[Work] = []
 
     def time(self) -> float:
         return self.now_s
 
-    # The base class's own names for what is ready and what is scheduled; they have no public ones.
+    # Private attributes of the base class, which has no public access to its ready and scheduled callbacks.
     _ready: Any
     _scheduled: Any
     _timer_cancelled_count: int
@@ -89,7 +89,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
                 self._scheduled[0]._scheduled = False
                 heapq.heappop(self._scheduled)
                 self._timer_cancelled_count -= 1
-            assert self._scheduled, "everything waits and nothing will happen"
+            assert self._scheduled, "deadlock: all tasks are waiting and no timer is set"
             self.now_s = max(self.now_s, self._scheduled[0]._when)
         super()._run_once()  # type: ignore[misc]
 
@@ -99,7 +99,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         takes_s, runs_late = self.work_takes_s(executor)
         work = Work(executor, lambda: func(*args), self.create_future(), runs_late)
         if takes_s <= 0:
-            work.tell(*work.run())
+            work.resolve(*work.run())
             return work.future
         self.works.append(work)
         outcome = None if runs_late else work.run()
@@ -108,7 +108,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def _end_work(self, work: Work, outcome: tuple[Any, Exception | None] | None) -> None:
         self.works.remove(work)
-        work.tell(*(outcome or work.run()))
+        work.resolve(*(outcome or work.run()))
 
 
 def run(scenario: Coroutine[Any, Any, T]) -> T:
@@ -123,7 +123,7 @@ class LoopClock:
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
         self.ahead_s = 0.0
-        """Raised by a test when this node alone stood still: to it so much time has passed at once."""
+        """This clock's lead over the loop's. A test raises it to simulate a pause of this node alone."""
 
     def monotonic_s(self) -> float:
         return self._loop.now_s + self.ahead_s
@@ -136,7 +136,10 @@ class LoopClock:
 
 
 class Notes:
-    """A Replicated that remembers what it was told: the ids of Cancel commands, in order. Voters are the machine's."""
+    """A ``Replicated`` whose state is a list of notes: the ids of the applied Cancel commands, in order.
+
+    A real state machine keeps the voter table and the epoch.
+    """
 
     def __init__(self) -> None:
         self.machine = StateMachine(strict=True)
@@ -195,24 +198,24 @@ class Notes:
 
 
 class Rebuilding:
-    """Notes on their way out of an image; ``ended`` is told before anything is replaced."""
+    """Rebuilds ``Notes`` from the chunks of a snapshot."""
 
     def __init__(self, state: Notes) -> None:
         self.state = state
-        self.pieces: list[Any] = []
+        self.chunks: list[Any] = []
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        self.pieces.append(msgpack.unpackb(chunk))
+        self.chunks.append(msgpack.unpackb(chunk))
         yield
 
     def end(self) -> None:
-        assert self.pieces, "an image has at least one piece"
+        assert self.chunks, "a snapshot has at least one chunk"
 
     def replace(self) -> Iterator[None]:
         state = self.state
-        state.log_ms, image = self.pieces[0]
-        state.machine = StateMachine.restore([image], strict=True)
-        state.notes = [note for piece in self.pieces[1:] for note in piece]
+        state.log_ms, snapshot = self.chunks[0]
+        state.machine = StateMachine.restore([snapshot], strict=True)
+        state.notes = [note for chunk in self.chunks[1:] for note in chunk]
         state.entries = []
         state.restored += 1
         return iter(())
@@ -223,7 +226,7 @@ class Rebuilding:
 
 
 class Network:
-    """Links of all nodes. What is under way when a link is cut is lost; otherwise a link keeps order."""
+    """The links between all nodes. A link keeps messages in order, and loses those in flight when it is cut."""
 
     def __init__(self, loop: VirtualLoop, rng: random.Random) -> None:
         self.loop = loop
@@ -234,14 +237,14 @@ class Network:
         self.reorder = False
         self.delay_ms = (0.2, 0.8)
         self.bytes_per_s: dict[tuple[str, str], float] = {}
-        """From one to another, where that is slow: what is sent waits its turn, and nothing overtakes it."""
+        """The bandwidth of slow links, by (source, target). Messages on such a link queue up in order."""
         self.sent: list[tuple[str, str, Message]] = []
-        self.keep_sent = False
+        self.record_sent = False
         self.tamper: Callable[[str, str, Message], bool] | None = None
-        """Returns False for a message that gets lost."""
+        """A filter for messages. It returns False to drop one."""
 
     def is_open(self, source: str, target: str) -> bool:
-        """Both run, one of them knows the other, and nothing is cut."""
+        """Whether both nodes run, one of them knows the other, and the link is not cut."""
         if source not in self.nodes or target not in self.nodes or (source, target) in self.cut:
             return False
         return source in self.nodes[target].peers or target in self.nodes[source].peers
@@ -250,7 +253,7 @@ class Network:
         """Tell every node which of its links are up, a moment later."""
         for links in self.nodes.values():
             for peer in self.nodes:
-                self.loop.call_later(0.002, links.look, peer)
+                self.loop.call_later(0.002, links.refresh_link, peer)
 
     def partition(self, *sides: Iterable[str]) -> None:
         groups = [set(side) for side in sides]
@@ -282,25 +285,25 @@ class MemoryLinks:
         self.network.refresh()
 
     async def stop(self) -> None:
-        self.vanish(refuses=False)
+        self.disconnect(refuses=False)
 
     def follow(self, peers: Mapping[str, str]) -> None:
         self.peers = list(peers)
         if self.listener is not None:
             self.network.refresh()
 
-    def vanish(self, *, refuses: bool) -> None:
+    def disconnect(self, *, refuses: bool) -> None:
         if self.network.nodes.get(self.node_id) is not self:
             return
         del self.network.nodes[self.node_id]
         self.listener = None
         for other in self.network.nodes.values():
-            self.network.loop.call_later(0.001, other.look, self.node_id)
+            self.network.loop.call_later(0.001, other.refresh_link, self.node_id)
             if refuses:
                 self.network.loop.call_later(0.003, other.refused, self.node_id)
 
-    def look(self, peer: str) -> None:
-        """Notice whether the way to ``peer`` is open."""
+    def refresh_link(self, peer: str) -> None:
+        """Notify the listener if the link to ``peer`` has gone up or down."""
         is_up = peer != self.node_id and self.network.is_open(self.node_id, peer)
         if self.listener is None or is_up == (peer in self.up):
             return
@@ -320,7 +323,7 @@ class MemoryLinks:
         if peer not in self.up:
             return
         for message in decode_all(frame):
-            if network.keep_sent:
+            if network.record_sent:
                 network.sent.append((self.node_id, peer, message))
             if network.tamper is not None and not network.tamper(self.node_id, peer, message):
                 continue
@@ -358,13 +361,13 @@ class Cluster:
         priorities: Mapping[str, int] | None = None,
         times: Times | None = None,
     ) -> None:
-        """``mode``: who leads; without one the bare log, whose own leader does."""
+        """``mode`` is the consensus mode. With None the nodes run plain Raft, without a mode in the log."""
         self.mode = mode
         self.priorities = dict(priorities or {})
         self.times = times or Times()
         self.consensus: dict[str, RaftConsensus] = {}
-        self.modes_told: dict[str, list[str]] = {}
-        """What each node was told of the log's mode, in this start."""
+        self.reported_modes: dict[str, list[str]] = {}
+        """The modes that were reported to each node's ``on_mode`` since its last start."""
         self.loop: VirtualLoop = asyncio.get_running_loop()  # type: ignore[assignment]
         self.rng = random.Random(seed)
         self.network = Network(self.loop, self.rng)
@@ -373,26 +376,26 @@ class Cluster:
         self.disks = {name: MemoryDisk() for name in self.names}
         self.nodes: dict[str, RaftNode] = {}
         self.states: dict[str, Notes] = {}
-        self.founders = list(self.names)
-        """The configured voters; others join."""
+        self.initial_voters = list(self.names)
+        """The configured voters. All other nodes join later."""
         self.data_ids = {name: f"{name}-1" for name in self.names}
         self.incarnations = dict.fromkeys(self.names, 0)
         self.versions: dict[str, int] = {}
-        """The newest command version of a node that is not of this one."""
+        """The command version of each node that simulates another release."""
         self.removed: set[str] = set()
         self.failures: dict[str, BaseException] = {}
         self.expected_failures = False
         self.disk_ms: dict[str, tuple[float, float]] = {}
-        """How long a node's syncs take, from and to; at once where nothing is said."""
-        self.may_tell_late = False
-        """Some syncs are done at once, and only told of after that time."""
+        """The range of each node's sync durations in milliseconds. The syncs of other nodes take no time."""
+        self.may_delay_completion = False
+        """If True, some syncs take effect at once, and only their completion is delayed."""
         self.loop.work_takes_s = self._work_takes_s
 
     def _work_takes_s(self, executor: Any) -> tuple[float, bool]:
         for name, node in self.nodes.items():
             if name in self.disk_ms and executor in (node._syncer._thread, node._snapshot_thread):
                 return self.rng.uniform(*self.disk_ms[name]) / 1000, not (
-                    self.may_tell_late and self.rng.random() < 0.5
+                    self.may_delay_completion and self.rng.random() < 0.5
                 )
         return 0.0, False
 
@@ -402,12 +405,12 @@ class Cluster:
             self.states[name] = state = Notes()
             self.incarnations[name] += 1
             version = self.versions.get(name, COMMAND_VERSION)
-            self.modes_told[name] = told = []
+            self.reported_modes[name] = reported = []
             policies = modes(priority=self.priorities.get(name, 0), times=self.times)
             self.consensus[name] = consensus = RaftConsensus(
                 own=LocalNode(name, f"{name}:1", self.data_ids[name], self.incarnations[name], version),
-                voters={voter: f"{voter}:1" for voter in self.founders} if name in self.founders else {},
-                contacts={} if name in self.founders else {voter: f"{voter}:1" for voter in self.founders},
+                voters={voter: f"{voter}:1" for voter in self.initial_voters} if name in self.initial_voters else {},
+                contacts={} if name in self.initial_voters else {voter: f"{voter}:1" for voter in self.initial_voters},
                 data_dir=DIRECTORY,
                 replicated=state,
                 config=self.config,
@@ -419,28 +422,28 @@ class Cluster:
                 on_removed=lambda name=name: self.removed.add(name),  # type: ignore[misc]
                 links=MemoryLinks(self.network, name, []),
                 disk=self.disks[name],
-                modes=RAFT_ONLY if self.mode is None else Modes(policies, self.mode, told.append),
+                modes=RAFT_ONLY if self.mode is None else Modes(policies, self.mode, reported.append),
             )
             await consensus.start()
             self.nodes[name] = consensus.node
 
     def wipe(self, name: str) -> None:
-        """Somebody emptied the directory of a node that does not run."""
+        """Empty the data directory of a stopped node."""
         assert name not in self.nodes
         self.disks[name] = MemoryDisk()
         self.data_ids[name] = f"{name}-{int(self.data_ids[name].split('-')[1]) + 1}"
         self.incarnations[name] = 0
 
-    def wipe_new(self, name: str) -> None:
-        """Another machine, with an empty directory."""
+    def add_empty_directory(self, name: str) -> None:
+        """Set up a new node with an empty data directory."""
         self.disks[name], self.data_ids[name], self.incarnations[name] = MemoryDisk(), f"{name}-1", 0
 
     def kill(self, name: str, *, refuses: bool = True) -> None:
-        """As kill -9: nothing is said, nothing more is written."""
+        """Kill a node as ``kill -9`` does: it sends and writes nothing more."""
         node = self.nodes.pop(name)
         links = node.links
         assert isinstance(links, MemoryLinks)
-        links.vanish(refuses=refuses)
+        links.disconnect(refuses=refuses)
         node._halt()
         del self.consensus[name]
         node.modes.policy.end()
@@ -454,7 +457,7 @@ class Cluster:
             work.timer.cancel()
             work.future.cancel()
             if work.runs_late and self.rng.random() < 0.5:
-                # It dies in the middle of it.
+                # The node crashes in the middle of this call.
                 disk.die_at, disk.death = disk.operations + self.rng.randint(1, 6), self.rng.choice(DEATHS)
                 with contextlib.suppress(Died):
                     work.run()
@@ -462,7 +465,7 @@ class Cluster:
         self.disks[name] = disk.after_kill()
 
     def cut_power(self, *names: str) -> None:
-        """Nodes that run die, and what was not synced is kept, lost or torn, by the seed."""
+        """Kill the nodes, and randomly keep, lose or tear their unsynced writes."""
         for name in names or sorted(self.nodes):
             if name in self.nodes:
                 self.kill(name)
@@ -473,19 +476,19 @@ class Cluster:
             await node.stop()
         assert self.expected_failures or not self.failures, self.failures
 
-    async def until(self, holds: Callable[[], Any], limit_s: float = 10.0, *, look_s: float = 0.001) -> Any:
+    async def until(self, holds: Callable[[], Any], limit_s: float = 10.0, *, poll_s: float = 0.001) -> Any:
         end_s = self.loop.time() + limit_s
         while not (value := holds()):
             assert self.loop.time() < end_s, f"not within {limit_s} s: {self.describe()}"
             assert self.expected_failures or not self.failures, self.failures
-            await asyncio.sleep(look_s)
+            await asyncio.sleep(poll_s)
         return value
 
     def describe(self) -> str:
         return "\n" + "\n".join(str(node.status()) for node in self.nodes.values())
 
     def leader_now(self) -> str | None:
-        """The leader of the newest term that a majority follows, once the log names the voters and enters nothing."""
+        """The leader that a majority follows, once it has a voter table and no membership change in progress."""
         for name, node in self.nodes.items():
             if (
                 not node.status().role == "leader"
@@ -505,11 +508,11 @@ class Cluster:
         return str(await self.until(self.leader_now))
 
     async def deposed(self, old: str) -> str:
-        """Wait until another than ``old`` leads."""
+        """Wait for a leader other than ``old``, and return it."""
         return str(await self.until(lambda: self.leader_now() not in (None, old) and self.leader_now()))
 
     async def write(self, note: str, *, deadline_s: float = 5.0) -> int:
-        """Write until it is acknowledged, at whoever leads; returns how many notes there were."""
+        """Write a note through the leader, retrying until it is acknowledged. Returns the number of notes."""
         while True:
             name = await self.leader()
             try:
@@ -520,7 +523,7 @@ class Cluster:
                 await asyncio.sleep(0.005)
 
     async def converged(self, limit_s: float = 10.0) -> list[str]:
-        """All nodes hold the same notes; returns them."""
+        """Wait until all nodes have the same notes, and return them."""
 
         def same() -> bool:
             states = [state.notes for state in self.states.values()]

@@ -1,4 +1,4 @@
-"""Steps and checks that the tests of the log share. They run on the virtual cluster of ``raft_kit.py``."""
+"""Steps and checks that the consensus tests share. They run on the virtual cluster of ``raft_kit.py``."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -21,7 +21,7 @@ def virtual(scenario: Callable[..., Coroutine[Any, Any, None]]) -> Callable[...,
     return test
 
 
-def standing(c: Cluster, name: str) -> str:
+def voter_state(c: Cluster, name: str) -> str:
     return c.nodes[name].status().standing
 
 
@@ -29,7 +29,7 @@ async def change(c: Cluster, make: Callable[[int], Any], *, limit_s: float = 10.
     """Propose a membership change based on the leader's current table, until it is applied or finally rejected."""
     end_s = c.loop.time() + limit_s
     while True:
-        assert c.loop.time() < end_s, "the change was not entered in time"
+        assert c.loop.time() < end_s, "the change was not applied in time"
         leader = await c.leader()
         op = make(c.states[leader].voter_table.changed_index)
         try:
@@ -41,9 +41,9 @@ async def change(c: Cluster, make: Callable[[int], Any], *, limit_s: float = 10.
         await asyncio.sleep(0.05)
 
 
-async def admitted(c: Cluster, name: str, limit_s: float = 10.0) -> None:
+async def wait_promoted(c: Cluster, name: str, limit_s: float = 10.0) -> None:
     def is_in() -> bool:
-        if name not in c.nodes or standing(c, name) != "member":
+        if name not in c.nodes or voter_state(c, name) != "member":
             return False
         return all(
             (record := state.voter_table.voters.get(name)) is not None
@@ -58,7 +58,7 @@ async def admitted(c: Cluster, name: str, limit_s: float = 10.0) -> None:
 def add(c: Cluster, name: str) -> None:
     """Add a machine with an empty directory that is not a configured voter."""
     c.names.append(name)
-    c.wipe_new(name)
+    c.add_empty_directory(name)
 
 
 async def leader_and_others(c: Cluster) -> list[str]:
@@ -86,8 +86,8 @@ class Watchdog:
                 status = node.status()
                 term = status.epoch.number
                 assert term >= self.terms.get(name, 0), f"the term of {name} went back"
-                journal = node.log._wal
-                if journal.synced == journal.written:
+                wal = node.log._wal
+                if wal.synced == wal.written:
                     # An unsynced term has reached no peer, so a crash may lose it.
                     self.terms[name] = term
                 if status.role is Role.LEADER:

@@ -75,7 +75,7 @@ def test_slow_commits_under_load_do_not_deepen_the_pipeline() -> None:
 
 
 @virtual
-async def test_a_leader_without_answers_stops_appending() -> None:
+async def test_leader_without_responses_stops_appending() -> None:
     async with cluster(3) as c:
         await move_apart(c, 30)
         node = c.nodes[await c.leader()]
@@ -131,7 +131,7 @@ async def test_consecutive_writes_cost_one_message_and_one_response_per_follower
     """Each entry carries the commit index of the one before, so only the regular heartbeats come on top."""
     async with cluster(3) as c:
         leader, *_ = await leader_and_others(c)
-        c.network.delay_ms, c.network.keep_sent = (0.5, 0.5), True
+        c.network.delay_ms, c.network.record_sent = (0.5, 0.5), True
         for _ in range(200):
             await c.nodes[leader].propose(note("w"), deadline_s=5)
             await asyncio.sleep(0.001)

@@ -26,7 +26,7 @@ def make(proposals: Proposals, index: int, term: int = 3, own: int = 0) -> Pendi
     return made
 
 
-def test_those_that_waited_together_travel_together_and_get_their_own_outcomes() -> None:
+def test_waiting_proposals_share_an_entry_and_get_their_own_outcomes() -> None:
     async def scenario() -> None:
         proposals, futures = await waiting(3)
         make(proposals, 5, own=1)
@@ -36,7 +36,7 @@ def test_those_that_waited_together_travel_together_and_get_their_own_outcomes()
     run(scenario())
 
 
-def test_another_term_at_its_index_means_not_applied() -> None:
+def test_replaced_entry_means_not_applied() -> None:
     async def scenario() -> None:
         proposals, (future,) = await waiting(1)
         make(proposals, 5)
@@ -48,7 +48,7 @@ def test_another_term_at_its_index_means_not_applied() -> None:
     run(scenario())
 
 
-def test_a_deadline_before_an_entry_means_not_applied() -> None:
+def test_timeout_before_the_append_means_not_applied() -> None:
     async def scenario() -> None:
         proposals, (future,) = await waiting(1)
         proposals.expire(10.0)
@@ -59,7 +59,7 @@ def test_a_deadline_before_an_entry_means_not_applied() -> None:
     run(scenario())
 
 
-def test_a_deadline_in_an_entry_means_unknown() -> None:
+def test_timeout_after_the_append_means_unknown() -> None:
     async def scenario() -> None:
         proposals, (future,) = await waiting(1)
         make(proposals, 5)
@@ -73,7 +73,7 @@ def test_a_deadline_in_an_entry_means_unknown() -> None:
     run(scenario())
 
 
-def test_an_entry_lost_and_an_entry_made_again_at_one_index_end_apart() -> None:
+def test_two_entries_at_one_index_resolve_separately() -> None:
     async def scenario() -> None:
         proposals = Proposals(asyncio.get_running_loop())
         first = proposals.add(note("lost"), 10.0)
@@ -88,7 +88,7 @@ def test_an_entry_lost_and_an_entry_made_again_at_one_index_end_apart() -> None:
     run(scenario())
 
 
-def test_a_snapshot_over_its_index_means_unknown() -> None:
+def test_entry_skipped_by_a_snapshot_means_unknown() -> None:
     async def scenario() -> None:
         proposals, (future,) = await waiting(1)
         make(proposals, 5)
@@ -99,7 +99,7 @@ def test_a_snapshot_over_its_index_means_unknown() -> None:
     run(scenario())
 
 
-def test_stopping_ends_all() -> None:
+def test_stopping_fails_all_proposals() -> None:
     async def scenario() -> None:
         proposals, (travelling,) = await waiting(1)
         make(proposals, 5)
@@ -115,7 +115,7 @@ def test_stopping_ends_all() -> None:
     run(scenario())
 
 
-def test_a_caller_that_has_gone_is_not_proposed() -> None:
+def test_cancelled_proposal_is_not_appended() -> None:
     async def scenario() -> None:
         proposals, futures = await waiting(2)
         futures[0].cancel()
@@ -124,7 +124,7 @@ def test_a_caller_that_has_gone_is_not_proposed() -> None:
     run(scenario())
 
 
-def test_a_caller_that_goes_later_hurts_nobody() -> None:
+def test_cancelling_after_the_append_does_not_affect_the_others() -> None:
     async def scenario() -> None:
         proposals, futures = await waiting(2)
         make(proposals, 5)
@@ -149,7 +149,7 @@ def test_too_many_waiting_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario())
 
 
-def test_what_was_put_back_goes_first() -> None:
+def test_proposals_that_were_put_back_go_first() -> None:
     async def scenario() -> None:
         proposals, futures = await waiting(3)
         taken = proposals.take(2)

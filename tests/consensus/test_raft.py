@@ -1,4 +1,4 @@
-"""The log on virtual time: three voters and one, elections, writes, reads, handing over."""
+"""The Raft log with one or three voters on virtual time: elections, writes, reads and leadership transfers."""
 
 import asyncio
 from collections import Counter
@@ -36,7 +36,7 @@ async def test_one_voter_leads_at_once_and_keeps_what_it_acknowledged() -> None:
 
 
 @virtual
-async def test_the_first_entry_of_each_term_begins_it() -> None:
+async def test_first_entry_of_each_term_holds_begin() -> None:
     async with cluster(3) as c:
         await c.write("a")
         old = await c.leader()
@@ -51,7 +51,7 @@ async def test_the_first_entry_of_each_term_begins_it() -> None:
 
 
 @virtual
-async def test_log_time_goes_on_from_what_the_last_leader_reached() -> None:
+async def test_log_time_continues_from_the_last_leader() -> None:
     async with cluster(3) as c:
         await c.write("a")
         await asyncio.sleep(7)
@@ -69,7 +69,7 @@ async def test_log_time_goes_on_from_what_the_last_leader_reached() -> None:
 
 
 @virtual
-async def test_commands_that_arrive_together_travel_in_one_entry() -> None:
+async def test_commands_that_arrive_together_share_one_entry() -> None:
     async with cluster(3) as c:
         await c.write("first")
         leader = c.nodes[await c.leader()]
@@ -138,7 +138,7 @@ async def test_without_a_majority_nothing_is_acknowledged() -> None:
 
 
 @virtual
-async def test_a_leader_that_is_cut_off_knows_within_an_election_timeout() -> None:
+async def test_partitioned_leader_steps_down_within_an_election_timeout() -> None:
     async with cluster(3) as c:
         old = await c.leader()
         await c.write("a")
@@ -154,8 +154,8 @@ async def test_a_leader_that_is_cut_off_knows_within_an_election_timeout() -> No
 
 
 @virtual
-async def test_a_leader_that_hears_no_majority_any_more_puts_nothing_into_its_log() -> None:
-    """Who was told so by ``has_quorum`` need not ask later whether it was committed."""
+async def test_leader_without_a_quorum_appends_nothing() -> None:
+    """A caller that saw ``has_quorum`` as False can be sure that its write was not applied."""
     async with cluster(3) as c:
         old = await c.leader()
         await c.write("a")
@@ -168,7 +168,7 @@ async def test_a_leader_that_hears_no_majority_any_more_puts_nothing_into_its_lo
 
 
 @virtual
-async def test_what_a_deposed_leader_had_under_way_ends_by_what_is_applied_there() -> None:
+async def test_deposed_leaders_proposal_fails_if_its_entry_is_replaced() -> None:
     async with cluster(3) as c:
         old = await c.leader()
         await c.write("a")
@@ -185,12 +185,12 @@ async def test_what_a_deposed_leader_had_under_way_ends_by_what_is_applied_there
 
 
 @virtual
-async def test_what_a_deposed_leader_had_under_way_is_done_if_it_was_committed() -> None:
+async def test_deposed_leaders_proposal_succeeds_if_its_entry_was_committed() -> None:
     async with cluster(3) as c:
         old = await c.leader()
         await c.write("a")
         others = [name for name in c.names if name != old]
-        c.network.cut = {(name, old) for name in others}  # it can speak, and hears nobody
+        c.network.cut = {(name, old) for name in others}  # the leader can send but not receive
         kept = c.nodes[old].propose(note("kept"), deadline_s=5)
         await asyncio.sleep(0.01)
         c.network.partition([old], others)
@@ -202,7 +202,7 @@ async def test_what_a_deposed_leader_had_under_way_is_done_if_it_was_committed()
 
 
 @virtual
-async def test_killing_the_leader_leaves_a_short_gap() -> None:
+async def test_failover_after_a_kill_is_fast() -> None:
     gaps = []
     async with cluster(3, seed=5) as c:
         for number in range(12):
@@ -218,7 +218,7 @@ async def test_killing_the_leader_leaves_a_short_gap() -> None:
 
 
 @virtual
-async def test_a_leader_that_only_falls_silent_is_replaced_by_the_timeout() -> None:
+async def test_silent_leader_is_replaced_after_the_election_timeout() -> None:
     async with cluster(3) as c:
         victim = await c.leader()
         await c.write("a")
@@ -257,7 +257,7 @@ async def test_a_follower_that_was_away_catches_up_from_the_log() -> None:
 
 
 @virtual
-async def test_a_follower_far_behind_is_sent_only_so_much_before_it_answers() -> None:
+async def test_unacknowledged_bytes_to_a_lagging_follower_are_limited() -> None:
     async with cluster(3) as c:
         await c.write("a")
         away = next(name for name in c.names if name != c.leader_now())
@@ -306,7 +306,7 @@ async def test_an_uncommitted_tail_is_replaced_in_a_few_exchanges() -> None:
 
 
 @virtual
-async def test_every_message_twice_and_in_any_order_changes_nothing() -> None:
+async def test_duplicated_and_reordered_messages_change_nothing() -> None:
     async with cluster(3, seed=3) as c:
         c.network.duplicate, c.network.reorder, c.network.delay_ms = 0.5, True, (0.1, 30.0)
         for number in range(60):
@@ -339,7 +339,7 @@ async def test_messages_of_an_old_term_are_answered_with_the_new_one_and_ignored
     async with cluster(3) as c:
         leader = await c.leader()
         await c.write("a")
-        c.network.keep_sent = True
+        c.network.record_sent = True
         links = c.nodes[leader].links
         follower = next(name for name in c.names if name != leader)
         node = c.nodes[follower]
@@ -353,12 +353,12 @@ async def test_messages_of_an_old_term_are_answered_with_the_new_one_and_ignored
 
 
 @virtual
-async def test_an_idle_cluster_keeps_its_leader_and_says_little() -> None:
+async def test_idle_cluster_keeps_its_leader_and_sends_only_heartbeats() -> None:
     async with cluster(3) as c:
         leader = await c.leader()
         await c.write("a")
         await asyncio.sleep(0.2)
-        c.network.keep_sent = True
+        c.network.record_sent = True
         term, began_s = c.nodes[leader].status().epoch.number, c.loop.time()
         await asyncio.sleep(60)
         assert c.nodes[leader].status().epoch.number == term
@@ -368,11 +368,11 @@ async def test_an_idle_cluster_keeps_its_leader_and_says_little() -> None:
 
 
 @virtual
-async def test_a_commit_is_told_by_the_entry_that_follows() -> None:
+async def test_commit_index_is_carried_by_the_next_entry() -> None:
     async with cluster(3) as c:
         await c.write("a")
         await asyncio.sleep(0.1)
-        c.network.keep_sent = True
+        c.network.record_sent = True
         for number in range(30):
             await c.write(f"w{number}")
         appends = [m for _, _, m in c.network.sent if isinstance(m, Append)]
@@ -405,7 +405,7 @@ async def test_a_read_is_never_answered_by_a_leader_that_is_cut_off() -> None:
 
 
 @virtual
-async def test_leadership_is_handed_to_whom_was_named() -> None:
+async def test_leadership_is_transferred_to_the_named_voter() -> None:
     async with cluster(3) as c:
         await c.write("a")
         for _ in range(4):
@@ -436,7 +436,7 @@ async def test_a_transfer_that_cannot_succeed_leaves_leadership_where_it_is() ->
 
 
 @virtual
-async def test_a_transfer_to_one_that_does_not_answer_ends_and_writes_go_on() -> None:
+async def test_transfer_to_a_silent_voter_times_out_and_writes_resume() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader = await c.leader()
@@ -454,7 +454,7 @@ async def test_a_transfer_to_one_that_does_not_answer_ends_and_writes_go_on() ->
 
 
 @virtual
-async def test_a_follower_does_not_hand_over() -> None:
+async def test_follower_refuses_to_transfer_leadership() -> None:
     async with cluster(3) as c:
         leader = await c.leader()
         follower = next(name for name in c.names if name != leader)
@@ -463,7 +463,7 @@ async def test_a_follower_does_not_hand_over() -> None:
 
 
 @virtual
-async def test_a_campaign_does_nothing_while_a_leader_is_heard() -> None:
+async def test_campaign_does_nothing_while_the_leader_is_alive() -> None:
     async with cluster(3) as c:
         leader = await c.leader()
         await c.write("a")
@@ -475,7 +475,7 @@ async def test_a_campaign_does_nothing_while_a_leader_is_heard() -> None:
 
 
 @virtual
-async def test_watch_tells_each_change_beginning_with_the_present() -> None:
+async def test_watch_yields_the_current_leadership_and_then_each_change() -> None:
     async with cluster(3) as c:
         leader = await c.leader()
         await c.write("a")
@@ -506,19 +506,19 @@ async def test_a_paused_follower_does_not_depose_the_leader_on_resume() -> None:
         paused = next(name for name in c.names if name != leader)
         node, term = c.nodes[paused], c.nodes[leader].status().epoch.number
         for _ in range(5):
-            # Its timer comes late by two seconds, and heartbeats wait in the socket meanwhile.
-            pace = node._timer
-            assert pace._timer is not None
-            pace._timer.cancel()
-            pace._timer_s -= 2.0
+            # Simulate a pause: the timer fires two seconds late, while heartbeats wait in the socket.
+            timer = node._timer
+            assert timer._timer is not None
+            timer._timer.cancel()
+            timer._timer_s -= 2.0
             node.log._SyncObj__raftElectionDeadline = c.loop.time() - 2.0
-            pace._on_timer()
+            timer._on_timer()
             await asyncio.sleep(0.2)
         assert c.nodes[leader].status().epoch.number == term
 
 
 @virtual
-async def test_status_tells_how_far_each_voter_is() -> None:
+async def test_status_reports_each_voters_progress() -> None:
     async with cluster(3) as c:
         for number in range(5):
             await c.write(f"w{number}")
@@ -540,7 +540,7 @@ async def test_status_tells_how_far_each_voter_is() -> None:
 
 
 @virtual
-async def test_a_failed_disk_ends_the_node_and_the_others_go_on() -> None:
+async def test_disk_error_stops_the_node_and_the_others_continue() -> None:
     async with cluster(3) as c:
         c.expected_failures = True
         await c.write("a")
@@ -559,7 +559,7 @@ async def test_a_failed_disk_ends_the_node_and_the_others_go_on() -> None:
 
 
 @virtual
-async def test_a_replica_that_cannot_apply_stops_and_says_so() -> None:
+async def test_replica_that_cannot_apply_stops_and_reports_the_failure() -> None:
     async with cluster(3) as c:
         c.expected_failures = True
         await c.write("a")
@@ -578,21 +578,21 @@ async def test_a_replica_that_cannot_apply_stops_and_says_so() -> None:
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "message"),
     [
         ({"heartbeat_ms": 100, "election_min_ms": 300}, "must exceed 3 × raft.heartbeat_ms"),
         ({"election_min_ms": 500}, "must exceed raft.election_min_ms"),
     ],
 )
-def test_timers_out_of_order_are_refused(settings: dict[str, int], said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_inconsistent_timeouts_are_refused(settings: dict[str, int], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         RaftConfig(**settings)
 
 
 def test_the_same_seed_gives_the_same_history() -> None:
     async def scenario() -> list[object]:
         async with cluster(3, seed=11) as c:
-            c.network.keep_sent, c.network.duplicate = True, 0.2
+            c.network.record_sent, c.network.duplicate = True, 0.2
             await c.write("a")
             c.kill(await c.leader())
             await c.write("b")
@@ -602,7 +602,7 @@ def test_the_same_seed_gives_the_same_history() -> None:
 
 
 @virtual
-async def test_a_heartbeat_that_tells_nothing_new_costs_no_step() -> None:
+async def test_idle_heartbeat_causes_no_step_on_followers() -> None:
     async with cluster(5) as c:
         await c.write("a")
         leader = await c.leader()
@@ -613,5 +613,5 @@ async def test_a_heartbeat_that_tells_nothing_new_costs_no_step() -> None:
             node._timer._do_step = lambda late_s, name=name, step=step: (steps.update([name]), step(late_s))  # type: ignore[misc]
         await asyncio.sleep(3.0)
         heartbeats = 3000 / c.config.heartbeat_ms
-        assert steps.pop(leader) <= heartbeats + 2, "one for each heartbeat, none for its answers"
-        assert max(steps.values()) <= 3000 / c.config.election_min_ms + 2, "when its time-out is looked at"
+        assert steps.pop(leader) <= heartbeats + 2, "one step per heartbeat, none per response"
+        assert max(steps.values()) <= 3000 / c.config.election_min_ms + 2, "one step per election timeout"

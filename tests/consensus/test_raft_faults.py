@@ -1,4 +1,4 @@
-"""Faults drawn from a seed: kills, cuts, duplicates. Never two leaders in a term, never an acknowledged write lost."""
+"""Under random kills, partitions and duplicates, no term has two leaders and no acknowledged write is lost."""
 
 import asyncio
 import random

@@ -17,7 +17,7 @@ async def test_reads_that_wait_share_a_round_and_write_nothing() -> None:
         leader = c.nodes[await c.leader()]
         await asyncio.sleep(0.05)
         before = leader.status()
-        c.network.keep_sent = True
+        c.network.record_sent = True
         began_s = c.loop.time()
         indexes = await asyncio.gather(*(leader.read_barrier(deadline_s=1) for _ in range(50)))
         assert c.loop.time() - began_s < 0.004, "about a round trip, also when idle"
@@ -59,7 +59,7 @@ async def test_an_idle_follower_is_answered_within_two_round_trips() -> None:
         await c.write("a")
         await asyncio.sleep(0.3)
         follower = next(name for name in c.names if name != c.leader_now())
-        c.network.keep_sent = True
+        c.network.record_sent = True
         began_s = c.loop.time()
         await asyncio.gather(*(c.nodes[follower].read_barrier(deadline_s=1) for _ in range(20)))
         assert c.loop.time() - began_s < 0.006
@@ -112,7 +112,7 @@ async def test_a_new_leader_confirms_nothing_before_its_first_entry_is_applied()
 
 
 @virtual
-async def test_a_question_that_was_lost_is_asked_again() -> None:
+async def test_lost_read_index_request_is_repeated() -> None:
     async with cluster(3) as c:
         await c.write("a")
         follower = next(name for name in c.names if name != c.leader_now())
@@ -132,7 +132,7 @@ async def test_a_question_that_was_lost_is_asked_again() -> None:
 
 
 @virtual
-async def test_a_read_outlives_the_leader_it_was_asked_of() -> None:
+async def test_pending_read_survives_a_change_of_leader() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader = await c.leader()
@@ -161,5 +161,5 @@ async def test_a_leader_paused_and_deposed_confirms_no_read() -> None:
         assert not asked.done()
         c.network.heal()
         index = await asked
-        assert "b" in c.states[old].notes, "it was answered by the new leader, with all that it had committed"
+        assert "b" in c.states[old].notes, "the read index came from the new leader"
         assert c.nodes[old].log.applied_index() >= index

@@ -1,4 +1,4 @@
-"""A voter whose journal has lost its end helps elect no leader that lacks what it may have acknowledged."""
+"""A voter whose write-ahead log lost its tail never votes for a candidate that may lack an acknowledged entry."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ringraft.state.commands import AddLearner
 from ringraft.state.model import Done
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note, run
-from tests.consensus.support import add, admitted, change, standing, terms, virtual
+from tests.consensus.support import add, change, terms, virtual, voter_state, wait_promoted
 
 LOG = DIRECTORY / LOG_DIRECTORY
 DAMAGES = ("overwritten", "zeroed", "cut inside", "cut off")
@@ -31,7 +31,7 @@ def newest_segment(contents: dict[Path, bytes]) -> Path:
 
 
 def damaged(disk: MemoryDisk, how: str) -> MemoryDisk:
-    """The disk with its last record damaged or a torn one after it, and without a mark that proves it was synced."""
+    """Copy the disk with a damaged last record or a torn one after it, and without the mark that proves its sync."""
     contents = disk.contents()
     path = newest_segment(contents)
     data = contents[path]
@@ -47,13 +47,13 @@ def damaged(disk: MemoryDisk, how: str) -> MemoryDisk:
     return MemoryDisk.holding(contents)
 
 
-def strike(c: Cluster, name: str, how: str) -> None:
+def damage_wal(c: Cluster, name: str, how: str) -> None:
     if name in c.nodes:
         c.kill(name)
     c.disks[name] = damaged(c.disks[name], how)
 
 
-def floored(c: Cluster) -> set[str]:
+def with_vote_floor(c: Cluster) -> set[str]:
     return {name for name, node in c.nodes.items() if node.status().has_vote_floor}
 
 
@@ -65,12 +65,12 @@ async def stays_leaderless(c: Cluster) -> None:
 async def recovers(c: Cluster, *notes: str) -> None:
     await c.write("after")
     assert await c.converged() == [*notes, "after"]
-    await c.until(lambda: not floored(c))
+    await c.until(lambda: not with_vote_floor(c))
     await c.until(lambda: all(LOG / FLOOR_NAME not in c.disks[name].contents() for name in c.nodes))
 
 
 async def held_by_two_of_three(c: Cluster) -> tuple[str, str, str]:
-    """Write "a" to all and "b" to two, and kill all: (the leader, the follower with "b", the one without)."""
+    """Write "a" to all voters and "b" to two, then kill all. Returns (leader, follower with "b", follower without)."""
     await c.write("a")
     await c.converged()
     leader = await c.leader()
@@ -82,16 +82,16 @@ async def held_by_two_of_three(c: Cluster) -> tuple[str, str, str]:
     return leader, follower, lagging
 
 
-# The journal
+# The write-ahead log
 
 
 def three_entries() -> MemoryDisk:
     disk = MemoryDisk()
-    journal = WriteAheadLog.open(LOG, disk=disk)
-    journal.setCurrentTerm(2, "n2")
+    wal = WriteAheadLog.open(LOG, disk=disk)
+    wal.setCurrentTerm(2, "n2")
     for index in (1, 2, 3):
-        journal.add(b"entry %d, with some more bytes" % index, index, 2)
-        journal.sync()
+        wal.add(b"entry %d, with some more bytes" % index, index, 2)
+        wal.sync()
     return disk.after_kill()
 
 
@@ -99,7 +99,7 @@ def three_entries() -> MemoryDisk:
     ("how", "index"),
     [("overwritten", 3), ("zeroed", 3), ("cut inside", END_OF_TERM), ("cut off", END_OF_TERM), ("torn", END_OF_TERM)],
 )
-def test_a_start_sets_the_floor_wherever_the_start_before_it_died(how: str, index: int) -> None:
+def test_vote_floor_is_set_despite_a_crash_at_any_point_of_startup(how: str, index: int) -> None:
     counted = damaged(three_entries(), how)
     assert WriteAheadLog.open(LOG, disk=counted).vote_floor == (2, index)
     assert WriteAheadLog.open(LOG, disk=counted.after_power_cut()).vote_floor == (2, index)
@@ -118,7 +118,7 @@ def test_damage_sets_the_floor_when_a_power_cut_has_lost_the_high_water_mark(how
     assert WriteAheadLog.open(LOG, disk=damaged(three_entries().after_power_cut(), how)).vote_floor == (2, END_OF_TERM)
 
 
-def test_a_journal_cut_at_any_length_has_a_floor() -> None:
+def test_wal_truncated_at_any_length_has_a_floor() -> None:
     whole = three_entries().contents()
     path = newest_segment(whole)
     for size in range(SEGMENT_HEADER.size, len(whole[path])):
@@ -126,7 +126,7 @@ def test_a_journal_cut_at_any_length_has_a_floor() -> None:
         assert WriteAheadLog.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
 
 
-def test_a_whole_journal_has_no_floor_whatever_became_of_its_high_water_mark() -> None:
+def test_intact_wal_has_no_floor_even_without_a_valid_high_water_mark() -> None:
     whole = three_entries().contents()
     without = {path: data for path, data in whole.items() if path.name != HIGH_WATER_NAME}
     for contents in (whole, without, {**whole, LOG / HIGH_WATER_NAME: b"\xff" * 44}):
@@ -142,13 +142,13 @@ def test_an_unreadable_floor_is_the_end_of_the_term() -> None:
 def test_the_floor_stays_on_disk_until_the_entries_that_reach_it_are_durable() -> None:
     for operation in range(1, 10):
         disk = damaged(three_entries(), "zeroed")
-        journal = WriteAheadLog.open(LOG, disk=disk)
-        journal.add(b"sent again", 3, 2)
-        journal.lower_vote_floor(None)
-        assert journal.vote_floor is None
+        wal = WriteAheadLog.open(LOG, disk=disk)
+        wal.add(b"sent again", 3, 2)
+        wal.lower_vote_floor(None)
+        assert wal.vote_floor is None
         disk.die_at = disk.operations + operation
         try:
-            journal.sync()
+            wal.sync()
         except Died:
             again = WriteAheadLog.open(LOG, disk=disk.after_power_cut())
             assert again.last_index == 3 or again.vote_floor == (2, 3)
@@ -158,18 +158,18 @@ def test_the_floor_stays_on_disk_until_the_entries_that_reach_it_are_durable() -
 
 def test_a_write_costs_one_sync() -> None:
     disk = three_entries()
-    journal = WriteAheadLog.open(LOG, disk=disk)
+    wal = WriteAheadLog.open(LOG, disk=disk)
     disk.log.clear()
-    journal.add(b"one more", 4, 2)
-    journal.sync()
+    wal.add(b"one more", 4, 2)
+    wal.sync()
     assert [step for step in disk.log if step.startswith("sync")] == ["sync"]
 
 
-def test_a_journal_that_ends_before_a_committed_change_of_the_voters_is_refused() -> None:
+def test_wal_that_ends_before_a_committed_membership_change_is_refused() -> None:
     disk = three_entries()
-    journal = WriteAheadLog.open(LOG, disk=disk)
-    journal.persist_change_commit(3)
-    journal.sync()
+    wal = WriteAheadLog.open(LOG, disk=disk)
+    wal.persist_change_commit(3)
+    wal.sync()
     with pytest.raises(WalDamaged, match="though it was synced up to"):
         WriteAheadLog.open(LOG, disk=damaged(disk, "cut off"))
 
@@ -182,19 +182,19 @@ def test_a_journal_that_ends_before_a_committed_change_of_the_voters_is_refused(
     [(how, None, was_leader) for how in DAMAGES for was_leader in (False, True)]
     + [("overwritten", "bully", False), ("cut off", "hybrid", False)],
 )
-def test_one_damaged_journal_loses_no_acknowledged_write(how: str, mode: str | None, was_leader: bool) -> None:
+def test_one_damaged_wal_loses_no_acknowledged_write(how: str, mode: str | None, was_leader: bool) -> None:
     async def scenario() -> None:
         async with cluster(3, mode=mode) as c:
             intact, victim, lagging = await held_by_two_of_three(c)
             if was_leader:
                 intact, victim = victim, intact
-            strike(c, victim, how)
+            damage_wal(c, victim, how)
             await c.start(victim, lagging)
             await stays_leaderless(c)
             c.cut_power(victim)
             await c.start(victim)
             await stays_leaderless(c)
-            assert floored(c) == {victim}
+            assert with_vote_floor(c) == {victim}
             await c.start(intact)
             await recovers(c, "a", "b")
 
@@ -205,10 +205,10 @@ def test_one_damaged_journal_loses_no_acknowledged_write(how: str, mode: str | N
 async def test_a_request_for_a_vote_below_the_floor_is_refused_without_a_pre_vote_too() -> None:
     async with cluster(3) as c:
         _, victim, lagging = await held_by_two_of_three(c)
-        strike(c, victim, "cut off")
+        damage_wal(c, victim, "cut off")
         await c.start(victim, lagging)
         await asyncio.sleep(0.1)
-        c.network.keep_sent = True
+        c.network.record_sent = True
         term, index = c.nodes[lagging].log.last_entry()
         c.nodes[victim].inbox.on_messages(lagging, [RequestVote(term + 1, index, term, True)])
         await asyncio.sleep(0.1)
@@ -217,7 +217,7 @@ async def test_a_request_for_a_vote_below_the_floor_is_refused_without_a_pre_vot
 
 
 @virtual
-async def test_two_damaged_journals_of_five_lose_nothing() -> None:
+async def test_two_damaged_wals_of_five_lose_nothing() -> None:
     async with cluster(5) as c:
         await c.write("a")
         await c.converged()
@@ -227,8 +227,8 @@ async def test_two_damaged_journals_of_five_lose_nothing() -> None:
             c.kill(name)
         await c.write("b")
         c.kill(leader)
-        strike(c, first, "cut off")
-        strike(c, second, "overwritten")
+        damage_wal(c, first, "cut off")
+        damage_wal(c, second, "overwritten")
         await c.start(first, second, *lagging)
         await stays_leaderless(c)
         await c.start(leader)
@@ -239,7 +239,7 @@ async def test_two_damaged_journals_of_five_lose_nothing() -> None:
 async def test_the_intact_voter_is_elected_without_the_third_when_the_floor_is_exact() -> None:
     async with cluster(3) as c:
         intact, victim, _ = await held_by_two_of_three(c)
-        strike(c, victim, "overwritten")
+        damage_wal(c, victim, "overwritten")
         await c.start(intact, victim)
         await recovers(c, "a", "b")
 
@@ -252,14 +252,14 @@ async def test_a_leader_that_lost_its_majority_to_a_torn_tail_is_elected_again_w
         victim, gone = (name for name in c.names if name != leader)
         c.kill(gone)
         await c.write("b")
-        strike(c, victim, "torn")
+        damage_wal(c, victim, "torn")
         await stays_leaderless(c)
         await c.start(victim)
         await recovers(c, "a", "b")
 
 
 @pytest.mark.parametrize("version", [5, 6])
-def test_a_follower_with_a_torn_tail_deposes_nobody_and_soon_votes_again(version: int) -> None:
+def test_follower_with_a_torn_tail_keeps_the_leader_and_soon_votes_again(version: int) -> None:
     async def scenario() -> None:
         c = Cluster(3)
         c.versions = {"n1": version, "n2": version}
@@ -268,9 +268,9 @@ def test_a_follower_with_a_torn_tail_deposes_nobody_and_soon_votes_again(version
         await c.converged()
         leader, before = await c.leader(), terms(c)
         assert leader != "n3"
-        strike(c, "n3", "torn")
+        damage_wal(c, "n3", "torn")
         await c.start("n3")
-        assert floored(c) == {"n3"}
+        assert with_vote_floor(c) == {"n3"}
         await recovers(c, "a")
         assert terms(c) == before
         c.kill(leader)
@@ -287,7 +287,7 @@ def test_voters_that_all_have_a_torn_tail_recover(voters: int, mode: str | None)
             await c.write("a")
             await c.converged()
             for name in c.names:
-                strike(c, name, "torn")
+                damage_wal(c, name, "torn")
             await c.start()
             await recovers(c, "a")
 
@@ -299,25 +299,25 @@ async def test_the_only_intact_copy_wins_when_all_voters_have_a_floor() -> None:
     async with cluster(3) as c:
         intact, victim, lagging = await held_by_two_of_three(c)
         for name, how in ((intact, "torn"), (victim, "cut inside"), (lagging, "torn")):
-            strike(c, name, how)
+            damage_wal(c, name, how)
         await c.start()
         await recovers(c, "a", "b")
 
 
 @virtual
 async def test_answers_from_the_term_of_the_lost_entries_do_not_lower_the_floor() -> None:
-    """Who is still in that term may yet store the entry and help the old leader commit it."""
+    """A peer that is still in that term may yet store the entry and help the old leader commit it."""
     async with cluster(3) as c:
         await c.write("a")
         await c.converged()
         (term,) = terms(c)
         for name in c.names:
-            strike(c, name, "torn")
+            damage_wal(c, name, "torn")
         c.network.tamper = lambda _s, _t, message: not isinstance(message, AskLogEnd) or message.term <= term
         await c.start()
         await c.until(lambda: terms(c) == {term + 1})
         await stays_leaderless(c)
-        assert floored(c) == set(c.names)
+        assert with_vote_floor(c) == set(c.names)
         c.network.tamper = None
         await recovers(c, "a")
 
@@ -326,12 +326,12 @@ async def test_answers_from_the_term_of_the_lost_entries_do_not_lower_the_floor(
 async def test_voters_of_version_5_are_not_asked_and_their_pre_votes_lower_the_floor() -> None:
     c = Cluster(3)
     c.versions = {"n1": 5, "n2": 5}
-    c.network.keep_sent = True
+    c.network.record_sent = True
     await c.start()
     await c.write("a")
     await c.converged()
     c.cut_power("n1", "n2")
-    strike(c, "n3", "torn")
+    damage_wal(c, "n3", "torn")
     c.network.cut = {("n1", "n2"), ("n2", "n1")}  # No leader without the vote of n3.
     await c.start()
     await c.write("after")
@@ -340,17 +340,17 @@ async def test_voters_of_version_5_are_not_asked_and_their_pre_votes_lower_the_f
 
 
 @virtual
-async def test_an_emptied_voter_is_not_waited_for() -> None:
+async def test_wiped_voter_is_not_waited_for() -> None:
     async with cluster(3) as c:
         await c.write("a")
         await c.converged()
         c.kill("n3")
         c.wipe("n3")
-        strike(c, "n1", "torn")
-        strike(c, "n2", "torn")
+        damage_wal(c, "n1", "torn")
+        damage_wal(c, "n2", "torn")
         await c.start()
         await recovers(c, "a")
-        await admitted(c, "n3")
+        await wait_promoted(c, "n3")
 
 
 @virtual
@@ -359,14 +359,14 @@ async def test_a_sole_voter_does_not_wait_for_a_learner() -> None:
         await c.write("a")
         assert isinstance(await change(c, lambda basis: AddLearner("n2", "n2:1", basis)), Done)
         await c.write("b")
-        strike(c, "n1", "torn")
+        damage_wal(c, "n1", "torn")
         await c.start("n1")
         await recovers(c, "a", "b")
 
 
 @virtual
-async def test_a_voter_whose_admission_the_others_have_not_applied_is_waited_for() -> None:
-    """It and the damaged voter were a majority of the three, and the table that the other two know names two."""
+async def test_voter_whose_promotion_the_others_have_not_applied_is_waited_for() -> None:
+    """The new voter and the damaged voter were a majority of three, but the applied voter tables list only two."""
     async with cluster(2) as c:
         await c.write("a")
         leader = await c.leader()
@@ -379,13 +379,13 @@ async def test_a_voter_whose_admission_the_others_have_not_applied_is_waited_for
             not (target == other and isinstance(message, Append) and message.commit_index >= admission)
         )
         await c.start("n3")
-        await c.until(lambda: standing(c, "n3") == "member")
+        await c.until(lambda: voter_state(c, "n3") == "member")
         await asyncio.sleep(0.05)
         assert isinstance(await c.nodes[leader].propose(note("b"), deadline_s=1), Done)
         assert c.nodes[other].voter_set.voters() == ["n1", "n2"]
         c.kill("n3")
         c.kill(other)
-        strike(c, leader, "cut off")
+        damage_wal(c, leader, "cut off")
         c.disks[leader].remove(LOG / "committed")
         c.network.tamper = None
         await c.start(leader, other)

@@ -1,4 +1,4 @@
-"""Voters that come back in the middle of a change: none stays a learner, and none keeps the others from a majority."""
+"""Voters that restart during a membership change neither stay learners nor keep the others from a majority."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from ringraft.state.records import VoterRecord
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
-from tests.consensus.support import add, admitted, change, leader_and_others, standing, virtual
+from tests.consensus.support import add, change, leader_and_others, virtual, voter_state, wait_promoted
 
 
 @pytest.mark.parametrize("who", [("n2",), ("n1", "n2")])
-def test_the_second_voter_may_die_between_its_admission_and_taking_it_in(who: tuple[str, ...]) -> None:
-    """The table has two voters, and the only copy that counts is the first one's."""
+def test_second_voter_may_crash_before_it_applies_its_promotion(who: tuple[str, ...]) -> None:
+    """The voter table lists two voters, but only the first one's copy of the log counts."""
     run(second_voter(who))
 
 
@@ -33,23 +33,23 @@ async def second_voter(who: tuple[str, ...]) -> None:
         await c.start("n2")
         assert isinstance(await change(c, lambda basis: AddLearner("n2", "n2:1", basis)), Done)
 
-        def elsewhere() -> bool:
+        def is_promoted_only_on_peers() -> bool:
             record = c.states["n1"].voter_table.voters["n2"]
-            return record.is_voter and standing(c, "n2") == "learner"
+            return record.is_voter and voter_state(c, "n2") == "learner"
 
-        # It lasts as long as a message takes.
-        await c.until(elsewhere, look_s=c.network.delay_ms[0] / 4000)
+        # This state lasts only for one network delay, so poll often.
+        await c.until(is_promoted_only_on_peers, poll_s=c.network.delay_ms[0] / 4000)
         for name in who:
             c.kill(name)
         await c.start(*who)
-        await admitted(c, "n2")
+        await wait_promoted(c, "n2")
         await c.write("b")
         assert await c.converged() == ["a", "b"]
 
 
 @virtual
-async def test_an_admission_of_before_a_log_was_lost_gives_no_seat() -> None:
-    """Somebody emptied n3's log and left the file that says who it is."""
+async def test_promotion_from_before_a_log_was_wiped_does_not_count() -> None:
+    """The log of n3 is wiped, but its identity file remains."""
     async with cluster(3) as c:
         await c.write("a")
         await c.converged()
@@ -57,14 +57,14 @@ async def test_an_admission_of_before_a_log_was_lost_gives_no_seat() -> None:
             c.kill("n3")
             c.disks["n3"] = MemoryDisk()
             await c.start("n3")
-            await c.until(lambda: standing(c, "n3") == "learner")
-            await admitted(c, "n3")
+            await c.until(lambda: voter_state(c, "n3") == "learner")
+            await wait_promoted(c, "n3")
         assert c.incarnations["n3"] == 3
 
 
 @virtual
-async def test_a_voter_removed_and_added_while_it_was_away_is_admitted() -> None:
-    """Its directory has its seat, and it never sees the entry that removed it."""
+async def test_voter_removed_and_added_while_it_was_down_is_promoted() -> None:
+    """Its data directory still says that it is a voter, and it never sees the entry that removed it."""
     async with cluster(3, config=RaftConfig(snapshot_entries=20)) as c:
         await c.write("a")
         await c.converged()
@@ -75,11 +75,11 @@ async def test_a_voter_removed_and_added_while_it_was_away_is_admitted() -> None
             await c.write(f"b{number}")
         await c.until(lambda: all(node.log.first_index() > 30 for node in c.nodes.values()))
         await c.start("n3")
-        await admitted(c, "n3")
+        await wait_promoted(c, "n3")
 
 
 @pytest.mark.parametrize("cut", [False, True])
-def test_the_last_of_two_goes_on_alone_though_it_dies_as_soon_as_the_other_has_left(cut: bool) -> None:
+def test_last_of_two_voters_recovers_from_a_crash_right_after_the_removal(cut: bool) -> None:
     run(last_of_two(cut))
 
 
@@ -101,40 +101,37 @@ async def last_of_two(cut: bool) -> None:
 
 
 @virtual
-async def test_a_voter_stays_until_one_that_lost_its_disk_votes_again() -> None:
-    """The emptied one is linked and answers. Of two it could be admitted only with its own vote: never."""
+async def test_removal_is_refused_until_a_wiped_voter_is_promoted_again() -> None:
+    """The wiped voter is connected. With only two voters left, its promotion would need its own vote."""
     async with cluster(3) as c:
-        leader, sound, emptied = await leader_and_others(c)
-        c.network.tamper = lambda _, to, message: (
-            not (to == emptied and isinstance(message, Append) and message.entries)
-        )
-        c.kill(emptied)
-        c.wipe(emptied)
-        await c.start(emptied)
+        leader, healthy, wiped = await leader_and_others(c)
+        c.network.tamper = lambda _, to, message: not (to == wiped and isinstance(message, Append) and message.entries)
+        c.kill(wiped)
+        c.wipe(wiped)
+        await c.start(wiped)
         await asyncio.sleep(1.0)
         assert all(voter.connected for voter in c.nodes[leader].status().voters)
-        removal = Command(RemoveVoter(sound, c.states[leader].voter_table.changed_index))
+        removal = Command(RemoveVoter(healthy, c.states[leader].voter_table.changed_index))
         outcome = await c.nodes[leader].propose(removal, deadline_s=2.0)
         c.network.tamper = None
-        await admitted(c, emptied)
+        await wait_promoted(c, wiped)
         assert (
-            isinstance(outcome, Rejected)
-            and f"{emptied} must catch up and be promoted to voter first" in outcome.detail
+            isinstance(outcome, Rejected) and f"{wiped} must catch up and be promoted to voter first" in outcome.detail
         )
-        assert isinstance(await change(c, lambda basis: RemoveVoter(sound, basis)), Done)
+        assert isinstance(await change(c, lambda basis: RemoveVoter(healthy, basis)), Done)
         await c.write("b")
 
 
 @virtual
-async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
+async def test_removal_that_would_leave_no_reachable_quorum_is_refused() -> None:
     async with cluster(3) as c:
-        leader, sound, dead = await leader_and_others(c)
+        leader, healthy, dead = await leader_and_others(c)
         c.kill(dead)
         await asyncio.sleep(1.0)
-        outcome = await change(c, lambda basis: RemoveVoter(sound.upper(), basis))
+        outcome = await change(c, lambda basis: RemoveVoter(healthy.upper(), basis))
         assert isinstance(outcome, Rejected) and outcome.code == "conflict"
         assert outcome.detail == (
-            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: a quorum needs 2 of them, "
+            f"without {healthy.upper()} the voters are {', '.join(sorted((leader, dead)))}: a quorum needs 2 of them, "
             f"but {dead} cannot be reached now; start or remove those first"
         )
         assert isinstance(await change(c, lambda basis: RemoveVoter(dead, basis)), Done)
@@ -142,17 +139,17 @@ async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
 
 
 @virtual
-async def test_a_founder_that_is_a_moment_late_has_its_vote_when_the_first_leader_dies() -> None:
-    """A term that began before it took its seat would make it a learner, whom only a leader can admit."""
+async def test_slightly_late_initial_voter_can_vote_when_the_first_leader_dies() -> None:
+    """If a term began before it bootstrapped, it would become a learner, which only a leader can promote."""
     c = Cluster(3)
     c.network.cut = {("n3", "n2")}
     await c.start()
-    await c.until(lambda: standing(c, "n1") == "member")
+    await c.until(lambda: voter_state(c, "n1") == "member")
     c.network.cut = {("n3", "n1")}
     c.network.refresh()
-    await c.until(lambda: standing(c, "n2") == "member")
+    await c.until(lambda: voter_state(c, "n2") == "member")
     await asyncio.sleep(0.1)
-    assert standing(c, "n3") == "fresh"
+    assert voter_state(c, "n3") == "fresh"
     c.network.heal()
     c.kill(await c.leader())
     await c.write("a")
@@ -160,8 +157,8 @@ async def test_a_founder_that_is_a_moment_late_has_its_vote_when_the_first_leade
 
 
 @pytest.mark.parametrize("seed", range(by_tier(1, long=4)))
-def test_the_last_voter_leads_after_a_power_cut_as_the_other_ones_removal_is_answered(seed: int) -> None:
-    """Only the one that has left could tell it again that the removal is committed."""
+def test_last_voter_leads_after_a_power_cut_right_after_the_removal(seed: int) -> None:
+    """Only the removed voter could tell it again that the removal is committed."""
     run(last_voter(seed))
 
 
@@ -179,8 +176,8 @@ async def last_voter(seed: int) -> None:
 
 
 @virtual
-async def test_a_bully_keeps_its_lease_while_voters_join() -> None:
-    """They refuse it for as long as a lease, since they may have forgotten a grant."""
+async def test_lease_holder_keeps_its_lease_while_voters_join() -> None:
+    """New voters refuse the lease for one lease duration, since they may have forgotten a grant."""
     async with cluster(1, mode="bully", priorities={"n1": 9}) as c:
         await c.write("a")
         epoch = c.consensus["n1"].status().epoch
@@ -188,17 +185,17 @@ async def test_a_bully_keeps_its_lease_while_voters_join() -> None:
             add(c, name)
             await c.start(name)
             assert isinstance(await change(c, partial(AddLearner, name, f"{name}:1")), Done)
-            await admitted(c, name)
+            await wait_promoted(c, name)
         await asyncio.sleep(2 * c.times.lease_ms / 1000)
         assert (await c.leader(), c.consensus["n1"].status().epoch) == ("n1", epoch)
         assert c.consensus["n1"].policy._core.candidate._grants.voters == ("n1", "n2", "n3"), (
-            "its own grant does no longer"
+            "the lease now rests on the grants of the new configuration"
         )
 
 
 @pytest.mark.parametrize("mode", ["raft", "bully", "hybrid"])
-def test_a_leader_of_two_leaves_it_to_the_other_to_commit_its_removal(mode: str) -> None:
-    """It would be gone before the other knew of the commit. It may have found the entry in its log when it won."""
+def test_leader_of_two_lets_the_other_voter_commit_its_removal(mode: str) -> None:
+    """The leader would be gone before the other voter knew of the commit. It may also have inherited the entry."""
     run(leader_of_two_leaves(mode))
 
 
@@ -214,12 +211,16 @@ async def leader_of_two_leaves(mode: str) -> None:
 
 
 @pytest.mark.parametrize("sign", ["admitted", "unknown", "another"])
-def test_the_entry_that_added_an_earlier_life_ends_no_directory_that_joins(sign: str) -> None:
-    """That entry names no directory. The other's admission tells, or a peer beyond it that knows none or another."""
-    run(earlier_life_was_added(sign))
+def test_joining_node_ignores_the_entry_that_added_an_earlier_node_of_its_name(sign: str) -> None:
+    """That entry has no data id, so it could be taken for the joining node's.
+
+    The earlier node's promotion shows otherwise, as does a peer with a later table that lacks the node or lists another
+    data id.
+    """
+    run(earlier_node_was_added(sign))
 
 
-async def earlier_life_was_added(sign: str) -> None:
+async def earlier_node_was_added(sign: str) -> None:
     async with cluster(3) as c:
         await c.write("a")
         add(c, "n4")
@@ -238,12 +239,12 @@ async def earlier_life_was_added(sign: str) -> None:
         for index, record in enumerate(records, 50):
             voter_set.adopt_table(other.table._replace(voters={**other.table.voters, "n4": record}), index)
         voter_set.on_introduction("n1", unknown)
-        assert standing(c, "n4") == "learner"
+        assert voter_state(c, "n4") == "learner"
 
 
 @virtual
 async def test_the_last_voter_leads_though_its_mark_is_unreadable() -> None:
-    """The mark is rewritten in place each second; nothing may depend on it."""
+    """The ``mark`` file is overwritten in place each second, so safety and liveness must not depend on it."""
     async with cluster(2) as c:
         await c.write("a")
         last = await c.leader()
@@ -256,14 +257,14 @@ async def test_the_last_voter_leads_though_its_mark_is_unreadable() -> None:
 
 
 @virtual
-async def test_the_vote_of_a_lost_directory_elects_nobody_once_its_successor_is_admitted() -> None:
-    """A candidate of five has two votes; its other requests arrive when the second voter has forgotten its own."""
+async def test_vote_of_a_wiped_directory_elects_no_leader_after_its_replacement_is_promoted() -> None:
+    """A candidate among five voters has two votes. Its other requests arrive after the second voter was wiped."""
     async with cluster(5) as c:
         await c.write("a")
         await c.converged()
         leader = await c.leader()
         candidate, voter, *others = (name for name in c.names if name != leader)
-        pair, c.network.keep_sent = {candidate, voter}, True
+        pair, c.network.record_sent = {candidate, voter}, True
         c.network.tamper = lambda source, target, message: (
             source not in pair or target in pair or isinstance(message, PreVote | PreVoted)
         )
@@ -278,7 +279,7 @@ async def test_the_vote_of_a_lost_directory_elects_nobody_once_its_successor_is_
         c.wipe(voter)
         c.network.tamper = lambda source, target, message: source != candidate or message == request
         await c.start(voter)
-        await c.until(lambda: standing(c, voter) == "member")
+        await c.until(lambda: voter_state(c, voter) == "member")
         assert c.nodes[leader].status().epoch.number == request.term - 1
         for other in others:
             c.network.nodes[candidate].send(other, encode(request))

@@ -1,4 +1,4 @@
-"""Who votes, on virtual time: founding a cluster, lost and old directories, voters that come and go."""
+"""Voter membership on virtual time: bootstrap, wiped and stale data directories, and voters that join and leave."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from ringraft.state.model import COMMAND_VERSION, Command, Done, Rejected
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
-from tests.consensus.support import add, admitted, change, standing, virtual
+from tests.consensus.support import add, change, virtual, voter_state, wait_promoted
 
-# Founding
+# Bootstrap
 
 
 @virtual
@@ -40,22 +40,22 @@ async def test_three_fresh_voters_have_a_leader_well_under_a_second() -> None:
         assert sorted(table.voters) == c.names
         assert [record.data_id for record in table.voters.values()] == [c.data_ids[n] for n in table.voters]
         assert table.formation_id and table == c.states[leader].voter_table
-        assert standing(c, name) == "member"
+        assert voter_state(c, name) == "member"
     await c.stop()
 
 
 @virtual
-async def test_two_of_three_found_a_cluster_after_the_wait_and_the_third_is_admitted() -> None:
+async def test_two_of_three_bootstrap_after_the_wait_and_the_third_is_promoted() -> None:
     c = Cluster(3, config=RaftConfig(formation_wait_ms=2000))
     began_s = c.loop.time()
     await c.start("n1", "n2")
     await asyncio.sleep(1.9)
-    assert standing(c, "n1") == standing(c, "n2") == "fresh"
+    assert voter_state(c, "n1") == voter_state(c, "n2") == "fresh"
     assert c.leader_now() is None
     await c.write("a")
     assert 2.0 <= c.loop.time() - began_s < 3.0
     await c.start("n3")
-    await admitted(c, "n3")
+    await wait_promoted(c, "n3")
     assert await c.converged() == ["a"]
     c.kill("n1")
     await c.write("b")
@@ -63,18 +63,18 @@ async def test_two_of_three_found_a_cluster_after_the_wait_and_the_third_is_admi
 
 
 @virtual
-async def test_one_of_three_founds_nothing() -> None:
+async def test_one_of_three_does_not_bootstrap() -> None:
     c = Cluster(3, config=RaftConfig(formation_wait_ms=100))
     await c.start("n1")
     await asyncio.sleep(20)
-    assert standing(c, "n1") == "fresh"
+    assert voter_state(c, "n1") == "fresh"
     assert c.nodes["n1"].status().epoch.number == 0
     await c.stop()
 
 
 @virtual
-async def test_a_founder_that_died_before_the_others_founded_is_taken_back() -> None:
-    """It has a seat and no log; the others wait for it no longer than the bound."""
+async def test_initial_voter_that_crashed_during_bootstrap_rejoins() -> None:
+    """It has the status of a voter but no log. The others wait for it for at most ``formation_wait_ms``."""
     c = Cluster(3, config=RaftConfig(formation_wait_ms=500))
     c.network.tamper = lambda source, target, message: False
     await c.start()
@@ -93,7 +93,7 @@ async def test_a_founder_that_died_before_the_others_founded_is_taken_back() -> 
 
 
 @virtual
-async def test_a_single_voter_founds_at_once_and_grows() -> None:
+async def test_single_voter_bootstraps_at_once_and_grows() -> None:
     c = Cluster(1)
     await c.start()
     await c.write("a")
@@ -110,7 +110,7 @@ async def test_a_single_voter_founds_at_once_and_grows() -> None:
 
 
 @virtual
-async def test_a_wiped_voter_neither_votes_nor_counts_until_it_is_admitted() -> None:
+async def test_wiped_voter_neither_votes_nor_counts_until_it_is_promoted() -> None:
     async with cluster(3) as c:
         await c.leader()
         await c.write("a")
@@ -122,10 +122,10 @@ async def test_a_wiped_voter_neither_votes_nor_counts_until_it_is_admitted() -> 
         await c.start("n3")
         await asyncio.sleep(20)
         assert c.leader_now() is None, "n2 and an empty directory are no majority"
-        assert standing(c, "n3") == "learner"
+        assert voter_state(c, "n3") == "learner"
         assert c.nodes["n3"].status().epoch.number == 0, "it has not even taken part in a term"
         await c.start("n1")
-        await admitted(c, "n3")
+        await wait_promoted(c, "n3")
         assert await c.converged() == ["a", "kept"]
         c.kill("n1")
         await c.write("with the new directory")
@@ -144,12 +144,12 @@ async def test_any_minority_may_lose_its_directories_one_after_the_other() -> No
             await c.write(f"x{number}")
             await c.start(*gone)
             for name in gone:
-                await admitted(c, name)
+                await wait_promoted(c, name)
         assert await c.converged() == [f"{kind}{number}" for number in range(6) for kind in "wx"]
 
 
 @virtual
-async def test_a_wiped_leader_comes_back_behind_a_snapshot() -> None:
+async def test_wiped_leader_catches_up_from_a_snapshot() -> None:
     async with cluster(3, config=RaftConfig(snapshot_entries=20)) as c:
         for number in range(60):
             await c.write(f"w{number}")
@@ -158,33 +158,33 @@ async def test_a_wiped_leader_comes_back_behind_a_snapshot() -> None:
         c.wipe(leader)
         await c.write("later")
         await c.start(leader)
-        await admitted(c, leader)
+        await wait_promoted(c, leader)
         assert c.states[leader].restored == 1
         assert len(await c.converged()) == 61
 
 
 @virtual
-async def test_a_crash_between_admission_and_taking_it_in_costs_no_seat() -> None:
+async def test_voter_that_crashes_before_it_applies_its_promotion_is_promoted() -> None:
     async with cluster(3) as c:
         await c.write("a")
         c.kill("n3")
         c.wipe("n3")
         await c.start("n3")
 
-        def elsewhere() -> bool:
+        def is_promoted_only_on_peers() -> bool:
             record = c.states["n1"].voter_table.voters["n3"]
-            return record.data_id == c.data_ids["n3"] and standing(c, "n3") == "learner"
+            return record.data_id == c.data_ids["n3"] and voter_state(c, "n3") == "learner"
 
         # It lasts as long as a message takes.
-        await c.until(elsewhere, look_s=c.network.delay_ms[0] / 4000)
+        await c.until(is_promoted_only_on_peers, poll_s=c.network.delay_ms[0] / 4000)
         c.kill("n3")
         await c.start("n3")
-        await admitted(c, "n3")
+        await wait_promoted(c, "n3")
         await c.until(lambda: c.states["n1"].voter_table.voters["n3"].incarnation == 2)
 
 
 @virtual
-async def test_an_old_directory_does_not_take_its_seat_back() -> None:
+async def test_replaced_directory_returns_as_a_learner() -> None:
     """n3's directory is replaced by a new one, and then the first one comes back from a backup."""
     async with cluster(3) as c:
         await c.write("a")
@@ -193,13 +193,13 @@ async def test_an_old_directory_does_not_take_its_seat_back() -> None:
         first, first_id, incarnation = c.disks["n3"], c.data_ids["n3"], c.incarnations["n3"]
         c.wipe("n3")
         await c.start("n3")
-        await admitted(c, "n3")
+        await wait_promoted(c, "n3")
         await c.write("b")
         c.kill("n3")
         c.disks["n3"], c.data_ids["n3"], c.incarnations["n3"] = first, first_id, incarnation
         await c.start("n3")
-        await c.until(lambda: standing(c, "n3") == "learner")
-        await admitted(c, "n3")
+        await c.until(lambda: voter_state(c, "n3") == "learner")
+        await wait_promoted(c, "n3")
         assert await c.converged() == ["a", "b"]
 
 
@@ -217,12 +217,12 @@ async def test_an_old_copy_of_the_same_directory_is_a_learner() -> None:
         await c.write("b")
         c.disks["n3"], c.incarnations["n3"] = copy, 1
         await c.start("n3")
-        await c.until(lambda: standing(c, "n3") == "learner")
-        await admitted(c, "n3")
+        await c.until(lambda: voter_state(c, "n3") == "learner")
+        await wait_promoted(c, "n3")
 
 
 @virtual
-async def test_an_unreadable_seat_refuses_the_directory() -> None:
+async def test_unreadable_voter_status_file_prevents_the_start() -> None:
     async with cluster(3) as c:
         await c.leader()
         c.kill("n3")
@@ -234,7 +234,7 @@ async def test_an_unreadable_seat_refuses_the_directory() -> None:
 
 
 @virtual
-async def test_a_voter_of_another_cluster_of_the_same_names_is_not_heard() -> None:
+async def test_voter_of_another_cluster_with_the_same_names_is_ignored() -> None:
     async with cluster(3) as c:
         await c.write("a")
         other = Cluster(3, seed=2)
@@ -253,7 +253,7 @@ async def test_a_voter_of_another_cluster_of_the_same_names_is_not_heard() -> No
         assert c.states["n1"].notes == c.states["n2"].notes == ["a", "b"]
 
 
-# Voters that come and go
+# Voters that join and leave
 
 
 async def join(c: Cluster, name: str) -> None:
@@ -261,7 +261,7 @@ async def join(c: Cluster, name: str) -> None:
     await c.start(name)
     outcome = await change(c, lambda basis: AddLearner(name, f"{name}:1", basis))
     assert isinstance(outcome, Done)
-    await admitted(c, name)
+    await wait_promoted(c, name)
 
 
 async def leave(c: Cluster, name: str) -> None:
@@ -295,7 +295,7 @@ async def test_a_voter_joins_a_running_cluster_and_another_leaves() -> None:
 
 
 @virtual
-async def test_a_learner_that_never_comes_lowers_nothing() -> None:
+async def test_learner_that_never_starts_does_not_affect_the_quorum() -> None:
     async with cluster(3) as c:
         await c.write("a")
         assert isinstance(await change(c, lambda basis: AddLearner("n4", "n4:1", basis)), Done)
@@ -306,7 +306,7 @@ async def test_a_learner_that_never_comes_lowers_nothing() -> None:
 
 
 @virtual
-async def test_the_last_voter_stays() -> None:
+async def test_last_voter_cannot_be_removed() -> None:
     async with cluster(1) as c:
         await c.leader()
         outcome = await change(c, lambda basis: RemoveVoter("n1", basis))
@@ -315,7 +315,7 @@ async def test_the_last_voter_stays() -> None:
 
 
 @virtual
-async def test_a_leader_that_is_removed_all_the_same_leads_no_longer() -> None:
+async def test_removed_leader_steps_down() -> None:
     async with cluster(3) as c:
         leader = await c.leader()
         await c.converged()
@@ -340,7 +340,7 @@ async def test_of_two_changes_at_once_one_is_refused() -> None:
 
 
 @virtual
-async def test_a_kind_that_a_voter_does_not_know_is_refused_until_it_does() -> None:
+async def test_command_is_refused_until_every_voter_supports_it() -> None:
     c = Cluster(3)
     c.versions["n3"] = COMMAND_VERSION - 1
     await c.start()
@@ -362,7 +362,7 @@ async def test_a_kind_that_a_voter_does_not_know_is_refused_until_it_does() -> N
 
 
 @pytest.mark.parametrize("seed", range(by_tier(3, long=12)))
-def test_storms_of_coming_going_and_wiping_lose_nothing(seed: int) -> None:
+def test_random_joins_removals_and_wipes_lose_nothing(seed: int) -> None:
     run(storm(seed))
 
 
@@ -386,7 +386,7 @@ async def storm(seed: int) -> None:
                 await asyncio.sleep(rng.uniform(0, 0.02))
                 await kill_and_restart(c, await c.leader())
             assert isinstance(await task, Done)
-            await admitted(c, name)
+            await wait_promoted(c, name)
         elif what == "leave" and len(voters) > 3:
             name = rng.choice(voters)
             await leave(c, name)
@@ -403,7 +403,7 @@ async def storm(seed: int) -> None:
                 others = [voter for voter in voters if voter != name and len(voters) > 3]
                 if others:
                     await kill_and_restart(c, rng.choice(others))
-            await admitted(c, name)
+            await wait_promoted(c, name)
         elif what == "kill_leader":
             await kill_and_restart(c, await c.leader())
     notes = await c.converged()
@@ -419,10 +419,10 @@ async def kill_and_restart(c: Cluster, name: str) -> None:
     await c.start(name)
 
 
-# Small parts
+# Helper classes
 
 
-def test_a_round_is_the_way_to_where_the_log_ended_when_it_began() -> None:
+def test_catch_up_round_ends_at_the_last_index_of_its_start() -> None:
     catch_up = CatchUp(0.5)
     assert not catch_up.has_caught_up("n4", 0, 1000, 0.0)
     assert not catch_up.has_caught_up("n4", 999, 2000, 1.0)
@@ -447,8 +447,8 @@ def test_of_two_changes_in_a_log_the_older_one_is_committed() -> None:
 
 
 @virtual
-async def test_a_change_that_a_snapshot_wiped_out_proves_nothing() -> None:
-    """A leader that is cut off has a change in its log that is never committed; its log begins anew at a snapshot."""
+async def test_uncommitted_change_replaced_by_a_snapshot_is_forgotten() -> None:
+    """A partitioned leader has an uncommitted membership change in its log. Then its log restarts at a snapshot."""
     async with cluster(3, config=RaftConfig(snapshot_entries=20)) as c:
         await c.write("a")
         await c.converged()
@@ -471,7 +471,7 @@ async def test_a_change_that_a_snapshot_wiped_out_proves_nothing() -> None:
 
 
 @virtual
-async def test_a_learner_removed_while_it_takes_a_snapshot_does_not_stop_the_leader() -> None:
+async def test_learner_removed_during_a_snapshot_transfer_does_not_stop_the_leader() -> None:
     async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
         for number in range(100):
             await c.write(f"w{number}")
@@ -497,8 +497,8 @@ async def test_a_learner_removed_while_it_takes_a_snapshot_does_not_stop_the_lea
 
 
 @virtual
-async def test_a_snapshot_from_whom_this_node_neither_knows_nor_reaches_stops_nobody() -> None:
-    """One that is away may be sent a snapshot by a leader that its old table does not name, on a link one way only."""
+async def test_snapshot_from_an_unknown_unreachable_leader_does_not_stop_the_node() -> None:
+    """A lagging node may get a snapshot from a leader that its voter table lacks, over a link that works one way."""
     async with cluster(3) as c:
         await c.write("a")
         node = c.nodes[next(name for name in c.names if name != c.leader_now())]
@@ -509,7 +509,7 @@ async def test_a_snapshot_from_whom_this_node_neither_knows_nor_reaches_stops_no
 
 
 @virtual
-async def test_who_is_removed_just_when_the_log_has_forgotten_what_it_lacks_is_told_nothing_wrong() -> None:
+async def test_removed_follower_behind_the_compacted_log_is_sent_nothing() -> None:
     async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
         for number in range(100):
             await c.write(f"w{number}")
@@ -517,23 +517,23 @@ async def test_who_is_removed_just_when_the_log_has_forgotten_what_it_lacks_is_t
         log = c.nodes[leader].log
         behind = next(name for name in c.names if name != leader)
         assert log.first_index() > 40
-        # As it is from the moment that the log forgets until the next heartbeat.
+        # This is the state between a compaction and the next heartbeat.
         log.progress[behind].next_index = log.first_index() - 20
-        c.network.keep_sent = True
+        c.network.record_sent = True
         log._followers.remove_follower(behind)
         assert not [message for _, target, message in c.network.sent if target == behind]
 
 
 @virtual
-async def test_who_led_before_tells_a_removed_voter_nothing() -> None:
-    """It would speak as the leader of a term that another leads."""
+async def test_former_leader_sends_no_entries_to_a_removed_voter() -> None:
+    """The former leader would send as the leader of a term that another node leads."""
     async with cluster(3) as c:
         await c.write("a")
         before = await c.leader()
         after, gone = (name for name in c.names if name != before)
         await c.nodes[before].transfer(after, deadline_s=5.0)
         await c.write("b")
-        c.network.keep_sent = True
+        c.network.record_sent = True
         assert isinstance(await change(c, lambda basis: RemoveVoter(gone, basis)), Done)
         await c.until(lambda: gone not in c.states[before].voter_table.voters)
         entries = [
@@ -543,8 +543,8 @@ async def test_who_led_before_tells_a_removed_voter_nothing() -> None:
 
 
 @virtual
-async def test_a_snapshot_is_sent_no_more_to_whom_the_cluster_removed() -> None:
-    """Its link may stay up, and it answers nothing."""
+async def test_snapshot_transfer_to_a_removed_node_stops() -> None:
+    """The removed node may stay connected but never responds."""
     async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
         for number in range(100):
             await c.write(f"w{number}")
@@ -570,8 +570,8 @@ async def test_a_snapshot_is_sent_no_more_to_whom_the_cluster_removed() -> None:
 
 
 @virtual
-async def test_a_learner_that_is_removed_before_its_admission_ends() -> None:
-    """It has applied the entry that added it, and nobody sends it the one that removed it."""
+async def test_learner_removed_before_its_promotion_learns_of_the_removal() -> None:
+    """It has applied the entry that added it, and never receives the entry that removed it."""
     async with cluster(3) as c:
         await c.write("a")
         add(c, "n4")
@@ -580,7 +580,7 @@ async def test_a_learner_that_is_removed_before_its_admission_ends() -> None:
             node._membership._catch_up.has_caught_up = lambda *_: False  # type: ignore[method-assign]
         assert isinstance(await change(c, lambda basis: AddLearner("n4", "n4:1", basis)), Done)
         await c.until(lambda: "n4" in c.states["n4"].voter_table.voters)
-        assert standing(c, "n4") == "learner"
+        assert voter_state(c, "n4") == "learner"
         c.network.tamper = lambda source, target, message: (
             "n4" not in (source, target) or isinstance(message, Introduce)
         )
@@ -589,8 +589,8 @@ async def test_a_learner_that_is_removed_before_its_admission_ends() -> None:
 
 
 @virtual
-async def test_the_removal_of_an_earlier_life_ends_no_directory_that_joins() -> None:
-    """A leader that has not applied the removal again sends the log to whoever has that name now."""
+async def test_joining_node_ignores_the_removal_of_an_earlier_node_of_its_name() -> None:
+    """A restarted leader that has not applied the removal again sends the log to the node that now has that name."""
     async with cluster(3) as c:
         await c.write("a")
         add(c, "n4")
@@ -598,14 +598,14 @@ async def test_the_removal_of_an_earlier_life_ends_no_directory_that_joins() -> 
         voter_set, other = c.nodes["n4"].voter_set, c.nodes["n1"].voter_set
         earlier = replace(other.table.voters["n1"], node_id="n4", data_id="earlier")
         voter_set.adopt_table(other.table._replace(voters={**other.table.voters, "n4": earlier}), 5)
-        assert standing(c, "n4") == "learner"
+        assert voter_state(c, "n4") == "learner"
         voter_set.on_introduction("n1", other.introduction("n4", has_log=True)._replace(applied_index=9))
-        assert standing(c, "n4") == "learner"
+        assert voter_state(c, "n4") == "learner"
 
 
 @virtual
-async def test_a_candidate_whose_voters_change_stands_no_more() -> None:
-    """A snapshot that was being built may bring a newer table than the one that its votes were counted by."""
+async def test_candidate_steps_down_when_its_voter_table_changes() -> None:
+    """A snapshot installed during the election may change the voter table under which votes were counted."""
     async with cluster(3) as c:
         await c.write("a")
         await c.converged()

@@ -1,6 +1,6 @@
-"""The unmodified library in one thread: a virtual clock, a seeded random, a network of ours. No socket, no thread.
+"""Runs unmodified PySyncObj in one thread, with a virtual clock, a seeded random generator and a simulated network.
 
-Only for processes of their own: our package fills the library's seams for the whole process.
+Use this module only in a separate process, because importing ringraft patches PySyncObj for the whole process.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated, syncobj
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-assert not [name for name in sys.modules if name.startswith("ringraft")], "this shows the library as it comes"
+assert not [name for name in sys.modules if name.startswith("ringraft")], "ringraft would patch PySyncObj"
 logging.disable(logging.CRITICAL)
 
 STEP_S = 0.01
@@ -37,7 +37,7 @@ syncobj.random = random.Random(7)
 
 
 class Net:
-    """Delivers in order, after a moment. ``drops`` decides which messages get lost; links stay up meanwhile."""
+    """A network that delivers in order after a short delay. ``drops`` selects messages to lose; links stay up."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Stock] = {}
@@ -54,14 +54,14 @@ class Net:
             heapq.heappush(self.queue, (due_s, next(self._numbers), source, target, copy.deepcopy(message)))
 
     def cut(self, *names: str) -> None:
-        """Nothing gets from or to these any more."""
+        """Drop all messages between these nodes and the others."""
         self.drops = lambda source, target, message: (source in names) != (target in names)
 
     def heal(self) -> None:
         self.drops = lambda source, target, message: False
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
-        """Let time pass; returns the seconds it took until ``until`` held."""
+        """Advance time by ``seconds``, or until ``until`` holds. Returns the seconds that passed."""
         begin_s = clock.now_s
         while clock.now_s < begin_s + seconds and not until():
             clock.now_s += STEP_S
@@ -74,14 +74,14 @@ class Net:
         return clock.now_s - begin_s
 
     def guarded(self, name: str, act: Callable[[], None]) -> None:
-        """As the library's own thread does: an exception is noted, and the next tick comes."""
+        """Run ``act`` as the library's own thread does: record an exception and continue."""
         try:
             act()
         except (EOFError, OSError, ValueError) as fault:
             self.errors.append((name, fault))
 
     def leader(self) -> str | None:
-        """Whom a majority believes to lead."""
+        """The node that a majority considers the leader."""
         heard = [node._getLeader().id for node in self.nodes.values() if node._getLeader() is not None]
         return next((name for name in self.nodes if heard.count(name) * 2 > len(self.nodes)), None)
 
@@ -147,7 +147,7 @@ class Stock(SyncObj):  # type: ignore[misc]
 
 
 def cluster(names: str = "abc", directory: Path | None = None, **conf: Any) -> Net:
-    """Nodes named by single letters; with a directory, each with its files there."""
+    """Create one node per letter of ``names``. With a ``directory``, the nodes keep their journals there."""
     net = Net()
     for name in names:
         files = {} if directory is None else {"journalFile": str(directory / name)}
@@ -156,7 +156,7 @@ def cluster(names: str = "abc", directory: Path | None = None, **conf: Any) -> N
 
 
 def ask(node: Stock, text: str) -> list[tuple[Any, Any]]:
-    """Propose; the list holds (result, error) once there is an answer."""
+    """Propose a note. The returned list receives (result, error) once there is a response."""
     answers: list[tuple[Any, Any]] = []
     node.note(text, callback=lambda result, error: answers.append((result, error)))
     return answers

@@ -26,24 +26,24 @@ def entry(log_ms: int, *ops: object) -> bytes:
 
 @pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
-    """A stopped voter's: three entries known as committed, two more that may or may not have been acknowledged."""
+    """A stopped voter's directory with three committed entries, and two more that may or may not be acknowledged."""
     path = tmp_path / "n1"
     directory = DataDirectory.open(path)
     directory.save(Identity("c-1", "n1", "d" * 32, 4))
-    journal = WriteAheadLog.open(path / LOG_DIRECTORY)
-    journal.setCurrentTerm(5, "n2")
-    founders = tuple(VoterRecord(name, f"{name}:1", is_voter=True) for name in ("n1", "n2", "n3"))
+    wal = WriteAheadLog.open(path / LOG_DIRECTORY)
+    wal.setCurrentTerm(5, "n2")
+    initial_voters = tuple(VoterRecord(name, f"{name}:1", is_voter=True) for name in ("n1", "n2", "n3"))
     commands = [
         NOOP,
         ENTRY + entry(1, Begin("n2")),
-        CHANGE + entry(2, FormVoters("f", founders)),
+        CHANGE + entry(2, FormVoters("f", initial_voters)),
         ENTRY + entry(3, Add(NewItem("selfplay", b"\x80", work_id="a"))),
         ENTRY + entry(4, Add(NewItem("selfplay", b"\x80", work_id="b"))),
     ]
     for index, command in enumerate(commands, 1):
-        journal.add(command, index, 3)
-    journal.setRaftCommitIndex(3)
-    journal.close()
+        wal.add(command, index, 3)
+    wal.setRaftCommitIndex(3)
+    wal.close()
     write_voter_status(LOCAL_DISK, path / LOG_DIRECTORY, PersistedStatus(VoterState.MEMBER, 0, "f"))
     (path / "state.db").write_bytes(b"the archive")
     directory.close()

@@ -1,4 +1,4 @@
-"""A backup file is whole or refused."""
+"""A backup file is either read completely or refused."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ def put(tmp_path: Path, data: bytes) -> Path:
     return path
 
 
-def test_what_was_written_is_read(tmp_path: Path) -> None:
+def test_backup_round_trips(tmp_path: Path) -> None:
     path = put(tmp_path, written())
-    whole = check(path)
-    assert whole.head == HEAD
-    assert (whole.chunks, whole.state_bytes, whole.archived) == (2, 11, 2)
-    assert whole.file_bytes == path.stat().st_size
+    verified = check(path)
+    assert verified.head == HEAD
+    assert (verified.chunks, verified.state_bytes, verified.archived) == (2, 11, 2)
+    assert verified.file_bytes == path.stat().st_size
     assert list(state_chunks(path)) == [b"first", b"second"]
     assert list(archived_rows(path)) == ROWS
 
 
-def test_every_cut_is_seen(tmp_path: Path) -> None:
+def test_every_truncation_is_detected(tmp_path: Path) -> None:
     data = written()
     for length in range(len(data)):
         with pytest.raises(BackupDamaged):
@@ -49,7 +49,7 @@ def test_every_cut_is_seen(tmp_path: Path) -> None:
         check(put(tmp_path, data + b"x"))
 
 
-def test_every_flipped_bit_is_seen(tmp_path: Path) -> None:
+def test_every_flipped_bit_is_detected(tmp_path: Path) -> None:
     data = written()
     for position in range(len(data)):
         for bit in range(8):
@@ -59,7 +59,7 @@ def test_every_flipped_bit_is_seen(tmp_path: Path) -> None:
                 check(put(tmp_path, bytes(flipped)))
 
 
-def test_frames_of_another_backup_do_not_pass(tmp_path: Path) -> None:
+def test_frames_of_another_backup_are_refused(tmp_path: Path) -> None:
     ours, other = Writer(), Writer()
     begin = ours.head(HEAD)
     other.head(replace(HEAD, index=46))
@@ -68,7 +68,7 @@ def test_frames_of_another_backup_do_not_pass(tmp_path: Path) -> None:
         check(put(tmp_path, begin + other.state(b"first") + ours.end()))
 
 
-def test_a_file_of_something_else_or_a_later_format_says_so(tmp_path: Path) -> None:
+def test_other_file_type_or_newer_format_is_refused_with_the_reason(tmp_path: Path) -> None:
     with pytest.raises(BackupDamaged, match="not a ringraft backup"):
         check(put(tmp_path, b"PK\x03\x04 something else"))
     with pytest.raises(BackupDamaged, match="format 2, and this program reads 1"):

@@ -1,4 +1,4 @@
-"""A voter whose log is damaged loses that and nothing else, and does not vote until it is admitted."""
+"""``empty_log`` sets aside only a voter's damaged log, and the node does not vote until it is promoted again."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState,
 from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.rescue.empty_log import empty_log, find_damage
 from ringraft.rescue.generation import RescueRefused
-from tests.rescue.deaths import dying_after
+from tests.rescue.crash import crash_after
 
 
 def damage(data_dir: Path) -> Path:
-    """Another first byte in the journal."""
+    """Overwrite the first byte of the write-ahead log, and return the segment's path."""
     (path,) = (data_dir / LOG_DIRECTORY).glob("journal-*")
     with path.open("r+b") as file:
         file.write(b"\xff")
@@ -32,17 +32,17 @@ def identity_in(data_dir: Path) -> Identity | None:
         directory.close()
 
 
-def test_a_log_that_reads_stays(data_dir: Path) -> None:
+def test_intact_log_is_not_emptied(data_dir: Path) -> None:
     with pytest.raises(RescueRefused, match="nothing in its log and snapshots is damaged"):
         find_damage(data_dir)
 
 
-def test_the_damaged_log_goes_aside_and_the_rest_stays(data_dir: Path) -> None:
-    journal = damage(data_dir)
+def test_damaged_log_is_set_aside_and_other_files_stay(data_dir: Path) -> None:
+    wal = damage(data_dir)
     before = {path.name: path.read_bytes() for path in (data_dir / LOG_DIRECTORY).iterdir()}
     found = find_damage(data_dir)
     assert (found.node_id, found.cluster_id) == ("n1", "c-1")
-    assert str(journal) in found.message
+    assert str(wal) in found.message
     kept = empty_log(data_dir)
     assert {path.name: path.read_bytes() for path in (kept / LOG_DIRECTORY).iterdir()} | {
         "seat": before["seat"]
@@ -58,10 +58,10 @@ def test_the_damaged_log_goes_aside_and_the_rest_stays(data_dir: Path) -> None:
     empty.close()
 
 
-@pytest.mark.parametrize("deaths_at", range(4))
-def test_after_a_death_half_way_it_does_not_vote_and_can_be_ended(data_dir: Path, deaths_at: int) -> None:
+@pytest.mark.parametrize("crash_at", range(4))
+def test_interrupted_run_keeps_the_node_from_starting_and_can_be_repeated(data_dir: Path, crash_at: int) -> None:
     damage(data_dir)
-    with dying_after(deaths_at):
+    with crash_after(crash_at):
         empty_log(data_dir)
     assert find_damage(data_dir).message, "no node starts on it"
     empty_log(data_dir)

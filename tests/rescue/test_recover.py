@@ -1,4 +1,4 @@
-"""A recovery that dies half way leaves nothing that a node would start on, and loses nothing."""
+"""Recovery from a lost majority. An interrupted one loses no file and leaves a directory on which no node starts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ringraft.rescue.generation import RescueRefused
 from ringraft.rescue.recover import DirectoryContent, StoppedNode
 from ringraft.state.commands import founding_id
 from ringraft.state.machine import StateMachine
-from tests.rescue.deaths import dying_after
+from tests.rescue.crash import crash_after
 
 
 def found_in(data_dir: Path) -> DirectoryContent:
@@ -25,7 +25,7 @@ def found_in(data_dir: Path) -> DirectoryContent:
     return stopped.found
 
 
-def test_it_says_what_is_there_and_what_is_uncertain(data_dir: Path) -> None:
+def test_inspection_reports_the_log_and_its_uncertain_commands(data_dir: Path) -> None:
     found = found_in(data_dir)
     assert (found.last_index, found.last_term, found.commit_index, found.term) == (5, 3, 3, 5)
     assert found.uncertain == {"add": 2}
@@ -33,7 +33,7 @@ def test_it_says_what_is_there_and_what_is_uncertain(data_dir: Path) -> None:
     assert (found.standing, found.cluster_id, found.items["PENDING"]) == ("member", "c-1", 2)
 
 
-def test_everything_on_the_disk_is_kept_and_the_node_is_alone(data_dir: Path) -> None:
+def test_recovery_applies_all_entries_and_leaves_one_voter(data_dir: Path) -> None:
     stopped = StoppedNode(data_dir)
     found_before = stopped.found
     done = stopped.recover(address="10.0.0.1:1", learners={"n2": "10.0.0.2:1"}, gap=1000)
@@ -46,21 +46,21 @@ def test_everything_on_the_disk_is_kept_and_the_node_is_alone(data_dir: Path) ->
     identity = json.loads((data_dir / "cluster.json").read_text())
     assert (identity["cluster_id"], identity["incarnation"]) == ("c-1", 5)
     assert identity["data_id"] == machine.tables.voters["n1"].data_id != "d" * 32
-    seat = read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
-    assert seat == PersistedStatus(VoterState.MEMBER, 1005, machine.tables.formation_id)
+    status = read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
+    assert status == PersistedStatus(VoterState.MEMBER, 1005, machine.tables.formation_id)
     before = found_before.formation_id
     assert machine.tables.formation_id != before
-    assert founding_id(machine.tables.formation_id) == founding_id(before), "workers know it by this"
-    assert found_in(data_dir).term == 5, "terms never fall"
+    assert founding_id(machine.tables.formation_id) == founding_id(before), "workers recognise the cluster"
+    assert found_in(data_dir).term == 5, "terms never decrease"
     assert (data_dir / "state.db").read_bytes() == b"the archive"
     assert {path.name for path in data_dir.parent.iterdir()} == {"n1", done.kept.name}
 
 
-@pytest.mark.parametrize("deaths_at", range(1, 6))
-def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_at: int) -> None:
+@pytest.mark.parametrize("crash_at", range(1, 6))
+def test_interrupted_recovery_loses_no_file_and_keeps_the_node_from_starting(data_dir: Path, crash_at: int) -> None:
     before = {path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     stopped = StoppedNode(data_dir)
-    with dying_after(deaths_at):
+    with crash_after(crash_at):
         stopped.recover(address="10.0.0.1:1", learners={}, gap=1000)
     stopped.close()
     directory = DataDirectory.open(data_dir)
@@ -72,7 +72,7 @@ def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_a
     (kept,) = data_dir.parent.glob("n1.before-recover-*")
     left = {path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     aside = {path.relative_to(kept): path.read_bytes() for path in kept.rglob("*") if path.is_file()}
-    assert left | aside == left | before, "every old file is in one of the two"
+    assert left | aside == left | before, "every old file is in one of the two directories"
 
 
 def test_a_disk_that_is_full_changes_nothing(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""A restored directory begins another life of the same state."""
+"""Restoring a backup starts a new generation of the cluster with the same state."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def entry(machine: StateMachine, *ops: object, epoch: Epoch) -> Entry:
     return Entry(machine.log_ms + 10, 1_700_000_000_000, epoch, tuple(Command(op) for op in ops))
 
 
-def worked() -> StateMachine:
-    """A state with an item that is leased, one that waits and one that is final."""
+def sample_state() -> StateMachine:
+    """Build a state with one leased, one pending and one completed item."""
     machine = StateMachine(strict=True)
     epoch = Epoch(0, 4)
     machine.apply(1, entry(machine, Begin("n2"), epoch=epoch))
@@ -60,14 +60,14 @@ def restored(path: Path, data_dir: Path, node_id: str = "n1", **options: object)
 def state_in(data_dir: Path) -> StateMachine:
     snapshot = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY).latest()
     assert snapshot is not None
-    journal = WriteAheadLog.open(data_dir / LOG_DIRECTORY, snapshot=snapshot.base)
-    assert (journal.first_index, journal.last_index) == (snapshot.index - 1, snapshot.index)
-    journal.close()
+    wal = WriteAheadLog.open(data_dir / LOG_DIRECTORY, snapshot=snapshot.base)
+    assert (wal.first_index, wal.last_index) == (snapshot.index - 1, snapshot.index)
+    wal.close()
     return StateMachine.restore(snapshot.chunks(), strict=True)
 
 
-def test_every_voter_begins_with_the_same_state_and_a_name_of_its_own(tmp_path: Path) -> None:
-    path = file_of(worked(), tmp_path / "b")
+def test_every_voter_gets_the_same_state_and_its_own_identity(tmp_path: Path) -> None:
+    path = file_of(sample_state(), tmp_path / "b")
     done = [restored(path, tmp_path / name, name) for name in VOTERS]
     machines = [state_in(tmp_path / name) for name in VOTERS]
     assert len({machine.digest() for machine in machines}) == 1
@@ -76,14 +76,14 @@ def test_every_voter_begins_with_the_same_state_and_a_name_of_its_own(tmp_path: 
     assert [identity["node_id"] for identity in identities] == list(VOTERS)
     assert len({identity["data_id"] for identity in identities}) == 3
     assert {identity["cluster_id"] for identity in identities} == {"c-1"}
-    assert identities[0]["incarnation"] == 8, "above the one that the state knows"
+    assert identities[0]["incarnation"] == 8, "the incarnation exceeds the one in the backup"
     assert {record.node_id: record.address for record in machines[0].tables.voters.values()} == VOTERS
     assert stat.S_IMODE((tmp_path / "n1").stat().st_mode) == 0o700
     invariants.check(machines[0])
 
 
-def test_items_stay_and_the_generation_keeps_the_old_life_out(tmp_path: Path) -> None:
-    before = worked()
+def test_items_are_kept_and_entries_of_the_old_generation_are_rejected(tmp_path: Path) -> None:
+    before = sample_state()
     restored(file_of(before, tmp_path / "b"), tmp_path / "n1")
     machine = state_in(tmp_path / "n1")
     assert {name: item.state for name, item in machine.tables.items.items()} == {
@@ -96,8 +96,8 @@ def test_items_stay_and_the_generation_keeps_the_old_life_out(tmp_path: Path) ->
     assert isinstance(begun.outcomes[0], Done)
 
 
-def test_the_holder_of_a_lease_may_hand_in_and_no_lost_grant_has_a_token_of_the_new_life(tmp_path: Path) -> None:
-    before = worked()
+def test_restored_lease_can_complete_and_tokens_granted_after_the_backup_are_stale(tmp_path: Path) -> None:
+    before = sample_state()
     restored(file_of(before, tmp_path / "b"), tmp_path / "n1")
     lost = before.apply(6, entry(before, Claim("w2", None, 1, None, b"\x80"), epoch=Epoch(0, 4)))
     assert isinstance(lost.outcomes[0], Done) and lost.outcomes[0].value["claimed"] == ["c"]
@@ -105,7 +105,7 @@ def test_the_holder_of_a_lease_may_hand_in_and_no_lost_grant_has_a_token_of_the_
     machine.apply(machine.index + 1, entry(machine, Begin("n1"), epoch=epoch))
     held = machine.apply(machine.index + 1, entry(machine, Complete("a", 4 * TOKENS_PER_ENTRY), epoch=epoch))
     assert isinstance(held.outcomes[0], Done)
-    # The same calls in the same order as in the old life: the token is another one all the same.
+    # The same calls in the same order as in the old generation must give a different fencing token.
     again = machine.apply(machine.index + 1, entry(machine, Claim("w3", None, 1, None, b"\x80"), epoch=epoch))
     assert isinstance(again.outcomes[0], Done) and again.outcomes[0].value["claimed"] == ["c"]
     stale = machine.apply(machine.index + 1, entry(machine, Complete("c", 6 * TOKENS_PER_ENTRY), epoch=epoch))
@@ -114,7 +114,7 @@ def test_the_holder_of_a_lease_may_hand_in_and_no_lost_grant_has_a_token_of_the_
 
 @pytest.mark.parametrize("what", ["file", "data", "left over"])
 def test_a_directory_in_use_is_left_alone(tmp_path: Path, what: str) -> None:
-    path = file_of(worked(), tmp_path / "b")
+    path = file_of(sample_state(), tmp_path / "b")
     target = tmp_path / "n1"
     if what == "file":
         target.write_text("precious")
@@ -126,26 +126,26 @@ def test_a_directory_in_use_is_left_alone(tmp_path: Path, what: str) -> None:
     assert [p.read_text() for p in tmp_path.rglob("*") if p.is_file() and p != path] == ["precious"]
 
 
-def test_an_empty_directory_is_taken(tmp_path: Path) -> None:
+def test_empty_directory_is_accepted(tmp_path: Path) -> None:
     (tmp_path / "n1").mkdir()
-    restored(file_of(worked(), tmp_path / "b"), tmp_path / "n1")
+    restored(file_of(sample_state(), tmp_path / "b"), tmp_path / "n1")
     assert (tmp_path / "n1" / "cluster.json").exists()
 
 
 def test_a_damaged_file_leaves_nothing_behind(tmp_path: Path) -> None:
-    path = file_of(worked(), tmp_path / "b")
+    path = file_of(sample_state(), tmp_path / "b")
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(BackupDamaged):
         restored(path, tmp_path / "n1")
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_what_cannot_be_is_refused_in_words(tmp_path: Path) -> None:
-    path = file_of(worked(), tmp_path / "b")
+def test_invalid_arguments_are_refused_with_the_reason(tmp_path: Path) -> None:
+    path = file_of(sample_state(), tmp_path / "b")
     with pytest.raises(RescueRefused, match="n9 is not among the voters"):
         restored(path, tmp_path / "n9", "n9")
     with pytest.raises(RescueRefused, match="smaller --index-gap"):
         restored(path, tmp_path / "n1", gap=INDEX_MAX)
-    machine = worked()
+    machine = sample_state()
     with pytest.raises(RescueRefused, match="at least one voter"):
         start_generation(machine, gap=1, voters=[VoterRecord("n1", "a:1")], formation_id="f")

@@ -1,4 +1,4 @@
-"""A follower that is behind gets on, whichever of its answers are lost or belong to something older."""
+"""A lagging follower catches up even if its responses are lost or stale."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from ringraft.consensus.snapshot.send import STALL_TIMEOUT_S, SnapshotTransfer
 from ringraft.consensus.storage.snapshot_store import Snapshot
 from ringraft.state.commands import AddLearner
 from tests.consensus.raft_kit import cluster, run
-from tests.consensus.support import add, admitted, change, leader_and_others, virtual
+from tests.consensus.support import add, change, leader_and_others, virtual, wait_promoted
 
 
 @virtual
-async def test_the_refusal_of_an_older_term_says_nothing_of_the_followers_log() -> None:
-    """It carries the present term, so who leads both terms may take it for the answer to its probe."""
+async def test_rejection_of_an_older_term_does_not_change_follower_progress() -> None:
+    """The rejection carries the current term, so a leader of both terms could mistake it for its probe's response."""
     async with cluster(3) as c:
         leader, _, behind = await leader_and_others(c)
         probes: list[Append] = []
@@ -44,8 +44,8 @@ async def test_the_refusal_of_an_older_term_says_nothing_of_the_followers_log() 
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_a_snapshot_goes_on_as_soon_as_the_way_back_is_open_again(number: int) -> None:
-    """Each direction is a connection of its own: the leader does not see the one break that carries the answers."""
+def test_snapshot_transfer_resumes_when_the_return_link_is_back(number: int) -> None:
+    """Each direction has its own connection, so the leader does not notice that the acknowledgements were lost."""
     run(answers_lost_from(number))
 
 
@@ -71,14 +71,14 @@ async def answers_lost_from(number: int) -> None:
         assert len(await c.converged(STALL_TIMEOUT_S / 5)) == 101
 
 
-def test_an_answer_of_an_earlier_try_makes_no_room_for_chunks_that_have_not_left() -> None:
+def test_ack_from_an_earlier_attempt_does_not_count_unsent_chunks() -> None:
     sending = SnapshotTransfer("n2", cast(Snapshot, None), term=1, progress_s=0.0, sent_s=deque([(0, 0.0)]))
     sending.record_ack(5000, now_s=0.01, prompt_s=0.1)
     assert sending.acked == 0
 
 
 @virtual
-async def test_a_snapshot_that_begins_while_another_is_installed_is_taken_up_after_it() -> None:
+async def test_snapshot_that_arrives_during_an_install_is_accepted_afterwards() -> None:
     async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
         leader, _, behind = await leader_and_others(c)
         c.kill(behind)
@@ -91,7 +91,7 @@ async def test_a_snapshot_that_begins_while_another_is_installed_is_taken_up_aft
                 last.append(message)
             return message not in last
 
-        c.network.tamper, c.network.keep_sent = hold, True
+        c.network.tamper, c.network.record_sent = hold, True
         await c.start(behind)
         await c.until(lambda: last)
         await asyncio.sleep(0.1)
@@ -102,23 +102,23 @@ async def test_a_snapshot_that_begins_while_another_is_installed_is_taken_up_aft
 
 
 @virtual
-async def test_a_snapshot_of_a_leader_that_joined_meanwhile_may_begin_before_the_way_back_is_open() -> None:
-    """The follower's table does not name it, so it is dialled only after it has dialled."""
+async def test_snapshot_from_a_newly_joined_leader_may_start_before_the_return_link_is_up() -> None:
+    """The follower's voter table lacks the leader, so the follower dials it only after the leader has connected."""
     async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
         leader, _, behind = await leader_and_others(c)
         c.network.tamper = lambda _source, target, message: target != behind or isinstance(message, Introduce)
         add(c, "n4")
         await c.start("n4")
         await change(c, partial(AddLearner, "n4", "n4:1"))
-        await asyncio.sleep(0.1)  # The two meet: a first introduction would begin the snapshot anew.
+        await asyncio.sleep(0.1)  # Let them exchange introductions now. A first one would restart the snapshot.
         c.kill(behind)
         c.network.tamper = None
-        await admitted(c, "n4")
+        await wait_promoted(c, "n4")
         await c.nodes[leader].transfer("n4", deadline_s=1.0)
         for count in range(100):
             await c.write(f"{count:04}" * 1000)
         c.network.cut.add((behind, "n4"))
-        c.network.keep_sent = True
+        c.network.record_sent = True
         await c.start(behind)
         await asyncio.sleep(0.1)
         assert any(isinstance(message, Chunk) for *_, message in c.network.sent)

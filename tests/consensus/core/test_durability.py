@@ -1,4 +1,4 @@
-"""Nothing is told before it is durable: slow disks, failed ones, power cuts that keep parts of what was not synced."""
+"""No vote or acknowledgement is sent before its data is durable, with slow disks, failed disks and power cuts."""
 
 import asyncio
 import contextlib
@@ -79,7 +79,7 @@ async def test_votes_and_requests_for_votes_wait_for_their_sync() -> None:
             c.disk_ms[name] = SLOW
         c.kill(leader)
         c.network.sent.clear()
-        c.network.keep_sent = True
+        c.network.record_sent = True
         await c.until(lambda: any(isinstance(m, Vote) for _, _, m in c.network.sent))
         candidate = next(s for s, _, m in c.network.sent if isinstance(m, RequestVote))
         voter = next(s for s, _, m in c.network.sent if isinstance(m, Vote))
@@ -103,7 +103,7 @@ async def test_a_heartbeat_is_answered_however_slow_the_disk_is() -> None:
 
 
 @virtual
-async def test_a_mismatch_is_told_at_once() -> None:
+async def test_log_mismatch_is_reported_without_waiting_for_a_sync() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader = await c.leader()
@@ -111,7 +111,7 @@ async def test_a_mismatch_is_told_at_once() -> None:
         c.disk_ms[follower] = (900.0, 1000.0)
         status = c.nodes[follower].status()
         c.network.sent.clear()
-        c.network.keep_sent = True
+        c.network.record_sent = True
         term, last = status.epoch.number, status.last_index
         c.nodes[follower].inbox.on_messages(leader, [Append(term, last + 9, term, 0, ((term, b"\x00x"),))])
         refusals = [m for s, _, m in c.network.sent if s == follower and isinstance(m, Appended) and not m.matched]
@@ -119,7 +119,7 @@ async def test_a_mismatch_is_told_at_once() -> None:
 
 
 @virtual
-async def test_an_installed_snapshot_is_told_once_the_log_follows_it() -> None:
+async def test_installed_snapshot_is_acknowledged_only_once_durable() -> None:
     async with cluster(3, config=RaftConfig(snapshot_entries=30)) as c:
         await c.write("a")
         away = next(name for name in c.names if name != c.leader_now())
@@ -127,7 +127,7 @@ async def test_an_installed_snapshot_is_told_once_the_log_follows_it() -> None:
         for number in range(120):
             await c.write(f"w{number}")
         c.disk_ms[away] = SLOW
-        c.network.keep_sent = True
+        c.network.record_sent = True
         await c.start(away)
         await c.until(lambda: any(isinstance(m, ChunkAck) and m.installed for _, _, m in c.network.sent))
         index = next(m.end_index for _, _, m in c.network.sent if isinstance(m, ChunkAck) and m.installed)
@@ -140,9 +140,7 @@ async def test_an_installed_snapshot_is_told_once_the_log_follows_it() -> None:
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_node_whose_sync_fails_says_so_once_and_stops(
-    code: int, whose: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_node_whose_sync_fails_logs_once_and_stops(code: int, whose: str, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(3) as c:
             c.expected_failures = True
@@ -161,7 +159,7 @@ def test_a_node_whose_sync_fails_says_so_once_and_stops(
             await c.converged()
             with pytest.raises(Unavailable, match="Raft log is not running"):
                 await node.propose(note("d"), deadline_s=1)
-            assert disk.operations == operations, "nothing is tried again on a disk that failed"
+            assert disk.operations == operations, "a failed disk is never retried"
 
     run(scenario())
     assert len([record for record in caplog.records if record.levelname == "CRITICAL"]) == 1
@@ -172,18 +170,18 @@ async def test_all_lose_power_at_once_and_nothing_acknowledged_is_lost() -> None
     async with cluster(3, seed=4) as c:
         for name in c.names:
             c.disk_ms[name] = (0.1, 12.0)
-        kept = []
+        acknowledged = []
         for round_number in range(8):
             for number in range(6):
                 await c.write(f"r{round_number}w{number}")
-                kept.append(f"r{round_number}w{number}")
+                acknowledged.append(f"r{round_number}w{number}")
             doomed = [c.nodes[await c.leader()].propose(note("unsure" * 300), deadline_s=1) for _ in range(3)]
             await asyncio.sleep(c.rng.uniform(0, 0.01))
             c.cut_power()
             await asyncio.gather(*doomed, return_exceptions=True)
             await c.start()
         await c.write("last")
-        assert [text for text in await c.converged() if not text.startswith("unsure")] == [*kept, "last"]
+        assert [text for text in await c.converged() if not text.startswith("unsure")] == [*acknowledged, "last"]
 
 
 FAULTS = st.one_of(
@@ -196,12 +194,12 @@ FAULTS = st.one_of(
     st.tuples(st.just("slow"), st.integers(1, 31)),
     st.tuples(st.just("transfer"), st.integers(0, 4)),
 )
-"""(what, whom: a bit for each node)."""
+"""(kind of fault, its target). For most kinds the target is a bit mask of nodes."""
 
 
-async def act(c: Cluster, what: str, whom: int) -> None:
-    chosen = [name for bit, name in enumerate(c.names) if whom >> bit & 1]
-    match what:
+async def inject(c: Cluster, fault: str, target: int) -> None:
+    chosen = [name for bit, name in enumerate(c.names) if target >> bit & 1]
+    match fault:
         case "power":
             c.cut_power(*chosen)
         case "kill":
@@ -212,7 +210,7 @@ async def act(c: Cluster, what: str, whom: int) -> None:
             c.network.partition(chosen, [name for name in c.names if name not in chosen])
         case "one way":
             pairs = [(a, b) for a in c.names for b in c.names if a != b]
-            c.network.cut = {pairs[whom % len(pairs)]} if pairs else set()
+            c.network.cut = {pairs[target % len(pairs)]} if pairs else set()
             c.network.refresh()
         case "heal":
             c.network.heal()
@@ -224,16 +222,16 @@ async def act(c: Cluster, what: str, whom: int) -> None:
         case "transfer":
             leader = c.leader_now()
             if leader is not None:
-                with_whom = c.names[whom % len(c.names)]
+                to = c.names[target % len(c.names)]
                 with contextlib.suppress(NotLeader, Unavailable):
-                    await c.nodes[leader].transfer(with_whom, deadline_s=0.5)
+                    await c.nodes[leader].transfer(to, deadline_s=0.5)
 
 
 async def survive(count: int, seed: int, schedule: list[tuple[tuple[str, int], float]]) -> None:
     acknowledged: list[str] = []
     async with cluster(count, seed=seed, config=RaftConfig(snapshot_entries=50, segment_bytes=4096)) as c:
         rng = random.Random(seed)
-        c.may_tell_late = True
+        c.may_delay_completion = True
         for name in c.names:
             c.disk_ms[name] = (0.05, 3.0)
 
@@ -251,8 +249,8 @@ async def survive(count: int, seed: int, schedule: list[tuple[tuple[str, int], f
                 await asyncio.sleep(rng.uniform(0.0005, 0.01))
 
         tasks = [asyncio.create_task(Watchdog(c).watch()), asyncio.create_task(write_all_the_time())]
-        for (what, whom), pause_s in schedule:
-            await act(c, what, whom)
+        for (fault, target), pause_s in schedule:
+            await inject(c, fault, target)
             done, _ = await asyncio.wait(tasks, timeout=pause_s, return_when=asyncio.FIRST_COMPLETED)
             assert not done, [task.exception() for task in done]
         tasks[1].cancel()
@@ -273,7 +271,7 @@ async def survive(count: int, seed: int, schedule: list[tuple[tuple[str, int], f
     seed=st.integers(0, 2**32),
     schedule=st.lists(st.tuples(FAULTS, st.floats(0.01, 0.8)), min_size=1, max_size=14),
 )
-def test_whatever_faults_come_what_was_acknowledged_stays(
+def test_acknowledged_writes_survive_random_faults(
     count: int, seed: int, schedule: list[tuple[tuple[str, int], float]]
 ) -> None:
     run(survive(count, seed, schedule))
@@ -281,7 +279,7 @@ def test_whatever_faults_come_what_was_acknowledged_stays(
 
 @pytest.mark.parametrize("count", [1, 3, 5])
 @pytest.mark.parametrize("seed", range(by_tier(1, long=4)))
-def test_power_comes_and_goes_and_what_was_acknowledged_stays(count: int, seed: int) -> None:
+def test_acknowledged_writes_survive_repeated_power_cuts(count: int, seed: int) -> None:
     rng = random.Random(f"{count} {seed}")
     everybody = 2**count - 1
     schedule: list[tuple[tuple[str, int], float]] = []
@@ -294,8 +292,8 @@ def test_power_comes_and_goes_and_what_was_acknowledged_stays(count: int, seed: 
     run(survive(count, seed, schedule))
 
 
-class Times:
-    """Remembers what it was told."""
+class RecordedTimings:
+    """A ``Timings`` that records the reported durations."""
 
     def __init__(self) -> None:
         self.syncs: list[float] = []
@@ -309,31 +307,31 @@ class Times:
         self.commits.append(seconds)
 
     def took_snapshot(self, seconds: float) -> None:
-        raise AssertionError("none is due")
+        raise AssertionError("no snapshot is due")
 
     def took_apply(self, seconds: float) -> None:
         self.applies.append(seconds)
 
 
 @virtual
-async def test_how_long_syncs_commits_and_applies_take_is_told() -> None:
+async def test_sync_commit_and_apply_durations_are_reported() -> None:
     async with cluster(3) as c:
         await c.write("a")
         for name in c.names:
             c.disk_ms[name] = SLOW
         leader = await c.leader()
-        times = Times()
+        times = RecordedTimings()
         c.consensus[leader].meter.report_to(times)
         for number in range(5):
             await c.write(f"w{number}")
         assert len(times.commits) == len(times.applies) == 5
         assert min(times.commits) >= 0.04
-        assert len(times.syncs) >= 3, "one may cover two writes"
+        assert len(times.syncs) >= 3, "one sync may cover two writes"
 
 
 @pytest.mark.parametrize("seed", range(by_tier(2, long=6)))
 def test_disks_slower_than_the_election_time_out_delay_an_election_and_do_not_prevent_it(seed: int) -> None:
-    """Nobody goes on to the next term while its own disk still has the one before to keep."""
+    """A node does not start the next term while its vote in the current term is unsynced."""
     sync_ms = 3 * RaftConfig().election_max_ms
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Messages between voters."""
+"""Encoding and validation of the messages between voters."""
 
 from typing import Any
 
@@ -44,12 +44,12 @@ INTRODUCE = codec._NUMBERS[codec.Introduce]
 
 
 @given(st.lists(messages, max_size=5))
-def test_messages_come_back_as_they_were_sent(sent: list[Message]) -> None:
+def test_messages_round_trip(sent: list[Message]) -> None:
     assert decode_all(join(encode(message) for message in sent)) == sent
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_a_wire_error_or_a_message(data: bytes) -> None:
+def test_random_bytes_raise_only_wire_error(data: bytes) -> None:
     try:
         decode_all(data)
     except WireError:
@@ -57,7 +57,7 @@ def test_garbage_is_a_wire_error_or_a_message(data: bytes) -> None:
 
 
 @given(messages, st.data())
-def test_a_message_that_is_cut_or_changed_is_a_wire_error_or_a_message(message: Message, data: st.DataObject) -> None:
+def test_truncated_or_corrupt_message_raises_only_wire_error(message: Message, data: st.DataObject) -> None:
     encoded = bytearray(encode(message))
     with pytest.raises(WireError):
         decode_all(bytes(encoded[: data.draw(st.integers(1, len(encoded) - 1))]))
@@ -69,7 +69,7 @@ def test_a_message_that_is_cut_or_changed_is_a_wire_error_or_a_message(message: 
 
 
 @pytest.mark.parametrize(
-    ("fields", "said"),
+    ("fields", "reason"),
     [
         ([], "begins with its kind"),
         ("text", "begins with its kind"),
@@ -95,8 +95,8 @@ def test_a_message_that_is_cut_or_changed_is_a_wire_error_or_a_message(message: 
         ([INTRODUCE, 1, True, b"d", 1, 1, "", "", "", 1, True, True, 1, False], "Introduce.data_id is bytes"),
     ],
 )
-def test_what_does_not_fit_is_said(fields: Any, said: str) -> None:
-    with pytest.raises(WireError, match=said):
+def test_invalid_message_is_refused_with_the_reason(fields: Any, reason: str) -> None:
+    with pytest.raises(WireError, match=reason):
         decode_all(msgpack.packb(fields))
 
 
@@ -110,6 +110,6 @@ def test_deep_nesting_is_refused() -> None:
         decode_all(b"\x91" * 100_000)
 
 
-def test_what_the_library_would_pickle_is_a_plain_value() -> None:
+def test_pickle_replacement_round_trips_plain_values() -> None:
     value = ["add", "n4", None]
     assert codec.PlainValues.loads(codec.PlainValues.dumps(value)) == value

@@ -1,4 +1,4 @@
-"""Who may stand for election, and when a leader is deserted: pre-vote, stickiness, a leader that hears no majority."""
+"""Elections: pre-vote, leader stickiness, and a leader that steps down without a quorum."""
 
 import asyncio
 import random
@@ -19,7 +19,7 @@ def leaders(c: Cluster) -> list[str]:
 
 
 @virtual
-async def test_a_node_that_was_cut_off_comes_back_in_its_old_term_and_deposes_nobody() -> None:
+async def test_partitioned_node_returns_in_its_old_term_and_does_not_depose_the_leader() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
@@ -35,7 +35,7 @@ async def test_a_node_that_was_cut_off_comes_back_in_its_old_term_and_deposes_no
 
 
 @virtual
-async def test_a_flapping_link_deposes_nobody() -> None:
+async def test_flapping_link_does_not_depose_the_leader() -> None:
     async with cluster(5) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
@@ -50,43 +50,43 @@ async def test_a_flapping_link_deposes_nobody() -> None:
 
 
 @virtual
-async def test_a_request_for_a_vote_does_not_reach_who_hears_a_live_leader() -> None:
+async def test_vote_request_is_ignored_while_the_leader_is_alive() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
-        pushy, other = [name for name in c.names if name != leader]
+        candidate, other = [name for name in c.names if name != leader]
         last = c.nodes[leader].status().last_index
         for name in (leader, other):
-            c.nodes[name].inbox.on_messages(pushy, [RequestVote(max(before) + 7, last + 9, max(before) + 6)])
+            c.nodes[name].inbox.on_messages(candidate, [RequestVote(max(before) + 7, last + 9, max(before) + 6)])
         await asyncio.sleep(1)
         assert (await c.leader(), terms(c)) == (leader, before)
-        c.nodes[other].inbox.on_messages(pushy, [RequestVote(max(before) + 7, last + 9, max(before) + 6, True)])
-        assert c.nodes[other].status().epoch.number == max(before) + 7, "whom the leader asked is let through"
+        c.nodes[other].inbox.on_messages(candidate, [RequestVote(max(before) + 7, last + 9, max(before) + 6, True)])
+        assert c.nodes[other].status().epoch.number == max(before) + 7, "a leadership transfer is exempt"
 
 
 @virtual
-async def test_a_pre_vote_is_granted_by_log_and_answered_again_when_the_leader_is_gone() -> None:
+async def test_pre_vote_compares_logs_and_is_answered_again_when_the_leader_times_out() -> None:
     async with cluster(3) as c:
         await c.write("a")
         await asyncio.sleep(0.2)
         leader = await c.leader()
         voter, asker = [name for name in c.names if name != leader]
         term, last = c.nodes[voter].status().epoch.number, c.nodes[voter].status().last_index
-        c.network.keep_sent = True
+        c.network.record_sent = True
 
-        def said() -> list[bool]:
+        def responses() -> list[bool]:
             return [m.granted for s, t, m in c.network.sent if (s, t) == (voter, asker) and isinstance(m, PreVoted)]
 
         c.nodes[voter].inbox.on_messages(asker, [PreVote(term + 1, last, term)])
-        assert said() == [False]
+        assert responses() == [False]
         c.network.cut = {(leader, voter), (leader, asker)}
         await asyncio.sleep(0.2)
-        assert said() == [False]
+        assert responses() == [False]
         await asyncio.sleep(0.15)
-        assert said()[:2] == [False, True]
+        assert responses()[:2] == [False, True]
         c.network.sent.clear()
         c.nodes[voter].inbox.on_messages(asker, [PreVote(term + 9, last - 1, term), PreVote(term, last + 5, term)])
-        assert said() == [False, False], "a log that is behind, a term that is over"
+        assert responses() == [False, False], "a shorter log and a stale term are refused"
 
 
 @virtual
@@ -123,7 +123,7 @@ async def test_a_leader_that_can_receive_but_not_send_is_replaced() -> None:
 
 
 def ring(c: Cluster) -> set[tuple[str, str]]:
-    """Each of five sees its two neighbours only: everybody a majority, and no two the same."""
+    """Cut links so that each of five nodes reaches only its two neighbours. Each node sees a different majority."""
     count = len(c.names)
     near = {(a, (a + step) % count) for a in range(count) for step in (1, count - 1)}
     pairs = {(a, b) for a in range(count) for b in range(count) if a != b}
@@ -131,14 +131,14 @@ def ring(c: Cluster) -> set[tuple[str, str]]:
 
 
 def bridge(c: Cluster) -> set[tuple[str, str]]:
-    """Two halves that only one node sees both of."""
+    """Cut links so that only one node reaches both halves of the cluster."""
     left, right = c.names[:2], c.names[3:]
     return {(a, b) for a in left for b in right} | {(b, a) for a in left for b in right}
 
 
 @pytest.mark.parametrize("shape", [ring, bridge])
 @pytest.mark.parametrize("seed", range(by_tier(2, long=4)))
-def test_whom_only_some_can_see_settles_and_stays(shape: object, seed: int) -> None:
+def test_partial_partition_settles_on_one_stable_leader(shape: object, seed: int) -> None:
     async def scenario() -> None:
         async with cluster(5, seed=seed) as c:
             await c.write("a")
@@ -148,7 +148,7 @@ def test_whom_only_some_can_see_settles_and_stays(shape: object, seed: int) -> N
             await asyncio.sleep(5)
             settled = max(terms(c))
             await asyncio.sleep(20)
-            assert max(terms(c)) == settled, "no term after another while nothing changes"
+            assert max(terms(c)) == settled, "the term stays the same while the network does"
             assert len(leaders(c)) == 1
             c.network.heal()
             await c.write("b")
@@ -158,7 +158,7 @@ def test_whom_only_some_can_see_settles_and_stays(shape: object, seed: int) -> N
 
 
 @virtual
-async def test_a_handover_is_not_held_up_by_stickiness() -> None:
+async def test_leader_stickiness_does_not_delay_a_transfer() -> None:
     async with cluster(5) as c:
         await c.write("a")
         for _ in range(6):
@@ -171,7 +171,7 @@ async def test_a_handover_is_not_held_up_by_stickiness() -> None:
 
 
 @virtual
-async def test_an_election_after_a_kill_needs_no_second_try() -> None:
+async def test_election_after_a_kill_takes_one_term() -> None:
     async with cluster(3, seed=8) as c:
         for number in range(15):
             await c.write(f"w{number}")
@@ -205,15 +205,15 @@ async def test_a_candidate_whose_term_is_behind_catches_up_and_wins() -> None:
         await pending
 
 
-class StepsOver:
-    """A node's clock that passes ``at_s`` between the first look and the second."""
+class CrossingClock:
+    """A clock that is just before ``at_s`` at the first reading and just after it from then on."""
 
     def __init__(self, clock: LoopClock, at_s: float) -> None:
-        self.clock, self.at_s, self.looks = clock, at_s, 0
+        self.clock, self.at_s, self.readings = clock, at_s, 0
 
     def monotonic_s(self) -> float:
-        self.looks += 1
-        return self.at_s + (1e-6 if self.looks > 1 else -1e-6)
+        self.readings += 1
+        return self.at_s + (1e-6 if self.readings > 1 else -1e-6)
 
     def monotonic_ms(self) -> int:
         return int(self.monotonic_s() * 1000)
@@ -223,14 +223,14 @@ class StepsOver:
 
 
 @virtual
-async def test_a_deadline_that_passes_in_the_middle_of_a_tick_lets_nobody_stand_without_pre_votes() -> None:
+async def test_deadline_that_passes_during_a_tick_does_not_skip_the_pre_vote() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
         log = c.nodes[next(name for name in c.names if name != leader)].log
         clock = log._clock
         assert isinstance(clock, LoopClock)
-        log._clock = StepsOver(clock, log.next_deadline_s())
+        log._clock = CrossingClock(clock, log.next_deadline_s())
         log.tick()
         log._clock = clock
         assert (log.role(), {log.term()}) == (Role.FOLLOWER, before)
@@ -239,7 +239,7 @@ async def test_a_deadline_that_passes_in_the_middle_of_a_tick_lets_nobody_stand_
 
 
 @virtual
-async def test_who_is_to_stand_and_has_no_link_waits_quietly_and_deposes_nobody_when_it_is_back() -> None:
+async def test_isolated_transfer_target_stays_idle_and_does_not_depose_the_leader_later() -> None:
     async with cluster(3) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
@@ -248,7 +248,7 @@ async def test_who_is_to_stand_and_has_no_link_waits_quietly_and_deposes_nobody_
         c.network.cut = {(one, other) for one in c.names for other in c.names if away in (one, other)}
         node.inbox.on_messages(leader, [TimeoutNow(node.status().epoch.number)])
         for name in c.names:
-            node.links.look(name)  # type: ignore[attr-defined]
+            node.links.refresh_link(name)  # type: ignore[attr-defined]
         steps, step = 0, node._timer._do_step
 
         def count(late_s: float) -> None:
@@ -258,17 +258,17 @@ async def test_who_is_to_stand_and_has_no_link_waits_quietly_and_deposes_nobody_
 
         node._timer._do_step = count
         await asyncio.sleep(5)
-        assert steps < 60, "it wakes for its time-outs only"
+        assert steps < 60, "the node wakes only for its timeouts"
         c.network.heal()
         await asyncio.sleep(1)
-        c.network.keep_sent = True
+        c.network.record_sent = True
         await asyncio.sleep(1)
-        assert not any(isinstance(message, PreVote) for _, _, message in c.network.sent), "it hears the leader"
+        assert not any(isinstance(message, PreVote) for _, _, message in c.network.sent), "it follows the leader"
         assert (await c.leader(), terms(c)) == (leader, before)
 
 
 @virtual
-async def test_a_candidate_that_learns_that_its_directory_is_an_old_one_does_not_win() -> None:
+async def test_candidate_that_learns_its_directory_is_stale_does_not_win() -> None:
     async with cluster(3) as c:
         await c.write("a")
         c.kill(await c.leader())
@@ -276,22 +276,22 @@ async def test_a_candidate_that_learns_that_its_directory_is_an_old_one_does_not
         await c.until(lambda: any(node.status().role is Role.CANDIDATE for node in c.nodes.values()))
         candidate = next(node for node in c.nodes.values() if node.status().role is Role.CANDIDATE)
         other = next(node for node in c.nodes.values() if node is not candidate)
-        said = other.voter_set.introduction(candidate.status().node_id, has_log=True)
+        intro = other.voter_set.introduction(candidate.status().node_id, has_log=True)
         term = candidate.status().epoch.number
-        known = said._replace(your_data_id="the directory it has lost", applied_index=said.applied_index + 1000)
+        known = intro._replace(your_data_id="the directory it has lost", applied_index=intro.applied_index + 1000)
         candidate.inbox.on_messages(other.status().node_id, [known, Vote(term)])
         assert (candidate.status().standing, candidate.status().role) == ("learner", Role.CANDIDATE)
 
 
 @virtual
-async def test_who_has_lost_a_leader_stands_in_turn() -> None:
+async def test_followers_campaign_in_order_after_the_leader_times_out() -> None:
     async with cluster(5) as c:
         await c.write("a")
         for _ in range(4):
             await asyncio.sleep(1)
             old, before_s = await c.leader(), c.loop.time()
             first, second = (c.names[(c.names.index(old) + place) % 5] for place in (1, 2))
-            # It is frozen, for what the others can tell: its port refuses nobody.
+            # To the other nodes the leader looks frozen, because its port refuses no connections.
             c.kill(old, refuses=False)
             assert await c.deposed(old) == first
             assert c.loop.time() - before_s < 0.35
@@ -320,7 +320,7 @@ async def test_a_new_leader_far_from_the_others_serves_after_one_round() -> None
 def test_a_transfer_to_a_voter_that_reaches_no_majority_is_refused_and_deposes_nobody(
     mode: str | None, is_noticed: bool
 ) -> None:
-    """``is_noticed``: its links are known to be down. Otherwise they look well and lose every message."""
+    """With ``is_noticed``, the target knows that its links are down. Otherwise they stay up and lose every message."""
 
     async def scenario() -> None:
         async with cluster(5, mode=mode, priorities={"n1": 9, "n2": 5}) as c:

@@ -1,4 +1,4 @@
-"""The library this is built on: the version that was studied, and no pickle."""
+"""The installed PySyncObj is the reviewed version, and it never uses pickle."""
 
 import pickle
 from pathlib import Path
@@ -15,7 +15,7 @@ from ringraft.consensus.core.pysyncobj_adapter import REVIEWED_SOURCE, installed
 from tests.consensus.raft_kit import cluster, run
 
 
-def test_the_installed_library_is_the_one_that_was_studied() -> None:
+def test_installed_pysyncobj_is_the_reviewed_version() -> None:
     assert installed_source() == REVIEWED_SOURCE, (
         "pysyncobj is not the source of version 0.3.17, of which consensus/core/log.py replaces private methods. "
         "Install pysyncobj==0.3.17, or compare each replaced method with the new source and then change REVIEWED_SOURCE"
@@ -53,6 +53,6 @@ def test_a_whole_failover_with_snapshots_runs_without_pickle(monkeypatch: pytest
     run(scenario())
 
 
-def test_the_library_reaches_plain_values_where_it_expects_pickle() -> None:
+def test_pysyncobj_pickle_module_is_replaced() -> None:
     assert pysyncobj.syncobj.pickle is pysyncobj.serializer.pickle
     assert pysyncobj.syncobj.pickle is not pysyncobj.pickle

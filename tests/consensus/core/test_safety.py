@@ -1,4 +1,4 @@
-"""The rules of the log that the library does not keep."""
+"""Log matching, follower progress and vote counting: the Raft rules that are implemented outside PySyncObj."""
 
 import pytest
 from hypothesis import given
@@ -30,20 +30,20 @@ def append(prev: tuple[int, int], *terms: int, commit: int = 0) -> Append:
     return Append(9, prev[0], prev[1], commit, entries)
 
 
-def test_entries_that_match_are_kept_and_nothing_is_cut() -> None:
+def test_matching_entries_are_not_truncated() -> None:
     assert place(log(1, 1, 1, 1), 2, append((1, 1), 1, 1)) == Placement(None, (), 3)
 
 
-def test_a_resent_batch_does_not_shorten_a_log_that_goes_on() -> None:
+def test_resent_batch_does_not_truncate_later_entries() -> None:
     own = log(*[1] * 11)
     assert place(own, 11, append((1, 1), 1, 1, 1, 1)) == Placement(None, (), 5)
 
 
-def test_only_what_is_missing_is_added() -> None:
+def test_only_missing_entries_are_appended() -> None:
     assert place(log(1, 1), 1, append((1, 1), 1, 2)) == Placement(None, [(b"3", 3, 2)], 3)
 
 
-def test_a_conflict_cuts_from_the_first_entry_that_differs() -> None:
+def test_conflict_truncates_from_the_first_differing_entry() -> None:
     assert place(log(1, 1, 2, 2), 2, append((1, 1), 1, 3)) == Placement(3, [(b"3", 3, 3)], 3)
 
 
@@ -67,7 +67,7 @@ def test_a_mismatch_steps_back_a_whole_term() -> None:
     assert place(own, 2, append((152, 1))) == Mismatch(2, 1)
 
 
-def test_what_a_snapshot_covers_counts_as_matched() -> None:
+def test_entries_covered_by_a_snapshot_count_as_matched() -> None:
     own = log(3, 3, first=10)
     assert place(own, 11, append((4, 1), 1, 2)) == Placement(None, (), 6)
     assert place(own, 11, append((8, 1), 2, 3, 3, 3)) == Placement(None, [(b"12", 12, 3)], 12)
@@ -79,7 +79,7 @@ def test_retreat_stops_at_the_first_entry() -> None:
     assert retreat(log(5, 5, 6, first=4), 99, 6) == 6
 
 
-def test_150_divergent_entries_are_found_in_a_few_questions() -> None:
+def test_150_divergent_entries_take_few_probes() -> None:
     leader, follower = log(1, *[2] * 50, *[5] * 150), log(1, *[2] * 20, *[3] * 150, *[4] * 10)
     progress, questions = Progress(len(leader) + 1), 0
     while progress.mode is Mode.PROBE:
@@ -111,17 +111,17 @@ def test_probing_always_ends_at_a_common_entry(data: st.DataObject) -> None:
     assert leader[prev - 1][2] == follower[prev - 1][2]
 
 
-def test_an_answer_to_an_older_question_does_not_undo_a_step_back() -> None:
+def test_response_to_an_older_probe_does_not_undo_backtracking() -> None:
     own = log(*[1] * 100)
     progress = Progress(101)
     progress.answered(Appended(1, 100, False, 40, 1), own)
     assert progress.next_index == 41
     progress.answered(Appended(1, 100, False, 90, 1), own)
     progress.answered(Appended(1, 60, False, 59, 1), own)
-    assert progress.next_index == 41, "those answers belong to other questions"
+    assert progress.next_index == 41, "those responses belong to other probes"
 
 
-def test_a_late_refusal_does_not_undo_what_matched() -> None:
+def test_late_rejection_does_not_undo_a_match() -> None:
     own = log(*[1] * 100)
     progress = Progress(51, mode=Mode.STREAM, match_index=50)
     progress.next_index = 80
@@ -137,7 +137,7 @@ def test_acknowledgements_out_of_order_never_go_back() -> None:
     assert (progress.match_index, progress.next_index) == (90, 101)
 
 
-def test_a_broken_link_asks_again_from_what_is_known() -> None:
+def test_broken_link_probes_again_from_the_last_match() -> None:
     progress = Progress(101, mode=Mode.STREAM, match_index=50)
     progress.link_changed()
     assert (progress.mode, progress.next_index, progress.is_asked) == (Mode.PROBE, 51, False)
@@ -159,32 +159,32 @@ def test_a_vote_counts_once_a_term() -> None:
 
 
 @pytest.mark.parametrize(("voters", "size"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)])
-def test_a_quorum_is_a_majority_of_the_configured(voters: int, size: int) -> None:
+def test_quorum_is_a_majority_of_the_configured_voters(voters: int, size: int) -> None:
     assert quorum_size(f"n{number}" for number in range(voters)) == size
 
 
 @given(st.integers(1, 3), st.lists(st.integers(1, 9), max_size=5))
-def test_what_is_agreed_is_the_most_that_a_quorum_has_reached(quorum: int, reached: list[int]) -> None:
+def test_quorum_value_is_the_highest_that_a_quorum_has_reached(quorum: int, reached: list[int]) -> None:
     value = quorum_value(reached, quorum)
     assert value == 0 or sum(1 for one in reached if one >= value) >= quorum
     assert sum(1 for one in reached if one >= value + 1) < quorum
 
 
-def test_what_trails_a_snapshot_is_bounded_in_bytes() -> None:
+def test_entries_kept_after_compaction_are_limited_in_bytes() -> None:
     held = [(b"x" * 100, index, 1) for index in range(11, 31)]
     assert [trailing(held, most) for most in (10_000, 250, 0)] == [11, 28, 30]
 
 
-def test_a_follower_that_lost_what_it_acknowledged_is_asked_from_where_it_stands() -> None:
+def test_follower_that_lost_acknowledged_entries_is_probed_from_its_log_end() -> None:
     held = log(1, 1, 1, 1, 2, 2)
     progress = Progress(next_index=7)
     progress.answered(Appended(2, 6, True, 6, 0), held)
     assert (progress.mode, progress.match_index) == (Mode.STREAM, 6)
     progress.answered(Appended(2, 6, False, 3, 1), held)
-    assert progress.match_index == 6, "an old answer"
+    assert progress.match_index == 6, "a stale response is ignored"
     progress.link_changed()
     progress.answered(Appended(2, 4, False, 3, 1), held)
-    assert progress.match_index == 6, "not what was asked"
+    assert progress.match_index == 6, "a response to another probe is ignored"
     progress.answered(Appended(2, 6, False, 3, 1), held)
     assert (progress.mode, progress.match_index, progress.next_index) == (Mode.PROBE, 0, 4)
     progress.answered(Appended(2, 3, True, 3, 0), held)

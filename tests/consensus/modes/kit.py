@@ -1,4 +1,7 @@
-"""Election cores on one virtual clock: nodes with clocks of their own rate, a network, a log whose leader is told."""
+"""Simulates the leader lease election on a virtual clock.
+
+Each node has a clock with its own rate. There is no Raft log: the test sets the Raft leader that each node sees.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from ringraft.consensus.modes.messages import Granted, Heartbeat, Message, Victo
 from ringraft.consensus.storage.lease_grant import StoredGrant
 
 LATENCY_US = 1000
-"""All instants of the world are true microseconds."""
+"""The default network latency. All times of the simulation are in microseconds of true time."""
 START_US = 10_000_000
 
 
 class Machine:
-    """A node's durable part and its clock."""
+    """One simulated node: its stored grant, its clock and, while it runs, its election state."""
 
     def __init__(self, world: World, node_id: str, priority: int, rate: float) -> None:
         self.world = world
@@ -32,16 +35,16 @@ class Machine:
         self.is_eligible = True
         self.may_vote = True
         self.began_us = world.now_us
-        self.keeps_until_us = 0
+        self.persisting_until_us = 0
 
     def now_ms(self) -> int:
-        """A monotonic clock that begins anew with each process, as far as others can tell."""
+        """The node's monotonic clock, which restarts from another value in each process."""
         return 5_000 * self.starts + int((self.world.now_us - self.began_us) * self.rate / 1000)
 
     def start(self) -> None:
         assert self.core is None
         self.starts += 1
-        self.began_us = self.keeps_until_us = self.world.now_us
+        self.began_us = self.persisting_until_us = self.world.now_us
         self.core = ElectionCore(
             self.node_id,
             priority=self.priority,
@@ -54,7 +57,7 @@ class Machine:
     def view(self) -> LogView:
         world = self.world
         leader_id = world.leader_of[self.node_id]
-        if world.is_log_mute:
+        if world.is_raft_leader_hidden:
             leader_id = self.node_id if self.node_id in world.holders() else None
         return LogView(
             voters=tuple(world.machines),
@@ -65,13 +68,13 @@ class Machine:
             ),
             leader_id=leader_id,
             may_vote=self.may_vote,
-            is_eligible=self.is_eligible and self.may_vote and (leader_id is not None or world.is_log_mute),
+            is_eligible=self.is_eligible and self.may_vote and (leader_id is not None or world.is_raft_leader_hidden),
             begun=world.begun,
         )
 
 
 class World:
-    """Everything that the cores do not decide themselves."""
+    """The environment of the election: nodes, network, time and the Raft leader."""
 
     def __init__(
         self, priorities: dict[str, int], *, times: Times | None = None, rates: Iterable[float] = (), seed: int = 0
@@ -82,14 +85,14 @@ class World:
         self.events: list[tuple[int, int, Callable[[], None]]] = []
         self.order = itertools.count()
         self.begun = 0
-        self.hands_over = True
-        """The log's leader lets the holder have the log, and its epoch begins there."""
-        self.is_log_mute = False
-        """Nobody hears who leads the log, and a holder believes that it does: time and rank alone decide."""
+        self.transfers_leadership = True
+        """Whether the Raft leader transfers leadership to the lease holder, whose epoch then begins."""
+        self.is_raft_leader_hidden = False
+        """If True, only a lease holder sees a Raft leader: itself. Then only time and rank decide about grants."""
         self.latency_us: Callable[[], int] = lambda: LATENCY_US
         self.loss = 0.0
-        self.twice = 0.0
-        self.keep_takes_us: Callable[[], int] = lambda: 0
+        self.duplication = 0.0
+        self.persist_takes_us: Callable[[], int] = lambda: 0
         self.cut: set[frozenset[str]] = set()
         rates = list(rates)
         self.machines = {
@@ -100,17 +103,17 @@ class World:
         self.lines: list[str] = []
         self.watchers: list[Callable[[], None]] = []
         self.granted: list[tuple[int, str, str, int, GrantReason]] = []
-        """(true instant, voter, candidate, epoch, ground) of what a voter has told, and so made durable."""
+        """(true time, voter, candidate, epoch, reason) of each grant that a voter has persisted and sent."""
 
-    # What the log and the machines do
+    # Changes to the Raft leader and the nodes
 
     def is_open(self, source: str, target: str) -> bool:
         return frozenset((source, target)) not in self.cut
 
-    def log_led_by(self, leader_id: str | None, names: Iterable[str] | None = None) -> None:
+    def set_raft_leader(self, leader_id: str | None, names: Iterable[str] | None = None) -> None:
         for name in names or self.machines:
             self.leader_of[name] = leader_id
-        self.look()
+        self.tick_all()
 
     def kill(self, name: str) -> None:
         self.machines[name].core = None
@@ -118,12 +121,12 @@ class World:
     def at(self, delay_us: int, act: Callable[[], None]) -> None:
         heapq.heappush(self.events, (self.now_us + delay_us, next(self.order), act))
 
-    def tell(self, text: str) -> None:
+    def trace(self, text: str) -> None:
         self.lines.append(f"{(self.now_us - START_US) / 1e6:.3f} {text}")
 
-    # What drives it
+    # Running the simulation
 
-    def look(self) -> None:
+    def tick_all(self) -> None:
         for machine in self.machines.values():
             if machine.core is not None:
                 self._do(machine, machine.core.tick(machine.now_ms(), machine.view()))
@@ -159,28 +162,28 @@ class World:
     def _do(self, machine: Machine, effects: Effects) -> None:
         core, starts = machine.core, machine.starts
         assert core is not None
-        ground = core.grant_reason
-        # What is kept is kept in order, and nothing leaves before what was to be kept earlier.
-        takes_us = max(0, machine.keeps_until_us - self.now_us)
+        reason = core.grant_reason
+        # Grants are persisted in order, and no message is sent before the earlier grants are durable.
+        takes_us = max(0, machine.persisting_until_us - self.now_us)
         if effects.persist is not None:
-            takes_us += self.keep_takes_us()
-        machine.keeps_until_us = self.now_us + takes_us
+            takes_us += self.persist_takes_us()
+        machine.persisting_until_us = self.now_us + takes_us
 
-        def leave() -> None:
+        def persist_and_send() -> None:
             if machine.core is not core or machine.starts != starts:
                 return
             if effects.persist is not None:
                 machine.stored = effects.persist
             for to, message in effects.send:
                 if isinstance(message, Granted):
-                    assert ground is not None
-                    self.granted.append((self.now_us, machine.node_id, to, message.epoch, ground))
+                    assert reason is not None
+                    self.granted.append((self.now_us, machine.node_id, to, message.epoch, reason))
                 self._send(machine.node_id, to, message)
 
         if takes_us:
-            self.at(takes_us, leave)
+            self.at(takes_us, persist_and_send)
         else:
-            leave()
+            persist_and_send()
         if effects.transfer_to is not None:
             self._transfer_to(effects.transfer_to)
         self._begin()
@@ -188,18 +191,18 @@ class World:
             watch()
 
     def _transfer_to(self, to: str) -> None:
-        if self.hands_over and self.machines[to].core is not None:
-            self.tell(f"the log goes to {to}")
-            self.log_led_by(to, [name for name in self.machines if name == to or self.is_open(name, to)])
+        if self.transfers_leadership and self.machines[to].core is not None:
+            self.trace(f"the log goes to {to}")
+            self.set_raft_leader(to, [name for name in self.machines if name == to or self.is_open(name, to)])
 
     def _begin(self) -> None:
         for name, epoch in self.holders().items():
-            if self.hands_over and self.leader_of[name] == name and epoch > self.begun:
+            if self.transfers_leadership and self.leader_of[name] == name and epoch > self.begun:
                 self.begun = epoch
-                self.tell(f"{name} begins epoch {epoch}")
+                self.trace(f"{name} begins epoch {epoch}")
 
     def holders(self) -> dict[str, int]:
-        """Who believes that it holds the lease, under which epoch."""
+        """The nodes that believe that they hold the lease, each with its epoch."""
         found = {}
         for name, machine in self.machines.items():
             lease = machine.core.lease(machine.now_ms()) if machine.core is not None else None
@@ -209,8 +212,8 @@ class World:
 
     def _send(self, source: str, target: str, message: Message) -> None:
         if not isinstance(message, Heartbeat | Victory):
-            self.tell(f"{source} > {target} {announcement(message)}")
-        for _ in range(2 if self.rng.random() < self.twice else 1):
+            self.trace(f"{source} > {target} {format_message(message)}")
+        for _ in range(2 if self.rng.random() < self.duplication else 1):
             if source == target or self.rng.random() >= self.loss:
                 self.at(self.latency_us(), lambda: self._arrive(source, target, message))
 
@@ -223,13 +226,13 @@ class World:
         if machine.core.stage is Stage.HOLDING and before is not Stage.HOLDING:
             lease = machine.core.lease(machine.now_ms())
             assert lease is not None
-            self.tell(f"{target} holds the lease of epoch {lease.epoch}")
+            self.trace(f"{target} holds the lease of epoch {lease.epoch}")
         elif machine.core.stage is Stage.IDLE and before is not Stage.IDLE:
-            self.tell(f"{target} stops: {machine.core.candidate.stage_reason}")
+            self.trace(f"{target} stops: {machine.core.candidate.stage_reason}")
         self._do(machine, effects)
 
 
-def announcement(message: Message) -> str:
-    """A message as a trace has it."""
+def format_message(message: Message) -> str:
+    """Format a message for a trace."""
     fields = zip(message._fields, message, strict=True)
     return " ".join([type(message).__name__, *(f"{k}={v}" for k, v in fields if k != "number")])

@@ -1,4 +1,4 @@
-"""What only ``bully`` does: a lease beside the log, honoured and given back, and a higher priority that comes."""
+"""The ``bully`` mode: granting, renewing and releasing the leader lease, and takeover by a higher priority."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ async def test_the_highest_priority_leads_and_takes_over_once_when_it_comes_back
         for number in range(20):
             await c.write(str(number))
             await asyncio.sleep(0.5)
-        assert c.consensus["n1"].status().epoch == epoch, "it stays where it is"
+        assert c.consensus["n1"].status().epoch == epoch, "the leader does not change again"
         assert await c.converged() == ["a", "b", *map(str, range(20))]
 
 
 @virtual
-async def test_leadership_that_another_would_take_is_not_given_back() -> None:
+async def test_transfer_is_refused_unless_the_target_is_next_in_rank() -> None:
     async with cluster(3, mode="bully", priorities={"n1": 1, "n2": 2, "n3": 3}, times=QUICK) as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
@@ -58,12 +58,12 @@ async def test_leadership_that_another_would_take_is_not_given_back() -> None:
         with pytest.raises(Unavailable, match="n9 cannot become the leader"):
             await c.consensus["n3"].transfer("n9", deadline_s=2)
         await c.write("b")
-        assert (c.leader_now(), c.consensus["n3"].status().epoch) == ("n3", epoch), "the old one stays"
+        assert (c.leader_now(), c.consensus["n3"].status().epoch) == ("n3", epoch), "the leader is unchanged"
         assert await c.consensus["n3"].transfer("n2", deadline_s=2) == "n2"
 
 
 @virtual
-async def test_a_node_that_comes_and_goes_takes_nothing_over() -> None:
+async def test_flapping_node_does_not_take_over() -> None:
     async with cluster(3, mode="bully", times=Times(settle_ms=3_000)) as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
@@ -81,15 +81,15 @@ async def test_a_node_that_comes_and_goes_takes_nothing_over() -> None:
 
 
 @virtual
-async def test_a_holder_that_does_not_get_the_log_gives_the_lease_back_and_answers_503_meanwhile() -> None:
+async def test_holder_without_raft_leadership_refuses_requests_and_releases_the_lease() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
         c.kill("n3")
-        # Nobody hands the log over: the new holder waits for it in vain.
+        # Drop all leadership transfers, so that the new lease holder never becomes the Raft leader.
         c.network.tamper = lambda source, target, message: not isinstance(message, TimeoutNow)
         await c.until(lambda: c.nodes["n1"].status().role is Role.LEADER or c.nodes["n2"].status().role is Role.LEADER)
-        assert c.nodes["n1"].status().role is Role.LEADER, "this seed gives the log to the lower one first"
+        assert c.nodes["n1"].status().role is Role.LEADER, "with this seed Raft elects the lower rank first"
         await c.until(lambda: bully(c, "n2").lease is not None)
         for name in ("n1", "n2"):
             with pytest.raises(Unavailable):
@@ -105,7 +105,7 @@ async def test_a_holder_that_does_not_get_the_log_gives_the_lease_back_and_answe
 
 
 @virtual
-async def test_a_lease_without_the_log_justifies_no_read() -> None:
+async def test_lease_without_a_raft_quorum_serves_no_read() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
@@ -117,23 +117,23 @@ async def test_a_lease_without_the_log_justifies_no_read() -> None:
 
 
 @virtual
-async def test_the_grant_is_durable_before_its_answer_leaves() -> None:
+async def test_grant_is_durable_before_the_response_is_sent() -> None:
     async with cluster(3, mode="bully", seed=3) as c:
-        c.network.keep_sent = True
+        c.network.record_sent = True
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
         epoch = c.consensus["n3"].status().epoch.number
         assert any(isinstance(message, PolicyMessage) for *_, message in c.network.sent)
         c.cut_power()
-        kept = [read_grant(disk, DIRECTORY / "log") for disk in c.disks.values()]
-        agreed = [one for one in kept if (one.epoch, one.holder) == (epoch, "n3")]
+        stored = [read_grant(disk, DIRECTORY / "log") for disk in c.disks.values()]
+        agreed = [one for one in stored if (one.epoch, one.holder) == (epoch, "n3")]
         assert len(agreed) >= 2, "a majority remembers what it granted"
         await c.start()
         await c.write("b")
 
 
 @virtual
-async def test_a_rest_ask_is_answered_by_the_same_voter() -> None:
+async def test_lease_request_over_rest_uses_the_same_voter_state() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
@@ -142,14 +142,14 @@ async def test_a_rest_ask_is_answered_by_the_same_voter() -> None:
         again = await bully(c, "n1").ask("n3", priority=None, epoch=0, lease_ms=1_000)
         assert (again.is_granted, again.epoch) == (True, c.consensus["n3"].status().epoch.number)
         await asyncio.sleep(3)
-        assert c.leader_now() == "n3", "the holder's own renewals go on"
+        assert c.leader_now() == "n3", "the holder's own renewals continue"
         assert bully(c, "n1").lease is None
         stranger = await bully(c, "n1").ask("n9", priority=900, epoch=0, lease_ms=1_000)
-        assert not stranger.is_granted, "no voter"
+        assert not stranger.is_granted, "n9 is not a voter"
 
 
 @virtual
-async def test_a_grant_asked_for_again_says_how_long_it_stands_and_not_how_long_was_asked() -> None:
+async def test_repeated_request_reports_the_remaining_time_not_the_requested_time() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
@@ -159,7 +159,7 @@ async def test_a_grant_asked_for_again_says_how_long_it_stands_and_not_how_long_
 
 
 @virtual
-async def test_a_renewal_answers_the_time_asked_for_although_the_clock_moves() -> None:
+async def test_renewal_reports_the_requested_time_although_the_clock_advances() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
@@ -170,7 +170,7 @@ async def test_a_renewal_answers_the_time_asked_for_although_the_clock_moves() -
 
 
 @virtual
-async def test_a_grant_renewed_over_rest_outlives_a_death_of_its_voter() -> None:
+async def test_grant_renewed_over_rest_is_durable_and_does_not_block_failover() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
@@ -181,11 +181,11 @@ async def test_a_grant_renewed_over_rest_outlives_a_death_of_its_voter() -> None
         assert read_grant(c.disks["n1"], DIRECTORY / "log").lease_ms == 60_000
         assert not (await bully(c, "n1").renew("n2", epoch=epoch, lease_ms=60_000)).is_granted
         await c.write("b")
-        assert c.leader_now() == "n2", "a holder that no longer leads the log holds up nobody"
+        assert c.leader_now() == "n2", "a holder that lost Raft leadership delays no failover"
 
 
 @virtual
-async def test_an_ask_ends_when_the_mode_does() -> None:
+async def test_pending_lease_request_fails_when_the_policy_ends() -> None:
     async with cluster(3, mode="bully") as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
@@ -200,7 +200,7 @@ async def test_an_ask_ends_when_the_mode_does() -> None:
 
 
 @virtual
-async def test_a_leader_beside_whom_nobody_could_lead_keeps_its_lease() -> None:
+async def test_sole_voter_keeps_its_lease_when_a_transfer_is_refused() -> None:
     async with cluster(1, mode="bully") as c:
         await c.write("a")
         epoch = c.consensus["n1"].status().epoch
@@ -211,13 +211,13 @@ async def test_a_leader_beside_whom_nobody_could_lead_keeps_its_lease() -> None:
         assert c.consensus["n1"].status().epoch == epoch
 
 
-def test_the_grant_file() -> None:
+def test_grant_file_round_trips_and_detects_corruption() -> None:
     disk, directory = MemoryDisk(), Path("/data/log")
     disk.make_directory(directory)
     assert read_grant(disk, directory) == StoredGrant()
-    kept = StoredGrant(7, "n3", -1, 10_000, 99)
-    write_grant(disk, directory, kept)
-    assert read_grant(disk, directory) == kept
+    stored = StoredGrant(7, "n3", -1, 10_000, 99)
+    write_grant(disk, directory, stored)
+    assert read_grant(disk, directory) == stored
     file = disk.open(directory / GRANT_NAME)
     file.pwrite(b"\xff", 12)
     file.close()

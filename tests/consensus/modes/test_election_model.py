@@ -1,4 +1,4 @@
-"""Elections under every disorder, beside a model that only remembers who held which epoch until when."""
+"""Lease elections under random faults, checked against a model that records which node held which epoch."""
 
 import random
 
@@ -17,7 +17,7 @@ TIMES = Times(lease_ms=2_000, renew_ms=400, election_ms=200, settle_ms=300, drif
 
 
 class Model:
-    """What must be so whatever happens, from nothing but what nodes believe and voters grant."""
+    """Checks the invariants of the lease, using only the voters' grants and the leases that nodes believe they hold."""
 
     def __init__(self, world: World, *, within_bound: bool) -> None:
         self.world = world
@@ -27,23 +27,23 @@ class Model:
         self.seen = 0
         self.newest: dict[str, int] = {}
         self.takeovers = 0
-        world.watchers.append(self.look)
+        world.watchers.append(self.check)
 
-    def look(self) -> None:
+    def check(self) -> None:
         holding = self.world.holders()
         for name, epoch in holding.items():
             assert self.holder_of.setdefault(epoch, name) == name, f"{name} and another held epoch {epoch}"
             if self.now.get(name) != epoch:
-                self._took(name, epoch, holding)
+                self._check_takeover(name, epoch, holding)
         self.now = holding
-        for _, voter, _, epoch, ground in self.world.granted[self.seen :]:
+        for _, voter, _, epoch, reason in self.world.granted[self.seen :]:
             assert epoch >= self.newest.get(voter, 0), f"{voter} went back to epoch {epoch}"
-            assert epoch > self.newest.get(voter, 0) or ground is GrantReason.HOLDER, f"{voter} gave {epoch} away twice"
+            assert epoch > self.newest.get(voter, 0) or reason is GrantReason.HOLDER, f"{voter} granted {epoch} twice"
             self.newest[voter] = epoch
         self.seen = len(self.world.granted)
 
-    def _took(self, name: str, epoch: int, holding: dict[str, int]) -> None:
-        """Somebody came to hold the lease: by what grounds, and who else believes to hold it?"""
+    def _check_takeover(self, name: str, epoch: int, holding: dict[str, int]) -> None:
+        """Check a new holder: a majority granted its epoch, and no other node's valid lease was taken as expired."""
         self.takeovers += 1
         voters = list(self.world.machines)
         grants = {
@@ -52,34 +52,34 @@ class Model:
         assert len(grants) >= quorum_size(voters), f"{name} holds epoch {epoch} by {grants}"
         for other in holding:
             if self.within_bound and other != name and self.now.get(other) == holding[other]:
-                # An answer may be late, so that it was this one whom the other has overruled.
+                # A response may be late, so the other node may be the one that has overruled this one.
                 overruled = [voter for voter in grants if self._overruled(voter) & {other, name}]
-                assert overruled, f"{name} took epoch {epoch} by {grants} by time alone while {other} still held one"
+                assert overruled, f"{name} got epoch {epoch} from {grants} by expiry while {other} still held a lease"
 
     def _overruled(self, voter: str) -> set[str]:
-        """Whose grants this voter has ended before their time, by rank or because another leads the log."""
+        """The holders whose grants this voter ended early, for a higher rank or because Raft had another leader."""
         overruled: set[str] = set()
         holder = ""
-        for _, at, candidate, _, ground in self.world.granted:
+        for _, at, candidate, _, reason in self.world.granted:
             if at == voter:
-                if ground in (GrantReason.HIGHER, GrantReason.DEPOSED):
+                if reason in (GrantReason.HIGHER, GrantReason.DEPOSED):
                     overruled.add(holder)
                 overruled.discard(candidate)
                 holder = candidate
         return overruled
 
 
-def upset(world: World, rng: random.Random) -> None:
-    """One thing goes wrong, or right again."""
+def inject_fault(world: World, rng: random.Random) -> None:
+    """Inject one random fault, or repair one."""
     names = list(world.machines)
     name = rng.choice(names)
     machine = world.machines[name]
     match rng.randrange(9):
         case 0 | 1:
-            # Not a log that could be: any node may believe anything of who leads it.
-            world.log_led_by(rng.choice([*names, None]), rng.sample(names, rng.randint(1, len(names))))
+            # Harsher than Raft allows: any node may see any node as the Raft leader.
+            world.set_raft_leader(rng.choice([*names, None]), rng.sample(names, rng.randint(1, len(names))))
         case 2:
-            world.log_led_by(rng.choice(names))
+            world.set_raft_leader(rng.choice(names))
         case 3 if machine.core is not None:
             world.kill(name)
         case 4:
@@ -93,10 +93,10 @@ def upset(world: World, rng: random.Random) -> None:
         case 7:
             machine.is_eligible = not machine.is_eligible
         case _:
-            world.loss, world.twice = rng.choice([0.0, 0.2, 0.5]), rng.choice([0.0, 0.3])
+            world.loss, world.duplication = rng.choice([0.0, 0.2, 0.5]), rng.choice([0.0, 0.3])
 
 
-def disorder(seed: int, voters: int, drift: float, *, is_log_mute: bool = False) -> Model:
+def run_with_faults(seed: int, voters: int, drift: float, *, is_raft_leader_hidden: bool = False) -> Model:
     rng = random.Random(seed)
     names = [f"n{number}" for number in range(1, voters + 1)]
     world = World(
@@ -105,14 +105,14 @@ def disorder(seed: int, voters: int, drift: float, *, is_log_mute: bool = False)
         rates=[1 + rng.choice([-drift, drift, rng.uniform(-drift, drift)]) for _ in names],
         seed=seed,
     )
-    world.is_log_mute = is_log_mute
+    world.is_raft_leader_hidden = is_raft_leader_hidden
     model = Model(world, within_bound=drift <= TIMES.drift_max)
     world.latency_us = lambda: rng.choice([200, 1_000, rng.randrange(1, 300_000)])
-    world.keep_takes_us = lambda: rng.choice([0, 500, rng.randrange(1, 50_000)])
+    world.persist_takes_us = lambda: rng.choice([0, 500, rng.randrange(1, 50_000)])
     for machine in world.machines.values():
         machine.start()
     for _ in range(25):
-        upset(world, rng)
+        inject_fault(world, rng)
         world.run(rng.choice([0.01, 0.1, 0.5, 1.5]))
     return model
 
@@ -124,20 +124,20 @@ def disorder(seed: int, voters: int, drift: float, *, is_log_mute: bool = False)
     mute=st.booleans(),
 )
 @settings(max_examples=examples(50), deadline=None)
-def test_one_holder_an_epoch_and_none_by_time_alone_beside_another(
+def test_each_epoch_has_one_holder_and_no_valid_lease_is_taken_as_expired(
     seed: int, voters: int, drift: float, mute: bool
 ) -> None:
-    disorder(seed, voters, drift, is_log_mute=mute)
+    run_with_faults(seed, voters, drift, is_raft_leader_hidden=mute)
 
 
 @given(seed=st.integers(0, 2**32), voters=st.sampled_from([3, 5]), drift=st.sampled_from([0.2, 0.5]))
 @settings(max_examples=examples(20), deadline=None)
 def test_beyond_the_drift_bound_epochs_still_have_one_holder_each(seed: int, voters: int, drift: float) -> None:
-    disorder(seed, voters, drift)
+    run_with_faults(seed, voters, drift)
 
 
-def test_the_disorder_is_one_that_changes_leaders() -> None:
-    assert sum(disorder(seed, 3, 0.05).takeovers for seed in range(5)) > 10
+def test_random_faults_cause_leader_changes() -> None:
+    assert sum(run_with_faults(seed, 3, 0.05).takeovers for seed in range(5)) > 10
 
 
 @given(
@@ -148,8 +148,8 @@ def test_the_disorder_is_one_that_changes_leaders() -> None:
         max_size=30,
     )
 )
-def test_a_voter_grants_by_the_rules_alone(steps: list[tuple[int, str, int, str | None]]) -> None:
-    """A naive voter: a table of what it would say, written from the rules."""
+def test_voter_agrees_with_a_naive_model(steps: list[tuple[int, str, int, str | None]]) -> None:
+    """Compare the voter with a naive model of the rules for granting."""
     voter = LeaseVoter(StoredGrant(), now_ms=0, takeover_ms=200, lease_ms=1000)
     holder, priority, until_ms, granted_ms, has_led, last = "", 0, 0, 0, False, 0
     now_ms = 0
@@ -176,40 +176,40 @@ def test_a_voter_grants_by_the_rules_alone(steps: list[tuple[int, str, int, str 
             assert answer == Refused(number, holder, last, until_ms - now_ms)
 
 
-def test_failover_by_the_log_takes_less_than_half_a_second_after_it() -> None:
+def test_lease_moves_within_half_a_second_of_a_raft_failover() -> None:
     for seed in range(20):
         world = World({"n1": 0, "n2": 0, "n3": 0}, seed=seed)
         for machine in world.machines.values():
             machine.start()
-        world.log_led_by("n3")
+        world.set_raft_leader("n3")
         world.run(3 + seed / 10)
         world.kill("n3")
         world.run(0.3)
-        world.log_led_by("n1")
+        world.set_raft_leader("n1")
         world.run(0.45)
         assert world.holders() == {"n2": 2}, world.lines
         assert world.begun == 2
-        assert world.now_us - START_US < 10_000_000, "the lease of the dead one still ran"
+        assert world.now_us - START_US < 10_000_000, "the dead holder's lease has not expired yet"
 
 
-def takeover_beside(drift: float) -> list[str]:
-    """The holder has a slow clock, the voters fast ones, and it is cut off: who held the lease at the takeover."""
+def holders_at_takeover(drift: float) -> list[str]:
+    """Partition a holder with a slow clock from voters with fast clocks. Returns the holders at the takeover."""
     rates = {"n1": 1 + drift, "n2": 1 + drift, "n3": 1 - drift}
     world = World(dict.fromkeys(rates, 0), times=TIMES, rates=rates.values())
-    world.is_log_mute, world.hands_over = True, False
+    world.is_raft_leader_hidden, world.transfers_leadership = True, False
     for machine in world.machines.values():
         machine.start()
     world.run(3.0)
     assert list(world.holders()) == ["n3"]
     world.cut = {frozenset(("n1", "n3")), frozenset(("n2", "n3"))}
-    beside: list[str] = []
-    world.watchers.append(lambda: beside.extend(world.holders()) if "n2" in world.holders() and not beside else None)
+    holders: list[str] = []
+    world.watchers.append(lambda: holders.extend(world.holders()) if "n2" in world.holders() and not holders else None)
     world.run(3.0)
-    assert {ground for _, _, to, epoch, ground in world.granted if to == "n2" and epoch > 1} >= {GrantReason.EXPIRED}
-    return beside
+    assert {reason for _, _, to, epoch, reason in world.granted if to == "n2" and epoch > 1} >= {GrantReason.EXPIRED}
+    return holders
 
 
-def test_the_holder_stops_before_the_voters_clocks_say_so_up_to_the_bound() -> None:
-    assert takeover_beside(0.0) == ["n2"]
-    assert takeover_beside(TIMES.drift_max) == ["n2"]
-    assert takeover_beside(0.2) == ["n2", "n3"], "beyond the bound the clocks disagree, and epochs alone keep order"
+def test_holder_stops_before_its_grants_expire_within_the_drift_limit() -> None:
+    assert holders_at_takeover(0.0) == ["n2"]
+    assert holders_at_takeover(TIMES.drift_max) == ["n2"]
+    assert holders_at_takeover(0.2) == ["n2", "n3"], "beyond the drift limit leases overlap, and only epochs order them"

@@ -1,4 +1,4 @@
-"""Readable traces of elections: what happens to the log and the machines in, what voters say out."""
+"""Replays readable traces of lease elections. The inputs are faults and Raft leaders; the outputs are messages."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ FILES = sorted((Path(__file__).parents[2] / "testdata" / "election").glob("*.txt
 
 
 def play(text: str) -> str:
-    """The trace anew: commands stand before ``----``, and what came of them follows until an empty line."""
+    """Run a trace and return it with fresh output. In each block, commands precede ``----`` and output follows it."""
     world: World | None = None
     blocks = []
     comment = ""
@@ -30,16 +30,16 @@ def play(text: str) -> str:
             act(world, verb, words)
         assert world is not None
         holders = ", ".join(f"{name} {epoch}" for name, epoch in world.holders().items())
-        announcement = [*world.lines, f"holding: {holders or 'nobody'}"]
+        output = [*world.lines, f"holding: {holders or 'nobody'}"]
         world.lines.clear()
-        blocks.append("\n".join([commands, "----", *announcement]))
+        blocks.append("\n".join([commands, "----", *output]))
     return "\n\n".join([comment, *blocks] if comment else blocks) + "\n"
 
 
 def act(world: World, verb: str, words: list[str]) -> None:
     match verb, words:
         case "log", [leader_id, *names]:
-            world.log_led_by(None if leader_id == "-" else leader_id, names or None)
+            world.set_raft_leader(None if leader_id == "-" else leader_id, names or None)
         case "run", [seconds]:
             world.run(float(seconds))
         case "kill", [name]:
@@ -53,18 +53,18 @@ def act(world: World, verb: str, words: list[str]) -> None:
         case (("able" | "unable"), [name]):
             world.machines[name].is_eligible = verb == "able"
         case "keep-the-log", []:
-            world.hands_over = False
+            world.transfers_leadership = False
         case "forget", [name]:
             world.machines[name].stored = world.machines[name].stored._replace(epoch=0, holder="")
             world.machines[name].may_vote = False
         case "admit", [name]:
             world.machines[name].may_vote = True
         case _:
-            raise AssertionError(f"{verb} {words} is no command of a trace")
+            raise AssertionError(f"{verb} {words} is not a trace command")
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_trace_comes_out_as_written(path: Path, request: pytest.FixtureRequest) -> None:
+def test_trace_matches_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
     again = play(path.read_text())
     if request.config.getoption("--rewrite"):
         path.write_text(again)

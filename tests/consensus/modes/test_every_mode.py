@@ -1,4 +1,4 @@
-"""What every way to decide who leads must keep to: the same suite on each, in one thread on virtual time."""
+"""The guarantees that all consensus modes share. The same tests run for each mode, on virtual time."""
 
 from __future__ import annotations
 
@@ -67,24 +67,24 @@ async def test_a_write_is_applied_everywhere_and_read_back(kind: Kind) -> None:
 
 
 @on(*KINDS)
-async def test_all_name_the_same_leader_and_epoch(kind: Kind) -> None:
+async def test_all_nodes_report_the_same_leader_and_epoch(kind: Kind) -> None:
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.write("a")
         leader = await c.leader()
         await asyncio.sleep(2)
-        told = {(one.status().acting_leader_id, one.status().epoch) for one in c.consensus.values()}
-        assert len(told) == 1, told
-        assert told.pop()[0] == leader == leaders(c)[0]
+        reported = {(one.status().acting_leader_id, one.status().epoch) for one in c.consensus.values()}
+        assert len(reported) == 1, reported
+        assert reported.pop()[0] == leader == leaders(c)[0]
 
 
 @on(*KINDS)
-async def test_the_first_leader_enters_the_mode(kind: Kind) -> None:
+async def test_first_leader_writes_the_mode_to_the_log(kind: Kind) -> None:
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.until(lambda: {state.mode for state in c.states.values()} == {kind.mode})
 
 
 @on(*THREE)
-async def test_a_follower_takes_no_proposal_and_names_the_leader(kind: Kind) -> None:
+async def test_follower_refuses_proposals_and_names_the_leader(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         leader = await c.leader()
@@ -97,7 +97,7 @@ async def test_a_follower_takes_no_proposal_and_names_the_leader(kind: Kind) -> 
 
 
 @on(*THREE)
-async def test_another_leads_soon_after_the_leader_died(kind: Kind) -> None:
+async def test_new_leader_is_elected_soon_after_the_leader_dies(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         await asyncio.sleep(3)
@@ -113,7 +113,7 @@ async def test_another_leads_soon_after_the_leader_died(kind: Kind) -> None:
 
 
 @on(*THREE)
-async def test_a_cut_off_leader_stops_and_nothing_it_took_is_lost_or_doubled(kind: Kind) -> None:
+async def test_partitioned_leader_steps_down_and_no_write_is_lost_or_duplicated(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         await asyncio.sleep(1)
@@ -139,7 +139,7 @@ async def test_a_cut_off_leader_stops_and_nothing_it_took_is_lost_or_doubled(kin
 
 
 @on(*THREE)
-async def test_leadership_is_handed_over_on_demand(kind: Kind) -> None:
+async def test_leadership_is_transferred_on_request(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         await asyncio.sleep(1)
@@ -153,7 +153,7 @@ async def test_leadership_is_handed_over_on_demand(kind: Kind) -> None:
 
 
 @on(*THREE)
-async def test_never_two_lead_and_epochs_only_rise(kind: Kind) -> None:
+async def test_each_epoch_has_one_leader_and_epochs_never_decrease(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode, seed=5) as c:
         held: dict[Any, str] = {}
         newest = dict.fromkeys(c.names, (0, 0))
@@ -174,7 +174,7 @@ async def test_never_two_lead_and_epochs_only_rise(kind: Kind) -> None:
 
 
 @on(*KINDS)
-async def test_it_goes_on_after_all_were_stopped(kind: Kind) -> None:
+async def test_cluster_recovers_from_a_power_cut_of_all_nodes(kind: Kind) -> None:
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.write("a")
         epoch = c.consensus[await c.leader()].status().epoch
@@ -188,7 +188,7 @@ async def test_it_goes_on_after_all_were_stopped(kind: Kind) -> None:
 
 
 @on(*THREE)
-async def test_a_node_that_is_started_again_at_once_names_no_older_term(kind: Kind) -> None:
+async def test_restarted_node_reports_no_older_epoch(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         for _ in range(3):
@@ -223,9 +223,9 @@ async def test_a_running_cluster_changes_its_mode(kind: Kind) -> None:
 
 async def change(c: Cluster, mode: str) -> Done:
     while True:
-        door = c.consensus[await c.leader()]
+        leader = c.consensus[await c.leader()]
         try:
-            outcome = await door.propose(Command(SetMode(mode, door.mode)), deadline_s=2)
+            outcome = await leader.propose(Command(SetMode(mode, leader.mode)), deadline_s=2)
         except (NotLeader, Unavailable):
             await asyncio.sleep(0.01)
             continue
@@ -234,19 +234,19 @@ async def change(c: Cluster, mode: str) -> Done:
 
 
 @on(Kind("raft", 1), Kind("raft", 3), Kind("bully", 3), Kind("hybrid", 3))
-async def test_each_node_is_told_of_the_mode_it_began_with_too(kind: Kind) -> None:
-    """Whoever was told once has met the cluster: what it was configured to be is no reason to refuse it any more."""
+async def test_on_mode_is_also_called_for_the_initial_mode(kind: Kind) -> None:
+    """After that report, a node no longer compares its configured mode with the cluster's."""
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.write("a")
-        await c.until(lambda: all(told == [kind.mode] for told in c.modes_told.values()))
+        await c.until(lambda: all(reported == [kind.mode] for reported in c.reported_modes.values()))
         other = "raft" if kind.mode == "bully" else "bully"
         await change(c, other)
         await c.write("b")
-        await c.until(lambda: all(told == [kind.mode, other] for told in c.modes_told.values()))
+        await c.until(lambda: all(reported == [kind.mode, other] for reported in c.reported_modes.values()))
 
 
 @on(*THREE)
-async def test_a_node_that_reads_the_whole_log_is_told_of_no_mode_of_the_past(kind: Kind) -> None:
+async def test_on_mode_skips_past_modes_while_a_node_catches_up(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         await c.until(lambda: {state.mode for state in c.states.values()} == {kind.mode})
@@ -257,14 +257,14 @@ async def test_a_node_that_reads_the_whole_log_is_told_of_no_mode_of_the_past(ki
                 await c.write(mode)
         c.wipe("n3")
         await c.start("n3")
-        await c.until(lambda: c.modes_told["n3"])
+        await c.until(lambda: c.reported_modes["n3"])
         await c.write("b")
         await c.converged()
-        assert c.modes_told["n3"] == [kind.mode]
+        assert c.reported_modes["n3"] == [kind.mode]
 
 
 @on(*THREE)
-async def test_what_a_peer_says_and_nobody_understands_harms_nothing(kind: Kind) -> None:
+async def test_invalid_policy_messages_are_ignored(kind: Kind) -> None:
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         for body in (b"", b"\xc1", b"\x90", b"\x92\x07\xa1x"):
@@ -273,13 +273,13 @@ async def test_what_a_peer_says_and_nobody_understands_harms_nothing(kind: Kind)
 
 
 @on(*THREE)
-async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind: Kind) -> None:
+async def test_drained_leader_transfers_and_leads_only_if_no_other_can(kind: Kind) -> None:
     priorities = {"n1": 3, "n2": 2, "n3": 1}
     async with cluster(3, mode=kind.mode, priorities=priorities, times=Times(settle_ms=1_000)) as c:
         await c.write("a")
         await asyncio.sleep(3)
         leader = await c.leader()
-        rests = {name: DrainTransfer(name, c.states[name].is_drained, c.consensus[name]) for name in c.names}
+        drain_transfers = {name: DrainTransfer(name, c.states[name].is_drained, c.consensus[name]) for name in c.names}
         others = [name for name in c.names if name != leader]
 
         async def drain(*names: str) -> None:
@@ -295,13 +295,13 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
                     del to_do[0]
 
         await drain(leader)
-        await rests[leader].transfer_leadership()
+        await drain_transfers[leader].transfer_leadership()
         await c.until(lambda: c.leader_now() in others)
         await asyncio.sleep(5)
-        assert c.leader_now() in others, "it does not take leadership back, whatever its priority"
+        assert c.leader_now() in others, "a drained node does not take leadership back"
         await drain(*others)
         now = await c.leader()
-        await rests[now].transfer_leadership()
+        await drain_transfers[now].transfer_leadership()
         assert c.leader_now() == now, "all are drained: one of them leads"
         c.kill(now)
         await c.write("b")
@@ -310,12 +310,12 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
 
 @pytest.mark.parametrize("mode", ["bully", "hybrid"])
 @pytest.mark.parametrize("third", ["dead", "emptied"])
-def test_a_higher_one_that_reaches_no_majority_leaves_the_leader_alone(mode: str, third: str) -> None:
-    """It cannot win, and its try would cost the leader its own grant (bully) or its term (hybrid)."""
-    run(higher_one_at_the_rim(mode, third))
+def test_higher_priority_voter_without_a_majority_does_not_disturb_the_leader(mode: str, third: str) -> None:
+    """The voter cannot win, and an attempt would cost the leader its own grant (bully) or its term (hybrid)."""
+    run(higher_priority_without_a_majority(mode, third))
 
 
-async def higher_one_at_the_rim(mode: str, third: str) -> None:
+async def higher_priority_without_a_majority(mode: str, third: str) -> None:
     async with cluster(5, mode=mode, priorities={"n1": 9, "n2": 5}, times=Times(settle_ms=1_000)) as c:
         await c.write("a")
         await c.converged()

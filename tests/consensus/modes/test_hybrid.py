@@ -1,4 +1,4 @@
-"""What only ``hybrid`` does: leadership goes to the highest priority, and does not go to and fro."""
+"""The ``hybrid`` mode: leadership moves to the voter of highest priority, and does not flap."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def transfers(c: Cluster) -> int:
 
 
 @virtual
-async def test_the_log_goes_to_the_highest_priority_and_stays() -> None:
+async def test_leadership_moves_to_the_highest_priority_and_stays() -> None:
     for high in ("n1", "n2", "n3"):
         async with cluster(3, mode="hybrid", priorities={high: 5}, times=QUICK) as c:
             await c.write("a")
@@ -31,7 +31,7 @@ async def test_the_log_goes_to_the_highest_priority_and_stays() -> None:
 
 
 @virtual
-async def test_a_voter_that_does_not_follow_gets_nothing() -> None:
+async def test_partitioned_voter_is_not_given_leadership() -> None:
     async with cluster(3, mode="hybrid", priorities={"n3": 5}, times=QUICK) as c:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
@@ -39,11 +39,11 @@ async def test_a_voter_that_does_not_follow_gets_nothing() -> None:
         await c.deposed("n3")
         made = transfers(c)
         await asyncio.sleep(10)
-        assert transfers(c) - made <= 1, "among those that are there, once"
+        assert transfers(c) - made <= 1, "at most one transfer, between the connected voters"
 
 
 @virtual
-async def test_one_that_does_not_keep_leadership_is_asked_ever_more_seldom() -> None:
+async def test_transfers_to_a_flapping_voter_back_off() -> None:
     async with cluster(3, mode="hybrid", priorities={"n3": 5, "n2": 1}, times=QUICK) as c:
         await c.write("a")
         taken = []
@@ -60,7 +60,7 @@ async def test_one_that_does_not_keep_leadership_is_asked_ever_more_seldom() -> 
 
 
 @virtual
-async def test_of_two_higher_ones_that_come_back_together_only_the_highest_gets_the_log() -> None:
+async def test_only_the_highest_of_two_returning_voters_gets_leadership() -> None:
     async with cluster(5, mode="hybrid", priorities={"n1": 3, "n4": 4, "n5": 5}, times=QUICK) as c:
         await c.write("a")
         await c.converged()
@@ -76,7 +76,7 @@ async def test_of_two_higher_ones_that_come_back_together_only_the_highest_gets_
 
 
 @virtual
-async def test_the_time_that_a_higher_one_is_down_does_not_count_as_time_that_it_is_fit() -> None:
+async def test_downtime_does_not_count_toward_the_settle_time() -> None:
     async with cluster(3, mode="hybrid", priorities={"n3": 5, "n2": 1}, times=QUICK) as c:
         await c.write("a")
         await c.converged()

@@ -1,4 +1,4 @@
-"""Election messages as bytes: what one voter writes another reads, and nothing else."""
+"""Encoding and validation of the lease election's messages."""
 
 import msgpack
 import pytest
@@ -25,7 +25,7 @@ ALL = (
 )  # fmt: skip
 
 
-def test_every_message_comes_back_as_it_was() -> None:
+def test_every_message_round_trips() -> None:
     assert [decode(encode(message)) for message in ALL] == list(ALL)
     assert [msgpack.unpackb(encode(message))[0] for message in ALL] == list(range(len(ALL)))
 
@@ -35,13 +35,13 @@ def test_every_message_comes_back_as_it_was() -> None:
     [None, [], ["a"], [8], [0], [0, 1], [0, 1, "x"], [0, -1, 0], [0, 1 << 60, 0], [1, 1, 1], [4, 1, "n" * 600, 1, 1],
      [0, True, 1]],
 )  # fmt: skip
-def test_anything_else_is_refused(fields: object) -> None:
+def test_invalid_messages_are_refused(fields: object) -> None:
     with pytest.raises(WireError):
         decode(msgpack.packb(fields))
 
 
 @given(st.binary(max_size=60))
-def test_no_bytes_do_more_than_be_refused(data: bytes) -> None:
+def test_random_bytes_raise_only_wire_error(data: bytes) -> None:
     try:
         decode(data)
     except WireError:

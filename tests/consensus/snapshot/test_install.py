@@ -1,4 +1,4 @@
-"""Snapshots: made beside traffic, the log behind them dropped, sent to whom the log no longer reaches."""
+"""Snapshots: creation under load, log compaction, and transfer to followers that lack compacted entries."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -22,7 +22,7 @@ CONFIG = RaftConfig(snapshot_entries=40, segment_bytes=4096)
 
 
 async def leave_behind(c: Cluster, count: int = 200, padding: str = "") -> str:
-    """Kill a follower and write so much that the log no longer reaches it."""
+    """Kill a follower, and write until the entries that it lacks are compacted. Returns its name."""
     await c.write("a")
     away = next(name for name in c.names if name != c.leader_now())
     c.kill(away)
@@ -51,7 +51,7 @@ def test_the_log_stays_short_and_a_restart_begins_at_the_snapshot() -> None:
     run(scenario())
 
 
-def test_a_follower_that_the_log_no_longer_reaches_is_sent_a_snapshot() -> None:
+def test_follower_behind_the_compacted_log_is_sent_a_snapshot() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
@@ -65,7 +65,7 @@ def test_a_follower_that_the_log_no_longer_reaches_is_sent_a_snapshot() -> None:
     run(scenario())
 
 
-def test_an_installation_that_takes_long_deposes_nobody() -> None:
+def test_slow_install_does_not_depose_the_leader() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
@@ -88,9 +88,11 @@ def test_an_installation_that_takes_long_deposes_nobody() -> None:
     run(scenario())
 
 
-def test_a_leader_that_needs_the_follower_it_sends_an_image_is_heard_all_the_while() -> None:
-    """Two of three are left and the link carries a piece in 60 ms: a read, which takes a heartbeat there and its
-    answer back, waits for a piece or two and not for all that may be on the way; and nobody is deposed."""
+def test_snapshot_on_a_slow_link_does_not_starve_heartbeats() -> None:
+    """Two of three voters are left, and a chunk takes 60 ms on the link between them.
+
+    A read needs a heartbeat round trip. It waits for one or two chunks, not for all in flight, and the leader stays.
+    """
 
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
@@ -114,7 +116,7 @@ def test_a_leader_that_needs_the_follower_it_sends_an_image_is_heard_all_the_whi
     run(scenario())
 
 
-def test_what_an_installed_node_was_sent_it_can_send_on() -> None:
+def test_node_can_send_a_snapshot_that_it_received() -> None:
     async def scenario() -> None:
         async with cluster(5, config=CONFIG) as c:
             first = await leave_behind(c, 0)
@@ -153,7 +155,7 @@ def test_a_slightly_late_follower_is_served_from_the_log() -> None:
     run(scenario())
 
 
-def test_a_transfer_that_breaks_begins_again() -> None:
+def test_interrupted_snapshot_transfer_restarts() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
@@ -201,7 +203,7 @@ def test_a_leader_killed_while_it_sends_is_replaced_as_sender() -> None:
     run(scenario())
 
 
-def test_a_node_killed_while_it_takes_a_snapshot_starts_again() -> None:
+def test_node_killed_while_receiving_a_snapshot_restarts() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
@@ -222,7 +224,7 @@ def test_a_node_killed_while_it_takes_a_snapshot_starts_again() -> None:
     run(scenario())
 
 
-def test_chunks_twice_and_in_any_order_install_the_same_state() -> None:
+def test_duplicated_chunks_install_the_same_state() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG, seed=9) as c:
             away = await leave_behind(c)
@@ -233,14 +235,14 @@ def test_chunks_twice_and_in_any_order_install_the_same_state() -> None:
     run(scenario())
 
 
-def test_the_term_of_a_leaders_snapshot_is_kept_before_the_snapshot_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a power cut leaves a snapshot of a term that this node's vote does not know, and it refuses to start."""
+def test_term_is_durable_before_a_received_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a power cut leaves a snapshot with a later term than the vote file, and the node refuses to start."""
 
     def in_one_chunk(state: Notes) -> Iterator[bytes]:
-        # No more chunks than may be under way: none waits for an answer, which would wait for the sync.
-        pieces = [*chunks_of(state)]
-        yield pieces[0]
-        yield msgpack.packb([note for piece in pieces[1:] for note in msgpack.unpackb(piece)])
+        # Fit the snapshot into the window, so that no chunk waits for an acknowledgement and thus for the sync.
+        chunks = [*chunks_of(state)]
+        yield chunks[0]
+        yield msgpack.packb([note for chunk in chunks[1:] for note in msgpack.unpackb(chunk)])
 
     chunks_of = Notes.snapshot
     monkeypatch.setattr(Notes, "snapshot", in_one_chunk)
@@ -267,7 +269,7 @@ def test_the_term_of_a_leaders_snapshot_is_kept_before_the_snapshot_is(monkeypat
 
 
 class SlowThread:
-    """One node's snapshot thread takes long: each piece of work is done when its time is over, if the node lives."""
+    """Slows down one node's snapshot thread. Each call takes effect after ``takes_s``, if the node is still alive."""
 
     def __init__(self, c: Cluster, name: str, takes_s: float) -> None:
         self.cluster, self.name, self.takes_s = c, name, takes_s
@@ -293,8 +295,8 @@ class SlowThread:
         return future
 
 
-async def building(c: Cluster, away: str) -> SlowThread:
-    """Start the one that is behind, and wait until it holds a whole snapshot that it has not changed over to."""
+async def start_install(c: Cluster, away: str) -> SlowThread:
+    """Start the lagging node, and wait until it has received a whole snapshot but not installed it."""
     await c.start(away)
     thread = SlowThread(c, away, 0.4)
     thread.takes_s = 0.002
@@ -304,12 +306,12 @@ async def building(c: Cluster, away: str) -> SlowThread:
     return thread
 
 
-def test_while_a_snapshot_is_installed_the_old_state_serves_and_nobody_stands() -> None:
+def test_follower_serves_the_old_state_and_does_not_campaign_during_an_install() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
-            c.network.keep_sent = True
-            await building(c, away)
+            c.network.record_sent = True
+            await start_install(c, away)
             began_s, term = c.loop.time(), terms(c)
             state, node = c.states[away], c.nodes[away]
             while not state.restored:
@@ -323,7 +325,7 @@ def test_while_a_snapshot_is_installed_the_old_state_serves_and_nobody_stands() 
             assert await c.converged() == EXPECTED
             assert terms(c) == term
             firsts = [m for _, target, m in c.network.sent if isinstance(m, Chunk) and m.number == 0 and target == away]
-            assert len(firsts) == 1, "the sender was told that its snapshot is worked on"
+            assert len(firsts) == 1, "acknowledgements kept the sender from restarting"
 
     run(scenario())
 
@@ -332,7 +334,7 @@ def test_entries_that_arrive_while_a_snapshot_is_installed_are_kept() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
-            await building(c, away)
+            await start_install(c, away)
             for number in range(150):
                 await c.write(f"z{number}")
             assert not c.states[away].restored
@@ -344,11 +346,11 @@ def test_entries_that_arrive_while_a_snapshot_is_installed_are_kept() -> None:
     run(scenario())
 
 
-def test_a_leader_that_changes_while_a_snapshot_is_installed_changes_nothing() -> None:
+def test_install_survives_a_change_of_leader() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
-            await building(c, away)
+            await start_install(c, away)
             other = next(name for name in c.names if name not in (away, c.leader_now()))
             await c.nodes[await c.leader()].transfer(other, deadline_s=2)
             await c.write("after")
@@ -359,11 +361,11 @@ def test_a_leader_that_changes_while_a_snapshot_is_installed_changes_nothing() -
     run(scenario())
 
 
-def test_a_link_that_breaks_while_a_snapshot_is_installed_changes_nothing() -> None:
+def test_install_survives_a_broken_link() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
-            await building(c, away)
+            await start_install(c, away)
             rest = [name for name in c.names if name != away]
             c.network.partition([away], rest)
             await asyncio.sleep(3)
@@ -375,27 +377,27 @@ def test_a_link_that_breaks_while_a_snapshot_is_installed_changes_nothing() -> N
     run(scenario())
 
 
-def test_a_log_that_comes_as_far_by_itself_needs_no_snapshot() -> None:
+def test_install_is_abandoned_if_the_log_catches_up_first() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             await c.write("a")
-            away, replicator = [name for name in c.names if name != c.leader_now()]
-            c.kill(replicator)
+            away, uncompacted = [name for name in c.names if name != c.leader_now()]
+            c.kill(uncompacted)
             c.config = RaftConfig(snapshot_entries=10_000, segment_bytes=4096)
-            await c.start(replicator)
+            await c.start(uncompacted)
             c.config = CONFIG
             await c.converged()
             c.kill(away)
             for number in range(200):
                 await c.write(f"w{number}")
-            await building(c, away)
-            await c.nodes[await c.leader()].transfer(replicator, deadline_s=2)
+            await start_install(c, away)
+            await c.nodes[await c.leader()].transfer(uncompacted, deadline_s=2)
             assert await c.converged(60) == EXPECTED
             node = c.nodes[away]
             await c.until(lambda: not node._snapshots._receiver.is_busy)
             assert not c.states[away].restored
             assert c.states[away].given_up == 1
-            assert node._snapshots.index > 100, "it is a snapshot like any other"
+            assert node._snapshots.index > 100, "the received snapshot is kept"
             c.kill(away)
             await c.start(away)
             assert await c.converged() == EXPECTED
@@ -403,21 +405,21 @@ def test_a_log_that_comes_as_far_by_itself_needs_no_snapshot() -> None:
     run(scenario())
 
 
-def test_a_node_that_dies_at_any_piece_of_an_installation_starts_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_restarts_after_a_crash_at_any_step_of_an_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(taking, "CHUNKS_READ", 1)
 
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             away = await leave_behind(c)
-            image = c.disks[away].contents()
-            pieces = 0
+            snapshot = c.disks[away].contents()
+            chunks = 0
             while True:
-                pieces += by_tier(3, long=1)
-                c.disks[away] = MemoryDisk.holding(image)
+                chunks += by_tier(3, long=1)
+                c.disks[away] = MemoryDisk.holding(snapshot)
                 await c.start(away)
                 thread, died = SlowThread(c, away, 0.001), []
 
-                def die(done: int, at: int = pieces, died: list[int] = died) -> None:
+                def die(done: int, at: int = chunks, died: list[int] = died) -> None:
                     if done == at:
                         died.append(at)
                         c.kill(away)
@@ -431,12 +433,12 @@ def test_a_node_that_dies_at_any_piece_of_an_installation_starts_again(monkeypat
                 await c.start(away)
                 assert await c.converged() == EXPECTED
                 c.kill(away)
-            assert pieces > 30
+            assert chunks > 30
 
     run(scenario())
 
 
-def test_few_long_entries_are_worth_a_snapshot_too_and_a_large_image_is_not_made_for_little(
+def test_log_size_triggers_a_snapshot_only_in_proportion_to_the_last_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coordinator, "LOG_BYTES_MAX", 20_000)
@@ -465,8 +467,10 @@ def test_few_long_entries_are_worth_a_snapshot_too_and_a_large_image_is_not_made
 
 
 def test_a_follower_that_catches_up_late_applies_one_slice_at_a_time() -> None:
-    """Its election time-out is over as well, in which the library would apply once more: with entries of a thousand
-    items each of them holds the loop for 50 ms and more."""
+    """The election timeout is also due, on which PySyncObj would apply a second slice.
+
+    With entries of a thousand items, each slice blocks the event loop for 50 ms or more.
+    """
 
     async def scenario() -> None:
         async with cluster(3) as c:

@@ -1,4 +1,4 @@
-"""Snapshots: whole or not there, the one before stands in only where the journal allows it."""
+"""Snapshot files are complete or absent. An older one replaces a corrupt one only if the WAL reaches back to it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def names(disk: MemoryDisk) -> list[str]:
     return disk.names(DIRECTORY)
 
 
-def test_a_snapshot_comes_back_as_written(tmp_path: Path) -> None:
+def test_snapshot_round_trips(tmp_path: Path) -> None:
     store = SnapshotStore(tmp_path / "snapshots")
     assert store.latest() is None
     written = write(store, 7)
@@ -38,7 +38,7 @@ def test_a_snapshot_comes_back_as_written(tmp_path: Path) -> None:
     assert list(again.chunks()) == CHUNKS
 
 
-def test_a_received_snapshot_says_so(tmp_path: Path) -> None:
+def test_received_snapshot_is_flagged_as_received(tmp_path: Path) -> None:
     store = SnapshotStore(tmp_path)
     writer = store.receive(7, 3, 2, b"", command=b"c")
     own = store.begin(7, 3, 2, b"", command=b"c")
@@ -60,7 +60,7 @@ def test_an_unfinished_snapshot_does_not_exist() -> None:
     assert store.latest() is None
     after = disk.after_kill()
     assert SnapshotStore(DIRECTORY, disk=after).latest() is None
-    assert names(after) == [], "what a dead process left unfinished is removed"
+    assert names(after) == [], "the unfinished file is removed"
 
 
 def test_the_newest_two_are_kept() -> None:
@@ -74,7 +74,7 @@ def test_the_newest_two_are_kept() -> None:
     assert latest.index == 40
 
 
-def test_a_damaged_snapshot_is_replaced_only_where_the_journal_goes_on() -> None:
+def test_damaged_snapshot_falls_back_only_if_the_wal_reaches_the_previous_one() -> None:
     disk = MemoryDisk()
     store = SnapshotStore(DIRECTORY, disk=disk)
     write(store, 20)
@@ -90,14 +90,14 @@ def test_a_damaged_snapshot_is_replaced_only_where_the_journal_goes_on() -> None
         fallback = store.latest(reach=reach)
         assert fallback is not None
         assert fallback.index == 20
-    # Damaged ones do not count among those to keep.
+    # Damaged snapshots do not count toward the number that is kept.
     write(store, 60)
     assert [int(name[9:29]) for name in names(disk)] == [20, 40, 60]
     write(store, 80)
     assert [int(name[9:29]) for name in names(disk)] == [60, 80]
 
 
-def test_with_the_whole_journal_no_snapshot_is_needed() -> None:
+def test_no_snapshot_is_needed_if_the_wal_is_complete() -> None:
     disk = MemoryDisk()
     store = SnapshotStore(DIRECTORY, disk=disk)
     only = write(store, 20)
@@ -107,7 +107,7 @@ def test_with_the_whole_journal_no_snapshot_is_needed() -> None:
         store.latest(reach=2)
 
 
-def test_a_flipped_bit_is_never_taken_for_state() -> None:
+def test_every_flipped_bit_is_detected() -> None:
     disk = MemoryDisk()
     path = write(SnapshotStore(DIRECTORY, disk=disk), 7).path
     content = bytes(disk.inodes[path].data)
@@ -118,7 +118,7 @@ def test_a_flipped_bit_is_never_taken_for_state() -> None:
             SnapshotStore(DIRECTORY, disk=MemoryDisk.holding({path: bytes(flipped)})).latest()
 
 
-def test_a_snapshot_of_another_length_is_never_taken_for_state() -> None:
+def test_truncated_or_extended_snapshot_is_refused() -> None:
     disk = MemoryDisk()
     path = write(SnapshotStore(DIRECTORY, disk=disk), 7).path
     content = bytes(disk.inodes[path].data)
@@ -136,7 +136,7 @@ def test_a_snapshot_under_another_name_is_refused() -> None:
         SnapshotStore(DIRECTORY, disk=wrong).latest()
 
 
-def test_damage_met_while_reading_stops_the_reader() -> None:
+def test_damage_found_while_reading_chunks_raises() -> None:
     disk = MemoryDisk()
     snapshot = write(SnapshotStore(DIRECTORY, disk=disk), 7)
     disk.inodes[snapshot.path].data[-60] ^= 1
@@ -144,7 +144,7 @@ def test_damage_met_while_reading_stops_the_reader() -> None:
         list(snapshot.chunks())
 
 
-def test_a_failing_disk_ends_a_snapshot_and_leaves_the_last() -> None:
+def test_disk_error_while_writing_leaves_an_intact_snapshot() -> None:
     clean = MemoryDisk()
     write(SnapshotStore(DIRECTORY, disk=clean), 7)
     write(SnapshotStore(DIRECTORY, disk=clean), 9)

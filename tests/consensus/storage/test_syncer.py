@@ -1,4 +1,4 @@
-"""One thread beside the loop, and what becomes of what it is given."""
+"""``SingleThreadExecutor``: order of calls, errors and shutdown."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ import pytest
 from ringraft.consensus.storage.syncer import SingleThreadExecutor
 
 
-def test_work_is_done_one_after_the_other_in_one_other_thread() -> None:
+def test_calls_run_in_order_in_one_other_thread() -> None:
     done: list[tuple[int, int]] = []
 
-    async def transfer_to() -> None:
+    async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        beside = SingleThreadExecutor(loop, "beside")
-        works = [loop.run_in_executor(beside, lambda n=n: done.append((n, threading.get_ident()))) for n in range(50)]
+        executor = SingleThreadExecutor(loop, "test")
+        works = [loop.run_in_executor(executor, lambda n=n: done.append((n, threading.get_ident()))) for n in range(50)]
         await asyncio.gather(*works)
-        beside.shutdown()
+        executor.shutdown()
 
-    asyncio.run(transfer_to())
+    asyncio.run(scenario())
     assert [number for number, _ in done] == list(range(50))
     assert len({ident for _, ident in done}) == 1
     assert done[0][1] != threading.get_ident()
 
 
-def test_what_the_work_raises_reaches_whoever_waits_and_the_thread_goes_on() -> None:
+def test_exception_reaches_the_caller_and_the_thread_continues() -> None:
     def refuse() -> None:
         raise OSError(28, "No space left on device")
 
-    async def transfer_to() -> int:
+    async def scenario() -> int:
         loop = asyncio.get_running_loop()
-        beside = SingleThreadExecutor(loop, "beside")
+        executor = SingleThreadExecutor(loop, "test")
         with pytest.raises(OSError, match="No space"):
-            await loop.run_in_executor(beside, refuse)
-        answer = await loop.run_in_executor(beside, lambda: 7)
-        beside.shutdown()
+            await loop.run_in_executor(executor, refuse)
+        answer = await loop.run_in_executor(executor, lambda: 7)
+        executor.shutdown()
         return answer
 
-    assert asyncio.run(transfer_to()) == 7
+    assert asyncio.run(scenario()) == 7
 
 
-def test_shutting_down_lets_what_was_begun_end() -> None:
+def test_shutdown_waits_for_submitted_calls() -> None:
     ended = threading.Event()
     may_end = threading.Event()
 
@@ -50,11 +50,11 @@ def test_shutting_down_lets_what_was_begun_end() -> None:
         may_end.wait(5)
         ended.set()
 
-    async def transfer_to() -> None:
-        beside = SingleThreadExecutor(asyncio.get_running_loop(), "beside")
-        beside.submit(work)
+    async def scenario() -> None:
+        executor = SingleThreadExecutor(asyncio.get_running_loop(), "test")
+        executor.submit(work)
         may_end.set()
-        beside.shutdown()
+        executor.shutdown()
         assert ended.is_set()
 
-    asyncio.run(transfer_to())
+    asyncio.run(scenario())

@@ -1,8 +1,8 @@
-"""Data directories of earlier formats open, or are refused by their version and left as they are.
+"""Stored data directories either open, or are refused because of their format version and left unchanged.
 
-``tests/golden/disk-v2`` is what format 2 left after: 30 entries of term 1, snapshots at 10 and 20, a
-conflict from 26 on, 10 entries of term 3, a snapshot at 28, a vote for n3 in term 4. It is never
-written anew; a new format gets a directory of its own beside it.
+``tests/golden/disk-v2`` was written in format 2 by these steps: 30 entries of term 1, snapshots at 10 and 20, a
+conflict from 26 on, 10 entries of term 3, a snapshot at 28, a vote for n3 in term 4. It is never rewritten; a new
+format gets its own directory.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ def test_format_2_opens(data: Path) -> None:
     assert snapshot.meta == b"meta 28"
     assert list(snapshot.chunks()) == [b"chunk %d of the state at 28" % number for number in range(3)]
 
-    journal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
-    assert journal[:] == [expected(index) for index in range(27, 36)]
-    assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (4, "n3")
-    assert journal.getRaftCommitIndex() == 33
-    journal.add(b"one more", 36, 4)
-    journal.close()
+    wal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
+    assert wal[:] == [expected(index) for index in range(27, 36)]
+    assert (wal.getCurrentTerm(), wal.getVotedForNodeId()) == (4, "n3")
+    assert wal.getRaftCommitIndex() == 33
+    wal.add(b"one more", 36, 4)
+    wal.close()
     again = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
     assert again[-2:] == [expected(35), (b"one more", 36, 4)]
     again.close()
 
 
-def test_format_2_falls_back_to_the_snapshot_before(data: Path) -> None:
+def test_format_2_falls_back_to_the_previous_snapshot(data: Path) -> None:
     newest = max((data / "snapshots").iterdir())
     content = bytearray(newest.read_bytes())
     content[-1] ^= 1
@@ -58,13 +58,13 @@ def test_format_2_falls_back_to_the_snapshot_before(data: Path) -> None:
     snapshot = SnapshotStore(data / "snapshots").latest(reach=reach)
     assert snapshot is not None
     assert snapshot.index == 20
-    journal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
-    assert journal[:] == [expected(index) for index in range(19, 36)]
-    journal.close()
+    wal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
+    assert wal[:] == [expected(index) for index in range(19, 36)]
+    wal.close()
 
 
 def test_format_1_is_refused_by_its_version(tmp_path: Path) -> None:
-    """No release wrote it; ``tests/golden/disk-v1`` holds the same log in it."""
+    """No release wrote format 1. ``tests/golden/disk-v1`` holds the same log in that format."""
     data = tmp_path / "data"
     shutil.copytree(GOLDEN.with_name("disk-v1"), data)
     before = {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}

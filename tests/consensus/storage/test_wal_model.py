@@ -1,4 +1,4 @@
-"""Any history of calls, deaths and power cuts, beside a plain list."""
+"""Compares the write-ahead log with a plain list, under random calls, crashes and power cuts."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 from tests.breadth import examples
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 
-JOURNAL, SNAPSHOTS = Path("/data/journal"), Path("/data/snapshots")
+WAL, SNAPSHOTS = Path("/data/journal"), Path("/data/snapshots")
 commands = st.binary(max_size=60)
 
 
-class JournalBesideList(RuleBasedStateMachine):
-    """``entries`` is the whole log from ``entries[0]`` on; ``synced`` is how long it was at the last sync."""
+class WalAgainstList(RuleBasedStateMachine):
+    """Applies each operation to both the write-ahead log and ``entries``, the list that models it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,14 +36,14 @@ class JournalBesideList(RuleBasedStateMachine):
     def start(self, segment_bytes: int) -> None:
         self.segment_bytes = segment_bytes
         self.boot()
-        self.journal.setCurrentTerm(1, None)
+        self.wal.setCurrentTerm(1, None)
         self.term = 1
 
     def boot(self) -> None:
         self.store = SnapshotStore(SNAPSHOTS, disk=self.disk)
-        latest = self.store.latest(reach=oldest_index(JOURNAL, disk=self.disk))
+        latest = self.store.latest(reach=oldest_index(WAL, disk=self.disk))
         base = latest.base if latest is not None else None
-        self.journal = WriteAheadLog.open(JOURNAL, snapshot=base, disk=self.disk, segment_bytes=self.segment_bytes)
+        self.wal = WriteAheadLog.open(WAL, snapshot=base, disk=self.disk, segment_bytes=self.segment_bytes)
 
     @property
     def last(self) -> int:
@@ -56,39 +56,39 @@ class JournalBesideList(RuleBasedStateMachine):
     def add(self, batch: list[bytes]) -> None:
         for command in batch:
             entry = (command, self.last + 1, self.term)
-            self.journal.add(*entry)
+            self.wal.add(*entry)
             self.entries.append(entry)
 
     @rule(by=st.integers(1, 3), name=st.sampled_from([None, "a", "b"]))
     def new_term(self, by: int, name: str | None) -> None:
         self.term, self.voted_for = self.term + by, name
-        self.journal.setCurrentTerm(self.term, name)
+        self.wal.setCurrentTerm(self.term, name)
 
     @precondition(lambda self: self.last > self.commit)
     @rule(data=st.data())
     def conflict(self, data: st.DataObject) -> None:
-        keep = data.draw(st.integers(max(self.commit, self.journal.first_index), self.last))
-        self.journal.deleteEntriesFrom(keep + 1 - self.journal.first_index)
+        keep = data.draw(st.integers(max(self.commit, self.wal.first_index), self.last))
+        self.wal.deleteEntriesFrom(keep + 1 - self.wal.first_index)
         self.entries = [entry for entry in self.entries if entry[1] <= keep]
 
     @precondition(lambda self: self.last > self.commit)
     @rule(data=st.data())
     def advance_commit(self, data: st.DataObject) -> None:
         self.commit = data.draw(st.integers(self.commit, self.last))
-        self.journal.setRaftCommitIndex(self.commit)
+        self.wal.setRaftCommitIndex(self.commit)
 
     @precondition(lambda self: self.commit > max(2, self.snapshot))
     @rule(compacts=st.booleans())
     def own_snapshot(self, compacts: bool) -> None:
         index = self.commit
-        # A start may have forgotten it, since it is kept lazily; whoever applied up to here says it again.
-        self.journal.setRaftCommitIndex(index)
+        # The commit index is persisted lazily, so a restart may have lost it. A real node would set it again too.
+        self.wal.setRaftCommitIndex(index)
         command, _, term = self.at(index)
-        self.journal.sync()
+        self.wal.sync()
         self.store.begin(index, term, self.at(index - 1)[2], b"", command=command).commit()
         self.snapshot = index
         if compacts:
-            self.journal.compact_to(index)
+            self.wal.compact_to(index)
 
     @rule(ahead=st.integers(1, 30), command=commands, dies=st.booleans())
     def install_ahead(self, ahead: int, command: bytes, dies: bool) -> None:
@@ -96,10 +96,10 @@ class JournalBesideList(RuleBasedStateMachine):
         self.install(index, self.term, command, dies)
         self.entries = [(PLACEHOLDER, index - 1, self.term), (command, index, self.term)]
 
-    @precondition(lambda self: self.last > max(2, self.commit) and self.last > self.journal.first_index)
+    @precondition(lambda self: self.last > max(2, self.commit) and self.last > self.wal.first_index)
     @rule(data=st.data(), dies=st.booleans())
     def install_inside(self, data: st.DataObject, dies: bool) -> None:
-        low = max(2, self.commit + 1, self.journal.first_index + 1)
+        low = max(2, self.commit + 1, self.wal.first_index + 1)
         index = data.draw(st.integers(low, max(low, self.last)))
         if index > self.last:
             return
@@ -114,76 +114,76 @@ class JournalBesideList(RuleBasedStateMachine):
 
     def install(self, index: int, term: int, command: bytes, dies: bool, prev_term: int | None = None) -> None:
         prev_term = self.term if prev_term is None else prev_term
-        self.journal.flush()
+        self.wal.flush()
         snapshot = self.store.receive(index, term, prev_term, b"", command=command).commit()
         if dies:
             self.disk = self.disk.after_kill()
             self.boot()
         else:
-            self.journal.install(snapshot.base)
+            self.wal.install(snapshot.base)
         self.commit = self.snapshot = index
 
     @rule()
     def tick(self) -> None:
-        self.journal.onOneSecondTimer()
+        self.wal.onOneSecondTimer()
 
     @rule()
     def close(self) -> None:
-        self.journal.close()
+        self.wal.close()
         self.boot()
 
     @rule()
     def sync(self) -> None:
-        self.journal.sync()
+        self.wal.sync()
 
     @rule()
     def kill(self) -> None:
-        self.journal.flush()
+        self.wal.flush()
         self.disk = self.disk.after_kill()
         self.boot()
 
     @rule(steps=st.integers(1, 12), death=st.sampled_from(DEATHS), command=commands)
     def kill_while_adding(self, steps: int, death: str, command: bytes) -> None:
-        self.journal.flush()
+        self.wal.flush()
         self.disk.die_at, self.disk.death = self.disk.operations + steps, death
         try:
             while True:
-                self.journal.add(command, self.last + 1, self.term)
-                self.journal.flush()
+                self.wal.add(command, self.last + 1, self.term)
+                self.wal.flush()
                 self.entries.append((command, self.last + 1, self.term))
         except Died:
             pass
         self.disk = self.disk.after_kill()
         self.boot()
-        if self.journal.last_index == self.last + 1:
+        if self.wal.last_index == self.last + 1:
             self.entries.append((command, self.last + 1, self.term))
 
     @rule(batches=st.lists(st.lists(commands, max_size=8), max_size=3), seed=st.none() | st.integers(0, 99))
     def power_cut_after_sync(self, batches: list[list[bytes]], seed: int | None) -> None:
-        self.journal.sync()
+        self.wal.sync()
         synced = self.last
         for batch in batches:
             self.add(batch)
-            self.journal.flush()
+            self.wal.flush()
         self.disk = self.disk.after_power_cut(None if seed is None else random.Random(seed))
         self.boot()
-        assert synced <= self.journal.last_index <= self.last
-        self.entries = [entry for entry in self.entries if entry[1] <= self.journal.last_index]
+        assert synced <= self.wal.last_index <= self.last
+        self.entries = [entry for entry in self.entries if entry[1] <= self.wal.last_index]
 
     @invariant()
     def agrees(self) -> None:
-        if not hasattr(self, "journal"):
+        if not hasattr(self, "wal"):
             return
-        journal = self.journal
-        assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (self.term, self.voted_for)
-        assert journal.last_index == self.last
-        assert len(journal) == journal.last_index - journal.first_index + 1
-        assert journal.first_index <= max(1, self.snapshot - 1)
-        expected = self.entries[-len(journal) :] if len(journal) else []
-        assert journal[:] == expected
-        assert journal.synced_index <= journal.last_index
-        assert self.snapshot <= journal.getRaftCommitIndex() <= max(1, self.commit)
+        wal = self.wal
+        assert (wal.getCurrentTerm(), wal.getVotedForNodeId()) == (self.term, self.voted_for)
+        assert wal.last_index == self.last
+        assert len(wal) == wal.last_index - wal.first_index + 1
+        assert wal.first_index <= max(1, self.snapshot - 1)
+        expected = self.entries[-len(wal) :] if len(wal) else []
+        assert wal[:] == expected
+        assert wal.synced_index <= wal.last_index
+        assert self.snapshot <= wal.getRaftCommitIndex() <= max(1, self.commit)
 
 
-JournalBesideList.TestCase.settings = settings(max_examples=examples(120), stateful_step_count=30, deadline=None)
-TestJournalBesideList = JournalBesideList.TestCase
+WalAgainstList.TestCase.settings = settings(max_examples=examples(120), stateful_step_count=30, deadline=None)
+TestWalAgainstList = WalAgainstList.TestCase

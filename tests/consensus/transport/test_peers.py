@@ -1,4 +1,4 @@
-"""Real sockets on loopback and real directories: who may link, and a cluster that loses nodes and takes them back."""
+"""Peer links over real loopback sockets: authentication, addresses, and a real cluster whose nodes restart."""
 
 import asyncio
 import random
@@ -40,8 +40,8 @@ class Secret:
         return self._texts
 
 
-class Ear:
-    """A LinkListener that remembers."""
+class RecordingListener:
+    """A ``LinkListener`` that records its events."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[str, Message]] = []
@@ -68,18 +68,18 @@ async def until(holds: Callable[[], object], limit_s: float = 10.0) -> None:
         await asyncio.sleep(0.005)
 
 
-class Served:
-    """Links with the server that accepts for them."""
+class LinkServer:
+    """One node's links, and the HTTP server that accepts connections for them."""
 
     def __init__(self, links: PeerLinks, port: int) -> None:
-        self.links, self.port, self.ear = links, port, Ear()
+        self.links, self.port, self.listener = links, port, RecordingListener()
         self.runner: web.AppRunner
 
-    async def start(self) -> "Served":
+    async def start(self) -> "LinkServer":
         app = web.Application()
         app.router.add_get("/raft/connect", self.links.accept_peer)
         self.runner = web.AppRunner(app, access_log=None)
-        await self.links.start(self.ear)
+        await self.links.start(self.listener)
         await self.runner.setup()
         await web.TCPSite(self.runner, "127.0.0.1", self.port).start()
         return self
@@ -98,7 +98,7 @@ def links(
     cluster: str = "c",
     versions: VersionRange = SUPPORTED_VERSIONS,
     book: AddressBook | None = None,
-) -> Served:
+) -> LinkServer:
     addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
     own = int(name[1:]) - 1
     peers = {peer: address for peer, address in addresses.items() if peer != name}
@@ -107,48 +107,50 @@ def links(
         node_id=name, address=addresses[name], cluster_id=cluster, secret=key, versions=versions, addresses=book
     )
     made.follow(peers)
-    return Served(made, ports[own])
+    return LinkServer(made, ports[own])
 
 
 async def test_two_peers_link_both_ways_and_messages_keep_their_order() -> None:
     ports = free_ports(2)
     one, two = await links("n1", ports).start(), await links("n2", ports).start()
-    await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+    await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
     for number in range(500):
         one.links.send("n2", encode(TimeoutNow(number)))
     two.links.send("n1", encode(TimeoutNow(7)))
-    await until(lambda: len(two.ear.messages) == 500 and one.ear.messages)
-    assert [message.term for _, message in two.ear.messages] == list(range(500))
+    await until(lambda: len(two.listener.messages) == 500 and one.listener.messages)
+    assert [message.term for _, message in two.listener.messages] == list(range(500))
     await one.stop()
-    await until(lambda: not two.ear.up)
-    await until(lambda: "n1" in two.ear.refused)
+    await until(lambda: not two.listener.up)
+    await until(lambda: "n1" in two.listener.refused)
     await two.stop()
 
 
-async def test_peers_of_two_releases_speak_the_newest_version_that_both_know(caplog: pytest.LogCaptureFixture) -> None:
+async def test_peers_negotiate_the_newest_common_version(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     ports = free_ports(3)
     one = await links("n1", ports, versions=VersionRange(3, 5)).start()
     two = await links("n2", ports, versions=VersionRange(3, 4)).start()
     far = await links("n3", ports, versions=VersionRange(6, 7)).start()
-    await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+    await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
     await until(lambda: "n1 supports 3 to 5" in caplog.text and "n2 supports 3 to 4" in caplog.text)
     assert {record.args[-1] for record in caplog.records if "action=link_up" in record.msg} == {4}
-    assert not far.ear.up
+    assert not far.listener.up
     for served in (one, two, far):
         await served.stop()
 
 
 @pytest.mark.parametrize(
-    ("said", "version"),
+    ("fields", "version"),
     [({"version": 3}, 3), ({"nonce": b""}, 3), ({"version": 3, "newest": 9}, 4), ({"version": 5, "newest": 9}, None)],
 )
-def test_version_3_greets_with_itself_alone(said: dict[str, object], version: int | None) -> None:
-    assert VersionRange(3, 4).negotiate(said) == version
+def test_negotiation_accepts_a_handshake_without_a_version_range(
+    fields: dict[str, object], version: int | None
+) -> None:
+    assert VersionRange(3, 4).negotiate(fields) == version
 
 
-class Strait:
-    """A way to a port that takes little, and lets through nothing more while it is ``shut``."""
+class NarrowProxy:
+    """A TCP proxy with small buffers. It forwards data only while ``is_open`` is set."""
 
     def __init__(self, to_port: int) -> None:
         self.to_port = to_port
@@ -161,7 +163,7 @@ class Strait:
         self.server: asyncio.Server
         self.tasks: set[asyncio.Task[None]] = set()
 
-    async def __aenter__(self) -> "Strait":
+    async def __aenter__(self) -> "NarrowProxy":
         self.server = await asyncio.start_server(self._serve, sock=self.listening, limit=16 * 1024)
         return self
 
@@ -188,42 +190,42 @@ class Strait:
             writer.close()
 
 
-def piece(number: int) -> Chunk:
+def chunk(number: int) -> Chunk:
     return Chunk(1, 10, 1, 1, number, False, bytes(64 * 1024))
 
 
-async def test_a_heartbeat_does_not_wait_behind_the_pieces_of_a_snapshot() -> None:
+async def test_heartbeat_does_not_wait_behind_snapshot_chunks() -> None:
     ports = free_ports(2)
-    async with Strait(ports[1]) as strait:
-        two = links("n2", [ports[0], strait.port])
+    async with NarrowProxy(ports[1]) as proxy:
+        two = links("n2", [ports[0], proxy.port])
         two.port = ports[1]
         await two.start()
-        one = await links("n1", [ports[0], strait.port]).start()
-        await until(lambda: one.ear.up == {"n2"})
-        strait.is_open.clear()
+        one = await links("n1", [ports[0], proxy.port]).start()
+        await until(lambda: one.listener.up == {"n2"})
+        proxy.is_open.clear()
         for number in range(64):
-            one.links.send("n2", encode(piece(number)))
-        await asyncio.sleep(0.1)  # the kernel takes what it will
+            one.links.send("n2", encode(chunk(number)))
+        await asyncio.sleep(0.1)  # let the kernel's buffers fill
         for number in range(3):
             one.links.send("n2", encode(TimeoutNow(number)))
-        strait.is_open.set()
-        await until(lambda: len(two.ear.messages) == 67)
+        proxy.is_open.set()
+        await until(lambda: len(two.listener.messages) == 67)
         await one.stop()
         await two.stop()
-    came = [message for _, message in two.ear.messages]
-    assert [message.number for message in came if isinstance(message, Chunk)] == list(range(64)), "pieces keep order"
+    came = [message for _, message in two.listener.messages]
+    assert [message.number for message in came if isinstance(message, Chunk)] == list(range(64)), "chunks keep order"
     assert [message.term for message in came if isinstance(message, TimeoutNow)] == [0, 1, 2], "the rest keeps order"
     before = [type(message) for message in came].index(TimeoutNow)
-    assert before <= 10, f"{before} pieces of 64 went before"
+    assert before <= 10, f"{before} of 64 chunks were sent before the heartbeat"
 
 
-async def test_peers_stay_linked_over_every_step_of_a_change_of_the_secret() -> None:
+async def test_peers_connect_at_every_step_of_a_secret_rotation() -> None:
     steps = [("old",), ("old", "new"), ("new", "old"), ("new",)]
     for before, after in pairwise(steps):
         ports = free_ports(2)
         one = await links("n1", ports, secret=before[0], also=before[1:]).start()
         two = await links("n2", ports, secret=after[0], also=after[1:]).start()
-        await until(lambda one=one, two=two: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+        await until(lambda one=one, two=two: one.listener.up == {"n2"} and two.listener.up == {"n1"})
         await one.stop()
         await two.stop()
 
@@ -233,35 +235,35 @@ async def test_peers_stay_linked_over_every_step_of_a_change_of_the_secret() -> 
     [{"secret": "another"}, {"secret": None}, {"cluster": "another"}],
     ids=["wrong secret", "no secret", "another cluster"],
 )
-async def test_a_stranger_is_not_linked(other: dict[str, str]) -> None:
+async def test_peer_with_a_wrong_secret_or_cluster_id_is_refused(other: dict[str, str]) -> None:
     ports = free_ports(2)
     one, two = await links("n1", ports).start(), await links("n2", ports, **other).start()
     await asyncio.sleep(0.3)
-    assert not one.ear.up
-    assert not two.ear.up
-    assert not one.ear.messages
+    assert not one.listener.up
+    assert not two.listener.up
+    assert not one.listener.messages
     await one.stop()
     await two.stop()
 
 
-async def test_a_node_at_anothers_address_is_not_linked() -> None:
+async def test_node_at_another_nodes_address_is_refused() -> None:
     ports = free_ports(3)
     one = await links("n1", ports).start()
-    three = await links("n3", [ports[0], ports[2], ports[1]]).start()  # sits where n1 looks for n2
+    three = await links("n3", [ports[0], ports[2], ports[1]]).start()  # listens at n2's address
     await asyncio.sleep(0.3)
-    assert "n2" not in one.ear.up
+    assert "n2" not in one.listener.up
     await one.stop()
     await three.stop()
 
 
 @pytest.fixture
-async def one() -> AsyncIterator[Served]:
+async def one() -> AsyncIterator[LinkServer]:
     served = await links("n1", free_ports(2)).start()
     yield served
     await served.stop()
 
 
-async def raw(served: Served) -> aiohttp.ClientWebSocketResponse:
+async def raw(served: LinkServer) -> aiohttp.ClientWebSocketResponse:
     session = aiohttp.ClientSession()
     dialled = await session.ws_connect(f"http://127.0.0.1:{served.port}/raft/connect")
     dialled_close = dialled.close
@@ -297,17 +299,17 @@ async def raw(served: Served) -> aiohttp.ClientWebSocketResponse:
         b"x" * 100_000,
     ],
 )
-async def test_a_greeting_that_does_not_fit_ends_the_connection(one: Served, handshake_fields: bytes) -> None:
+async def test_invalid_handshake_closes_the_connection(one: LinkServer, handshake_fields: bytes) -> None:
     dialled = await raw(one)
     await dialled.send_bytes(handshake_fields)
     async with asyncio.timeout(3):
         while (await dialled.receive()).type is aiohttp.WSMsgType.BINARY:
             pass
     await dialled.close()
-    assert not one.ear.messages
+    assert not one.listener.messages
 
 
-async def test_messages_before_the_proof_do_not_count(one: Served) -> None:
+async def test_messages_before_authentication_are_ignored(one: LinkServer) -> None:
     dialled = await raw(one)
     hello = {
         "version": SUPPORTED_VERSIONS.oldest,
@@ -324,29 +326,29 @@ async def test_messages_before_the_proof_do_not_count(one: Served) -> None:
         while (await dialled.receive()).type is aiohttp.WSMsgType.BINARY:
             pass
     await dialled.close()
-    assert not one.ear.messages
+    assert not one.listener.messages
 
 
-async def proven(served: Served) -> aiohttp.ClientWebSocketResponse:
+async def authenticated(served: LinkServer) -> aiohttp.ClientWebSocketResponse:
     dialled = await raw(served)
     other = PeerLinks(node_id="n2", address="127.0.0.1:1", cluster_id="c", secret=Secret("s"))
     await other._prove_dialling(dialled, "n1")
     return dialled
 
 
-async def test_garbage_after_the_proof_ends_the_connection(one: Served) -> None:
-    dialled = await proven(one)
+async def test_invalid_message_after_authentication_closes_the_connection(one: LinkServer) -> None:
+    dialled = await authenticated(one)
     await dialled.send_bytes(encode(TimeoutNow(1)))
     await dialled.send_bytes(b"\xc1")
     async with asyncio.timeout(3):
         while (await dialled.receive()).type is aiohttp.WSMsgType.BINARY:
             pass
     await dialled.close()
-    assert [message for _, message in one.ear.messages] == [TimeoutNow(1)]
+    assert [message for _, message in one.listener.messages] == [TimeoutNow(1)]
 
 
-async def test_a_peer_that_gave_up_before_it_was_accepted_is_no_fault(
-    one: Served, caplog: pytest.LogCaptureFixture
+async def test_peer_that_disconnects_before_the_upgrade_logs_no_error(
+    one: LinkServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     request = (
         "GET /raft/connect HTTP/1.1\r\nHost: n1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -361,34 +363,34 @@ async def test_a_peer_that_gave_up_before_it_was_accepted_is_no_fault(
 
 async def test_a_newer_connection_replaces_the_older() -> None:
     served = await links("n1", free_ports(2)).start()
-    older = await proven(served)
-    newer = await proven(served)
+    older = await authenticated(served)
+    newer = await authenticated(served)
     async with asyncio.timeout(3):
         assert (await older.receive()).type is not aiohttp.WSMsgType.BINARY
     await newer.send_bytes(encode(TimeoutNow(2)))
-    await until(lambda: served.ear.messages)
-    assert served.ear.messages == [("n2", TimeoutNow(2))]
+    await until(lambda: served.listener.messages)
+    assert served.listener.messages == [("n2", TimeoutNow(2))]
     await older.close()
     await newer.close()
     await served.stop()
 
 
-async def test_a_proven_peer_that_nobody_named_is_linked_for_as_long_as_it_stays() -> None:
+async def test_unknown_authenticated_peer_is_linked_while_it_stays_connected() -> None:
     ports = free_ports(2)
     one, two = links("n1", ports), links("n2", ports)
     one.links.follow({})
     await one.start()
     await two.start()
-    await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+    await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
     one.links.send("n2", encode(TimeoutNow(1)))
-    await until(lambda: two.ear.messages)
+    await until(lambda: two.listener.messages)
     await two.stop()
-    await until(lambda: not one.ear.up)
+    await until(lambda: not one.listener.up)
     assert not one.links._outgoing
     await one.stop()
 
 
-async def test_there_are_only_so_many_guests(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unknown_peers_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "UNKNOWN_PEERS_MAX", 0)
     ports = free_ports(2)
     one, two = links("n1", ports), links("n2", ports)
@@ -396,18 +398,18 @@ async def test_there_are_only_so_many_guests(monkeypatch: pytest.MonkeyPatch) ->
     await one.start()
     await two.start()
     await asyncio.sleep(0.3)
-    assert not one.ear.up and not two.ear.up
+    assert not one.listener.up and not two.listener.up
     await one.stop()
     await two.stop()
 
 
-async def test_a_peer_is_dialled_where_it_says_it_is() -> None:
+async def test_peer_is_dialled_at_the_address_in_its_handshake() -> None:
     ports = free_ports(3)
     one, two = links("n1", ports), links("n2", ports)
     one.links.follow({"n2": f"127.0.0.1:{ports[2]}"})
     await one.start()
     await two.start()
-    await until(lambda: one.ear.up == {"n2"})
+    await until(lambda: one.listener.up == {"n2"})
     await one.stop()
     await two.stop()
 
@@ -423,25 +425,25 @@ async def test_the_address_that_works_is_found_and_dialled_first_from_then_on() 
     own, dead, live = free_ports(3)
     book = book_of(n2=[dead, live])
     one, two = links("n1", [own, dead], book=book), links("n2", [dead, live])
-    two.links.follow({})  # It dials nobody, so nothing says that it is there.
+    two.links.follow({})  # n2 dials no peer, so it does not reveal its address.
     one.port, two.port = own, live
     await one.start()
     await two.start()
-    await until(lambda: one.ear.up == {"n2"})
+    await until(lambda: one.listener.up == {"n2"})
     assert book.addresses_of("n2")[0] == f"127.0.0.1:{live}"
     await two.stop()
-    await until(lambda: "n2" in one.ear.refused)
+    await until(lambda: "n2" in one.listener.refused)
     two = links("n2", [dead, live])
     two.links.follow({})
     await two.start()
-    await until(lambda: one.ear.up == {"n2"})
+    await until(lambda: one.listener.up == {"n2"})
     again = await links("n1", [free_ports(1)[0], dead], book=book).start()
-    assert again.links._outgoing["n2"].dialled == f"127.0.0.1:{live}", "another start of the links knows it too"
+    assert again.links._outgoing["n2"].dialled == f"127.0.0.1:{live}", "new links use the address book too"
     for served in (one, two, again):
         await served.stop()
 
 
-async def test_a_peer_that_dials_is_dialled_at_once_though_another_of_its_addresses_keeps_silent(
+async def test_peer_that_connects_is_dialled_at_once_although_another_address_hangs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(transport, "HANDSHAKE_S", 60.0)
@@ -454,47 +456,47 @@ async def test_a_peer_that_dials_is_dialled_at_once_though_another_of_its_addres
         link = one.links._outgoing["n2"]
         await until(lambda: link.connecting is not None and link.dialled == f"127.0.0.1:{mute}")
         two = await links("n2", [own, live]).start()
-        await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+        await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
         await one.stop()
         await two.stop()
 
 
-async def test_a_peer_that_comes_back_elsewhere_is_followed() -> None:
+async def test_peer_that_restarts_at_another_address_is_reconnected() -> None:
     own, before, after = free_ports(3)
     book = book_of(n2=[before])
     one, two = await links("n1", [own, before], book=book).start(), await links("n2", [own, before]).start()
-    await until(lambda: one.ear.up == {"n2"})
+    await until(lambda: one.listener.up == {"n2"})
     await two.stop()
-    await until(lambda: not one.ear.up)
+    await until(lambda: not one.listener.up)
     two = await links("n2", [own, after]).start()
-    await until(lambda: one.ear.up == {"n2"})
+    await until(lambda: one.listener.up == {"n2"})
     assert one.links._outgoing["n2"].dialled == f"127.0.0.1:{after}"
     one.links.send("n2", encode(TimeoutNow(1)))
-    await until(lambda: two.ear.messages)
+    await until(lambda: two.listener.messages)
     await one.stop()
     await two.stop()
 
 
-async def test_an_address_that_is_none_ends_a_dial_and_nothing_else() -> None:
+async def test_malformed_address_fails_only_its_own_link() -> None:
     served = links("n1", free_ports(2))
     served.links.follow({"n2": "[:]:1", "n3": "a b:1", "n4": "nowhere"})
     await served.start()
     await asyncio.sleep(0.2)
-    assert not served.ear.up
+    assert not served.listener.up
     await served.stop()
 
 
-async def test_a_link_that_fell_too_far_behind_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_link_reconnects_after_its_send_queue_overflows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outgoing, "WAITING_BYTES_MAX", 1000)
     ports = free_ports(2)
     one, two = await links("n1", ports).start(), await links("n2", ports).start()
-    await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
+    await until(lambda: one.listener.up == {"n2"} and two.listener.up == {"n1"})
     for number in range(1000):
         one.links.send("n2", encode(TimeoutNow(number)))
-    assert not one.ear.up
-    await until(lambda: one.ear.up)
+    assert not one.listener.up
+    await until(lambda: one.listener.up)
     one.links.send("n2", encode(TimeoutNow(7)))
-    await until(lambda: two.ear.messages[-1:] == [("n1", TimeoutNow(7))])
+    await until(lambda: two.listener.messages[-1:] == [("n1", TimeoutNow(7))])
     await one.stop()
     await two.stop()
 
@@ -502,15 +504,15 @@ async def test_a_link_that_fell_too_far_behind_comes_back(monkeypatch: pytest.Mo
 async def test_the_proof_depends_on_every_part() -> None:
     links_of = PeerLinks(node_id="n1", address="a:1", cluster_id="c", secret=None)
     elsewhere = PeerLinks(node_id="n1", address="a:1", cluster_id="d", secret=None)
-    said = "n1", "n2", b"a" * 16, b"b" * 16
-    good = links_of._proof(b"s", 3, b"dial", *said)
+    ends = "n1", "n2", b"a" * 16, b"b" * 16
+    good = links_of._proof(b"s", 3, b"dial", *ends)
     others = [
-        links_of._proof(b"s", 4, b"dial", *said),
-        links_of._proof(b"s", 3, b"accept", *said),
-        links_of._proof(b"s", 3, b"dial", "n2", "n1", *said[2:]),
+        links_of._proof(b"s", 4, b"dial", *ends),
+        links_of._proof(b"s", 3, b"accept", *ends),
+        links_of._proof(b"s", 3, b"dial", "n2", "n1", *ends[2:]),
         links_of._proof(b"s", 3, b"dial", "n1", "n2", b"b" * 16, b"a" * 16),
-        links_of._proof(b"t", 3, b"dial", *said),
-        elsewhere._proof(b"s", 3, b"dial", *said),
+        links_of._proof(b"t", 3, b"dial", *ends),
+        elsewhere._proof(b"s", 3, b"dial", *ends),
     ]
     assert good not in others
     assert len(set(others)) == len(others)
@@ -563,7 +565,7 @@ async def write(nodes: dict[str, RealNode], text: str) -> None:
             await asyncio.sleep(0.005)
 
 
-async def test_a_real_cluster_loses_its_leader_and_takes_it_back(tmp_path: Path) -> None:
+async def test_real_cluster_survives_a_restart_of_its_leader_and_of_all_nodes(tmp_path: Path) -> None:
     voters = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     nodes = {name: RealNode(name, voters, tmp_path) for name in voters}
     for node in nodes.values():
@@ -592,17 +594,17 @@ async def test_a_real_cluster_loses_its_leader_and_takes_it_back(tmp_path: Path)
         await node.stop()
 
 
-async def test_of_too_many_strangers_the_oldest_of_the_busiest_address_goes() -> None:
+async def test_handshake_limit_aborts_the_oldest_connection_of_the_busiest_address() -> None:
     cut: list[str] = []
 
     def request(address: str, number: int) -> Any:
         transport = SimpleNamespace(abort=lambda: cut.append(f"{address}/{number}"))
         return SimpleNamespace(remote=address, transport=transport, protocol=None)
 
-    strangers = HandshakeLimiter(count_max=4)
+    limiter = HandshakeLimiter(count_max=4)
     with ExitStack() as asked:
         for address, number in (("a", 1), ("b", 1), ("b", 2), ("c", 1), ("b", 3), ("d", 1)):
-            asked.enter_context(strangers.ask(request(address, number)))
+            asked.enter_context(limiter.ask(request(address, number)))
         assert cut == ["b/1", "b/2"]
-    with strangers.ask(request("e", 1)):
-        assert cut == ["b/1", "b/2"], "who has left takes no place"
+    with limiter.ask(request("e", 1)):
+        assert cut == ["b/1", "b/2"], "finished handshakes do not count toward the limit"

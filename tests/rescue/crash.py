@@ -1,4 +1,4 @@
-"""A process that dies between two moves of files."""
+"""Simulates a crash between two file renames."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 
 
 @contextmanager
-def dying_after(moves: int) -> Iterator[None]:
-    """What runs in here dies at the move that follows so many; it has to come that far."""
+def crash_after(moves: int) -> Iterator[None]:
+    """Interrupt the block at the rename that follows ``moves`` renames. The block must get that far."""
     done, rename = 0, Path.rename
 
     def dying(self: Path, target: Path) -> Path:

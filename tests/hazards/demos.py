@@ -1,4 +1,7 @@
-"""What the unmodified library does: one function a hazard. ``python -m tests.hazards.shown h4 DIRECTORY`` prints it."""
+"""Demonstrates the hazards of unmodified PySyncObj, one function for each.
+
+``python -m tests.hazards.demos h4 DIRECTORY`` prints the observations for hazard H4 as JSON.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def free_port() -> int:
 
 
 class Frame:
-    """Unpickles by making a directory."""
+    """An object whose unpickling creates a directory."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -46,7 +49,7 @@ def real_node(others: list[str]) -> tuple[SyncObj, int]:
     return SyncObj(f"127.0.0.1:{port}", others, conf), port
 
 
-def say(port: int, value: Any) -> socket.socket:
+def send_pickled(port: int, value: Any) -> socket.socket:
     connection = socket.create_connection(("127.0.0.1", port))
     data = zlib.compress(pickle.dumps(value))
     connection.sendall(struct.pack("i", len(data)) + data)
@@ -57,11 +60,11 @@ def h1() -> Facts:
     node, port = real_node(["127.0.0.1:1"])
     node.doTick(0)
     marker = scratch / "marker"
-    with say(port, Frame(marker)):
+    with send_pickled(port, Frame(marker)):
         for _ in range(20):
             node.doTick(0.01)
     node.destroy()
-    return {"a_stranger_ran_code": marker.exists()}
+    return {"unauthenticated_peer_ran_code": marker.exists()}
 
 
 def h2() -> Facts:
@@ -107,15 +110,15 @@ def h3() -> Facts:
         pass
     journal.FileJournal.add = add
     again = journal.FileJournal(str(file))
-    # A flipped bit is data as good as any.
+    # Corrupted bytes are read back as valid data.
     again.add(b"hello", 103, 1)
     data = file.read_bytes()
     file.write_bytes(data.replace(b"hello", b"jello"))
     file.with_name("journal.meta").write_bytes(b"rot")
-    rotten = journal.FileJournal(str(file))
+    corrupt = journal.FileJournal(str(file))
     return {
-        "should_keep": 50, "kept": len(again) - 1, "rot_is_read": rotten[-1][0] == b"jello",
-        "term_of_rotten_meta": rotten.getCurrentTerm(), "offset_bytes": struct.calcsize("<I"),
+        "should_keep": 50, "kept": len(again) - 1, "corruption_is_read": corrupt[-1][0] == b"jello",
+        "term_of_corrupt_meta": corrupt.getCurrentTerm(), "offset_bytes": struct.calcsize("<I"),
     }  # fmt: skip
 
 
@@ -202,7 +205,7 @@ def h9() -> Facts:
     net.elect(leader)
     net.run(5, lambda: bool(net.nodes[third].notes))
     net.run(1)
-    return {"told_leader_changed": answer[0][1] == FAIL_REASON.LEADER_CHANGED, "applied": net.nodes[client].notes}
+    return {"reported_leader_changed": answer[0][1] == FAIL_REASON.LEADER_CHANGED, "applied": net.nodes[client].notes}
 
 
 def h10() -> Facts:
@@ -227,7 +230,7 @@ def h10() -> Facts:
 
 
 def diverged(tail: int, **conf: Any) -> tuple[Net, str, str]:
-    """A former leader with an uncommitted tail, and the new one."""
+    """Create a former leader with ``tail`` uncommitted entries. Returns (network, former leader, new leader)."""
     net = cluster(**conf)
     old = net.elect()
     net.cut(old)
@@ -286,7 +289,7 @@ def h13() -> Facts:
     net.run(1)
     net.nodes["a"].forceLogCompaction()
     net.run(0.05)
-    # Without a file the snapshot is made inside the tick, however large the state.
+    # Without a dump file, the snapshot is created within one tick, however large the state is.
     net = cluster("a")
     net.run(3)
     node = net.nodes["a"]
@@ -313,12 +316,12 @@ def h14() -> Facts:
 def h15() -> Facts:
     node, port = real_node(["127.0.0.1:1", "127.0.0.1:2"])
     node.doTick(0)
-    with say(port, "127.0.0.1:2"):
+    with send_pickled(port, "127.0.0.1:2"):
         for _ in range(20):
             node.doTick(0.01)
         believed = node.isNodeConnected(TCPNode("127.0.0.1:2"))
     node.destroy()
-    return {"a_stranger_is_the_peer_it_says": believed}
+    return {"claimed_address_is_believed": believed}
 
 
 def h16() -> Facts:
@@ -330,7 +333,7 @@ def h16() -> Facts:
     before = candidate.is_leader
     candidate.receive("b", vote)
     leads = candidate.is_leader
-    # An acknowledgement says nothing of its term: one from before counts for this one.
+    # An acknowledgement carries no term, so one from an earlier term counts in this term.
     stale = {"type": "next_node_idx", "next_node_idx": candidate.log_end + 1, "reset": False, "success": True}
     candidate.receive("b", stale)
     candidate.receive("c", stale)
@@ -362,7 +365,7 @@ def h18() -> Facts:
     answers: list[Any] = []
     net.nodes[leader].transferLeadership(Node(target), lambda result, error: answers.append(error))
     net.run(5)
-    return {"told_success": answers == [FAIL_REASON.SUCCESS], "leads": net.leader() == target}
+    return {"reported_success": answers == [FAIL_REASON.SUCCESS], "leads": net.leader() == target}
 
 
 def h19() -> Facts:
@@ -438,12 +441,12 @@ def h22() -> Facts:
     return {"restored_in_one_message": max(restored), "chunks_in_one_tick": max(sizes)}
 
 
-SHOWN: dict[str, Callable[[], Facts]] = {
+DEMOS: dict[str, Callable[[], Facts]] = {
     name: of for name, of in globals().items() if name[0] == "h" and name[1:].removesuffix("b").isdigit()
 }
 
 if __name__ == "__main__":
-    print(json.dumps(SHOWN[sys.argv[1]](), default=str))
+    print(json.dumps(DEMOS[sys.argv[1]](), default=str))
     sys.stdout.flush()
-    # The library's poller and files are not worth a farewell.
+    # Exit without cleaning up the library's poller and files.
     os._exit(0)
