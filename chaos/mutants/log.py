@@ -248,7 +248,7 @@ LOG = (
                 "ringraft.consensus.snapshot.coordinator:Snapshots.create",
                 "snapshot = await in_thread(writer.commit)\n",
                 "self._log.compact_before(base.index)\n    self._log.compact_before(base.index)\n"
-                "    self._log._wal._note(__import__('ringraft.consensus.storage.wal', "
+                "    self._log._wal._enqueue(__import__('ringraft.consensus.storage.wal', "
                 "fromlist=['Drop']).Drop(base.index - 1))\n"
                 "    snapshot = await in_thread(writer.commit)\n",
             ),
