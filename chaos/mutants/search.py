@@ -57,8 +57,8 @@ def run_search(search: Search) -> SearchResult:
         with mutant.planted():
             found = _violation(seed, search)
         if found is not None and _violation(seed, search) is None:
-            rule, told = found
-            return SearchResult(search.mutant, search.first, count, rule, told, seed)
+            rule, message = found
+            return SearchResult(search.mutant, search.first, count, rule, message, seed)
     return SearchResult(search.mutant, search.first, search.seeds_max, None)
 
 

@@ -1,7 +1,10 @@
-"""Every planted bug fits the product as it is, changes it, and leaves no trace."""
+"""Every planted bug applies to the current source, changes it, and is undone afterwards."""
 
 from __future__ import annotations
 
+import builtins
+import dis
+import re
 from pathlib import Path
 from types import CodeType
 
@@ -17,7 +20,7 @@ from tests.breadth import sampled
 
 
 def facts(code: CodeType) -> tuple[object, ...]:
-    """What the code does, wherever it stands."""
+    """The bytecode, names and constants of ``code``, without its file name and line numbers."""
     inner = [facts(const) if isinstance(const, CodeType) else const for const in code.co_consts]
     return (code.co_code, code.co_names, *inner)
 
@@ -33,20 +36,34 @@ def test_a_mutant_changes_the_product_and_is_undone(name: str) -> None:
     assert [function.__code__ for function in functions] == before
 
 
-def test_they_have_names_and_sentences_of_their_own() -> None:
+def test_replacement_texts_use_only_names_that_exist() -> None:
+    """After a rename, a mutant could still apply but raise NameError or AttributeError instead of having its bug."""
+    source = "".join(path.read_text("utf-8") for path in (Path(__file__).parents[2] / "ringraft").rglob("*.py"))
+    private_names = set(re.findall(r"(?:def |\.)(_\w+)", source))
+    for mutant in MUTANTS.values():
+        with mutant.planted():
+            for edit in mutant.edits:
+                function = function_of(edit)
+                used = {one.argval for one in dis.get_instructions(function) if one.opname == "LOAD_GLOBAL"}
+                assert not used - function.__globals__.keys() - vars(builtins).keys(), mutant.name
+                # Names that start with ``_SyncObj__`` belong to PySyncObj.
+                assert set(re.findall(r"\.(_(?!SyncObj__)\w+)", edit.new)) <= private_names, mutant.name
+
+
+def test_each_mutant_has_its_own_description() -> None:
     assert len(MUTANTS) >= 15
     assert len({mutant.description for mutant in MUTANTS.values()}) == len(MUTANTS)
     assert all(mutant.description and mutant.breaks and mutant.edits for mutant in MUTANTS.values())
 
 
-def test_a_mutant_that_does_not_fit_says_so() -> None:
+def test_outdated_mutant_raises() -> None:
     where = "ringraft.state.decide.item:check_token"
     for edit in (Edit(where, "what was never there", ""), Edit(where.replace("check_token", "absent"), "", "")):
         with pytest.raises(MutantOutdated, match="update the mutant"), Mutant("m", "", "", (edit,)).planted():
             pass
 
 
-def test_the_product_is_whole_again_after_a_failure() -> None:
+def test_mutant_is_undone_after_an_exception() -> None:
     mutant = MUTANTS["token_not_compared"]
     function = function_of(mutant.edits[0])
     before = function.__code__
@@ -67,13 +84,13 @@ SAMPLE = (
     "lease_justifies_reads",
     "commit_by_an_older_term",
 )
-"""Those that show within seven seeds of 20 simulated seconds from each of three starts (0, 1000, 2000).
+"""The mutants that are found within seven seeds of 20 simulated seconds, starting at seed 0, 1000 or 2000.
 
-Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run``, which hunts for all."""
+Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run``, which searches for all."""
 
 
 @pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "term_not_kept")))
-def test_the_simulator_finds_it(name: str) -> None:
+def test_simulator_finds_the_mutant(name: str) -> None:
     with quiet():
         result = run_search(Search(name, first=0, seeds_max=12, seconds=20.0))
     assert result.rule is not None, f"{name} was not found in {result.seeds} seeds"
@@ -101,7 +118,7 @@ def test_the_simulator_finds_a_write_lost_to_a_damaged_last_batch(name: str, how
     assert planted.violation.rule in ("other_entry", "lost")
 
 
-def test_hunts_are_recorded_and_the_newest_counts(tmp_path: Path) -> None:
+def test_results_are_recorded_and_the_latest_counts(tmp_path: Path) -> None:
     path = tmp_path / "mutants.jsonl"
     for seeds, rule in ((9, None), (3, "two_leaders")):
         record(path, "run", SearchResult("votes_counted_twice", 0, seeds, rule))
