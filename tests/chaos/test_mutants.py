@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import dis
+import functools
 import re
 from pathlib import Path
 from types import CodeType
@@ -36,16 +37,22 @@ def test_a_mutant_changes_the_product_and_is_undone(name: str) -> None:
     assert [function.__code__ for function in functions] == before
 
 
+@functools.cache
+def private_names_in(package: str) -> set[str]:
+    """The private methods and attributes that occur in one package of ringraft."""
+    paths = (Path(__file__).parents[2] / "ringraft" / package).rglob("*.py")
+    return {name for path in paths for name in re.findall(r"(?:def |\.)(_\w+)", path.read_text("utf-8"))}
+
+
 def test_replacement_texts_use_only_names_that_exist() -> None:
     """After a rename, a mutant could still apply but raise NameError or AttributeError instead of having its bug."""
-    source = "".join(path.read_text("utf-8") for path in (Path(__file__).parents[2] / "ringraft").rglob("*.py"))
-    private_names = set(re.findall(r"(?:def |\.)(_\w+)", source))
     for mutant in MUTANTS.values():
         with mutant.planted():
             for edit in mutant.edits:
                 function = function_of(edit)
                 used = {one.argval for one in dis.get_instructions(function) if one.opname == "LOAD_GLOBAL"}
                 assert not used - function.__globals__.keys() - vars(builtins).keys(), mutant.name
+                private_names = private_names_in(edit.where.split(".")[1])
                 # Names that start with ``_SyncObj__`` belong to PySyncObj.
                 assert set(re.findall(r"\.(_(?!SyncObj__)\w+)", edit.new)) <= private_names, mutant.name
 
