@@ -85,7 +85,7 @@ def test_port_0_binds_a_free_port_and_reports_it():
             bind("127.0.0.1", port)
 
 
-@pytest.mark.parametrize("host", ["203.0.113.7", "no.such.host.invalid"])
+@pytest.mark.parametrize("host", ["203.0.113.7", "no such host"])  # The resolver rejects spaces without a query.
 def test_an_address_of_another_machine_is_refused(host):
     with pytest.raises(StartRefused, match=host):
         bind(host, 0)

@@ -325,10 +325,10 @@ async def test_a_bad_call_is_refused_and_the_next_one_works(
 )
 async def test_a_malformed_frame_closes_the_stream(node: FakeNode, connector: Connector, frame: bytes) -> None:
     caller = await connector.to(node)
+    before = node.cluster.index
     await caller.socket.send_bytes(frame)
     message = await caller.socket.receive(5)
     assert message.type is aiohttp.WSMsgType.CLOSE and message.data == 1002
-    before = node.cluster.index
     assert node.cluster.index == before
 
 
