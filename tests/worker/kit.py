@@ -15,6 +15,8 @@ from ringraft.settings.choices import GroupUse
 from ringraft.worker.runtime import Worker
 
 HERE = Path(__file__).parent
+RENEW_S = 0.1
+"""The renewal interval with a real voter. Progress and cancellation travel with renewals."""
 ENVIRONMENT = {"PYTHONPATH": f"{HERE.parent.parent}:{HERE}"}
 
 

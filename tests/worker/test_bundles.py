@@ -137,7 +137,7 @@ async def test_a_setup_that_hangs_is_killed(start, bundle, cluster, tmp_path, wh
         await until((tmp_path / "pid").exists)
         cluster.cancel("a")
     await until(lambda: not cached(tmp_path))
-    assert not (tmp_path / "pid").exists() or not alive(int((tmp_path / "pid").read_text()))
+    await until(lambda: not (tmp_path / "pid").exists() or not alive(int((tmp_path / "pid").read_text())))
 
 
 async def test_a_failed_setup_shows_its_output_and_a_new_version_works_at_once(start, bundle, cluster, tmp_path):

@@ -85,7 +85,7 @@ async def test_a_replaced_attempt_is_killed_without_notice_and_stores_nothing(ma
     ],
 )
 async def test_save_interrupted_by_a_signal_is_not_stored(make, cluster, script, reason):
-    worker = await started(make, cluster, shell(script, grace_s=1), checkpoint_s=0.05)
+    worker = await started(make, cluster, shell(script, grace_s=4), checkpoint_s=0.05)
     await asyncio.sleep(3 * checkpoints.QUIET_S)
     await worker.stop()
     assert "checkpoint" not in cluster.items["a"]

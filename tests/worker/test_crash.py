@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from aiohttp.test_utils import TestServer
 
+from tests.integration.cluster import files_containing
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import ENVIRONMENT, alive, until
 
@@ -57,7 +58,7 @@ async def test_kill_9_loses_no_result_and_leaves_nothing_running(
     cluster.is_unreachable = True
     (tmp_path / "go").touch()
     results = tmp_path / "data" / "spool" / "results"
-    await until(lambda: list(results.glob("*.json")))
+    await until(lambda: files_containing(results, '"spooled"'))  # A segment is created empty.
     first.send_signal(signal.SIGKILL)
     await first.wait()
     await until(lambda: not alive(pids[0]))  # Its child may survive until the worker's next start.

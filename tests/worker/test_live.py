@@ -18,9 +18,16 @@ from ringraft.node.app import Node
 from ringraft.state.decide import preempt
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.runtime import Worker
-from tests.worker.kit import ENVIRONMENT, WORKLOADS, Config, alive, until
+from tests.worker.kit import ENVIRONMENT, RENEW_S, WORKLOADS, Config, alive, until
 
 WAIT_S = 20.0
+LEASE_S = 60.0
+"""Longer than any stall of the machine, and than ``WAIT_S``, so that no wait ends because a lease has expired."""
+
+
+@pytest.fixture(autouse=True)
+def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringraft.worker.runtime.RENEWALS_PER_LEASE", round(LEASE_S / RENEW_S))
 
 
 @pytest.fixture
@@ -61,9 +68,11 @@ async def working(
 
 
 @asynccontextmanager
-async def serving(node: Node, data_dir: Path, incarnation: int) -> AsyncIterator[asyncio.subprocess.Process]:
+async def serving(
+    node: Node, data_dir: Path, incarnation: int, lease_s: float = LEASE_S
+) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a worker in its own process."""
-    arguments = ("-m", "tests.worker.service", node.url, str(data_dir), str(incarnation))
+    arguments = ("-m", "tests.worker.service", node.url, str(data_dir), str(incarnation), str(lease_s))
     process = await asyncio.create_subprocess_exec(
         sys.executable, *arguments, env=ENVIRONMENT, stderr=asyncio.subprocess.PIPE
     )
@@ -90,7 +99,7 @@ async def finished(client: Client, work_id: str) -> dict[str, Any]:
 
 async def test_real_items_are_run(client: Client, tmp_path: Path) -> None:
     pytest.importorskip("pyspiel")
-    config = Config(WORKLOADS, lease_s=1.0, slots=2)
+    config = Config(WORKLOADS, lease_s=LEASE_S, slots=2)
     async with working(client, tmp_path / "w1", config) as worker:
         games = {"board_type": "connect_four", "num_games": 3, "simulations": 4}
         await client.post("/work/add", {"work_type": "selfplay", "work_id": "sp", **games})
@@ -111,12 +120,12 @@ async def test_real_items_are_run(client: Client, tmp_path: Path) -> None:
 
 
 async def test_a_cancelled_item_is_stopped(client: Client, tmp_path: Path) -> None:
-    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=0.3)) as worker:
+    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=LEASE_S)) as worker:
         await client.post("/work/add", {"work_type": "family", "work_id": "f"})
         item = await item_when(client, "f", lambda item: item["progress"])
         await client.post("/work/cancel", {"work_id": "f"})
         await until(lambda: not worker.status()["running"])
-        assert not any(alive(pid) for pid in item["progress"]["pids"])
+        await until(lambda: not any(alive(pid) for pid in item["progress"]["pids"]))
         assert (await client.get("/work/item/f"))["state"] == "CANCELLED"
 
 
@@ -124,7 +133,7 @@ async def test_preempted_item_resumes_from_its_checkpoint(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
-    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=0.6, slots=1)):
+    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=LEASE_S, slots=1)):
         await client.post("/work/add", {"work_type": "resume", "work_id": "low", "until": str(tmp_path / "go")})
         await item_when(client, "low", lambda item: item["progress"])
         await client.post("/work/add", {"work_type": "answer", "work_id": "high", "n": 1, "priority": 70})
@@ -142,7 +151,7 @@ async def test_items_preempted_for_a_gang_resume_after_it(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
-    config = Config(WORKLOADS, lease_s=2.0, slots=1)
+    config = Config(WORKLOADS, lease_s=LEASE_S, slots=1)
     async with working(client, tmp_path / "w1", config), working(client, tmp_path / "w2", config, node_id="w2"):
         for name, node_id in (("a", "w1"), ("b", "w2")):
             # These workers do not exchange files, so each item must resume on the worker that has its checkpoint.
@@ -164,7 +173,7 @@ async def test_items_preempted_for_a_gang_resume_after_it(
 
 
 async def test_a_stop_releases_without_spending_an_attempt(client: Client, tmp_path: Path) -> None:
-    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=5.0)) as worker:
+    async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=LEASE_S)) as worker:
         await client.post("/work/add", {"work_type": "wait", "work_id": "w", "until": str(tmp_path / "never")})
         await item_when(client, "w", lambda item: item["state"] == "RUNNING")
         await worker.stop(drain_s=0)
@@ -193,7 +202,7 @@ async def test_a_worker_paused_beyond_its_lease_loses_to_the_next_holder(
     node: Node, client: Client, tmp_path: Path
 ) -> None:
     await client.post("/work/add", {"work_type": "wait", "work_id": "z", "until": str(tmp_path / "go")})
-    async with serving(node, tmp_path / "w1", 1) as zombie:
+    async with serving(node, tmp_path / "w1", 1, lease_s=2.0) as zombie:
         item = await item_when(client, "z", lambda item: item["progress"])
         zombie.send_signal(signal.SIGSTOP)
         await item_when(client, "z", lambda item: item["state"] == "PENDING")

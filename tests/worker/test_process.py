@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +42,12 @@ def leave(runs: Path, pid: int, born_s: float, **item: Any) -> Path:
 
 
 def group(pid: int) -> list[int]:
-    return [p.pid for p in psutil.process_iter() if p.pid != pid and os.getpgid(p.pid) == pid and alive(p.pid)]
+    members = []
+    for other in psutil.pids():
+        with suppress(ProcessLookupError):  # Any process of the machine may exit after it was listed.
+            if other != pid and os.getpgid(other) == pid and alive(other):
+                members.append(other)
+    return members
 
 
 def until(condition: Any) -> None:

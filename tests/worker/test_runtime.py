@@ -247,7 +247,7 @@ async def test_cancelled_or_expired_item_is_stopped_with_all_its_children(
     pids = (await until(lambda: cluster.progress.get("f")))["pids"]
     cluster.grant("f", "w2") if how == "expire" else cluster.cancel("f")
     await until(lambda: not worker.status()["running"])
-    assert not any(alive(pid) for pid in pids)
+    await until(lambda: not any(alive(pid) for pid in pids))  # A killed child may exit after its parent.
     assert cluster.reports == {"complete": [], "fail": [], "release": []}
     assert "action=run_stopped work_id=f" in caplog.text
 
@@ -375,7 +375,7 @@ async def test_result_after_lease_expiry_counts_if_no_other_worker_has_the_item(
 async def test_drain_lets_short_items_finish_and_releases_the_rest(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
-    worker = make(Config(WORKLOADS, drain_s=1.0))
+    worker = make(Config(WORKLOADS, drain_s=6.0))  # The short item has 4 s to finish before SIGTERM.
     await worker.start()
     cluster.add("short", "wait", {"until": str(tmp_path / "short")})
     cluster.add("long", "wait", {"until": str(tmp_path / "never")})
