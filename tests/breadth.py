@@ -10,7 +10,7 @@ import pytest
 T = TypeVar("T")
 
 SHARE = 5
-"""Without ``--long`` a property gets one in so many of its examples."""
+"""Without ``--long``, a property test runs its number of examples divided by this."""
 EXAMPLES_MIN = 10
 
 is_long = False
@@ -18,12 +18,12 @@ is_long = False
 
 
 def by_tier(usual: T, *, long: T) -> T:
-    """``long`` with ``--long``, else ``usual``."""
+    """Return ``long`` if pytest runs with ``--long``, else ``usual``."""
     return long if is_long else usual
 
 
 def examples(count: int) -> int:
-    """The ``max_examples`` of a Hypothesis test that tries ``count`` with ``--long``."""
+    """Return ``max_examples`` for a Hypothesis test: ``count`` with ``--long``, else a fraction of it."""
     return by_tier(max(count // SHARE, min(count, EXAMPLES_MIN)), long=count)
 
 

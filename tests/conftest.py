@@ -1,4 +1,4 @@
-"""The tiers (``--quick``, ``--long``), and what keeps one test from affecting the next."""
+"""The test tiers (``--quick``, ``--long``), and fixtures that isolate tests from each other."""
 
 import gc
 import logging
@@ -15,12 +15,12 @@ from hypothesis import HealthCheck, settings
 from tests import breadth, forking
 
 MARK_IT = "This test starts a process from a background task or thread: mark it with @pytest.mark.process."
-"""Shown only when the skip did not reach the test, so that it failed."""
+"""The hint for a test that failed under ``--quick`` because the skip was raised outside the test's own task."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--rewrite", action="store_true", help="accept what the traces and golden files show now; read the diff"
+        "--rewrite", action="store_true", help="rewrite the traces and golden files from the current output"
     )
     parser.addoption("--long", action="store_true", help="also the tests marked long, and every example and seed")
     parser.addoption("--quick", action="store_true", help="only the tests that start no process")
@@ -31,7 +31,7 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError("--long and --quick exclude each other")
     breadth.is_long = config.getoption("--long")
     forking.is_enabled = not breadth.is_long
-    # No deadline and no check of speed: on a busy machine they fail tests that are right.
+    # No deadline and no speed check, because on a busy machine they fail correct tests.
     settings.register_profile(
         "ringraft",
         max_examples=breadth.examples(100),
@@ -40,14 +40,17 @@ def pytest_configure(config: pytest.Config) -> None:
         suppress_health_check=[HealthCheck.too_slow],
     )
     settings.load_profile("ringraft")
-    # A shell lets what it starts in the background ignore Ctrl-C, and that would hold for every process of the tests.
+    # A shell starts background jobs with SIGINT ignored. Every process that the tests start would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Nearly all that is made here stays, and looking for garbage in it takes a third of the time."""
+    """Disable garbage collection while tests are collected.
+
+    It frees almost nothing then, and takes a third of the time.
+    """
     gc.disable()
     try:
         return (yield)
@@ -57,7 +60,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_sessionfinish() -> None:
-    """pytest and the interpreter collect garbage several times as they end; that would walk all tests each time."""
+    """Freeze all objects, so that the garbage collections at exit do not scan every test again."""
     gc.freeze()
 
 
@@ -92,13 +95,13 @@ KEPT = pytest.StashKey[int]()
 
 @pytest.fixture(autouse=True, scope="module")
 def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
-    """A process of tests outlives thousands of nodes, and two things keep those.
+    """Free the in-process nodes of a test file when it ends. A pytest process creates thousands of them.
 
-    aiohttp remembers the middlewares of its last 1024 applications. And a node that starts freezes all
-    there is (``ringraft/node/gc.py``), the nodes of earlier tests too.
+    Two things keep them alive: aiohttp caches the middlewares of its last 1024 applications, and a starting node calls
+    ``gc.freeze`` (``ringraft/node/gc.py``), which also freezes the nodes of earlier tests.
 
-    What is there before a file's tests is frozen meanwhile, or each collection would walk all tests. Walking everything
-    takes most of a second, so that is done only when what is frozen has doubled.
+    Objects that exist before the file's tests stay frozen during them, so that collections do not scan every test. A
+    full scan takes most of a second, so it is done only when the number of frozen objects has doubled.
     """
     gc.freeze()
     kept = request.config.stash.setdefault(KEPT, gc.get_freeze_count())
@@ -112,7 +115,7 @@ def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def logging_is_as_before() -> Iterator[None]:
-    """Commands and ``/admin/loglevel`` set up the logging of their process, and here that is everybody's."""
+    """Restore the logging setup after each test. Commands and ``/admin/loglevel`` change it for the whole process."""
     root = logging.getLogger()
     names = [name for name in root.manager.loggerDict if name.partition(".")[0] == "ringraft"]
     loggers = [root, logging.getLogger("ringraft"), *map(logging.getLogger, names)]
@@ -130,11 +133,11 @@ def logging_is_as_before() -> Iterator[None]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.parent.name == "worker" and {"make", "node"} & set(item.fixturenames):
-            # A worker starts its programs from a task of its own, where a skip would not reach the test.
+            # A worker starts its programs from a background task, where a skip would not reach the test.
             item.add_marker(pytest.mark.process)
     if config.getoption("--long") or config.getoption("markexpr"):
         return
-    skip = pytest.mark.skip(reason="breadth, or slow: run it with --long")
+    skip = pytest.mark.skip(reason="a slow or exhaustive test: run it with --long")
     for item in items:
         if "long" in item.keywords:
             item.add_marker(skip)

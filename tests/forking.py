@@ -1,9 +1,9 @@
-"""Starts ``python -m ringraft…`` by forking a process that has imported the package already.
+"""Starts ``python -m ringraft…`` by forking a server process that has already imported the package.
 
-Imports are most of what a node costs in a short test. A forked node is a real process with its own descriptors,
-signals and exit code. It differs in three ways: its hash seed is that of its siblings, ``/proc`` shows the server's
-command line and environment, and its parent is the server. So a new interpreter is started instead with ``--long``,
-and where a test's environment or working directory could make a difference before the imports are done.
+Imports are most of a node's cost in a short test. A forked node is a real process with its own descriptors, signals and
+exit code. It differs in three ways: it shares its hash seed with its siblings, ``/proc`` shows the server's command
+line and environment, and its parent is the server. A new interpreter is therefore started instead with ``--long``, and
+whenever the test's environment or working directory could affect the imports.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from typing import IO
 
 ROOT = Path(__file__).parents[1]
 MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "bench.member")
-"""What may be forked."""
+"""The modules that can be started by forking."""
 IMPORTED = ("ringraft.cli.main", "ringraft.cli.cluster.node", "ringraft.node.run")
 READ_LATE = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
-"""How the names of variables begin that may differ from the server's: no import depends on them."""
+"""Prefixes of the environment variables that may differ from the fork server's, because no import reads them."""
 ORDER_BYTES_MAX = 200_000
 
 is_enabled = True
@@ -40,17 +40,17 @@ is_enabled = True
 
 
 def clean_environment() -> dict[str, str]:
-    """This environment without anything that a node would read from it, or that has it compile itself at each start."""
+    """Return this process's environment without ringraft's settings, pytest's variables and PYTHONDONTWRITEBYTECODE."""
     ours = ("RINGRAFT_", "RINGRIFT_", "P2P_", "WORK_POLL", "HEARTBEAT_", "PEER_TIMEOUT", "PYTHONDONTWRITEBYTECODE")
     return {name: value for name, value in os.environ.items() if not name.startswith((*ours, "PYTEST_"))}
 
 
 _ENVIRONMENT = clean_environment()
-"""The server's: as it was before any test could change it."""
+"""The fork server's environment, captured before any test can change it."""
 
 
 class Forked:
-    """The part of ``subprocess.Popen`` that tests use, for a child of the server."""
+    """The part of ``subprocess.Popen`` that tests use, for a child of the fork server."""
 
     def __init__(self, command: Sequence[str], stderr: IO[str], cwd: Path, environment: Mapping[str, str]) -> None:
         orders = server()
@@ -102,7 +102,7 @@ class Forked:
 def start(
     command: Sequence[str], stderr: IO[str], *, cwd: Path = ROOT, environment: Mapping[str, str] | None = None
 ) -> Forked | subprocess.Popen[str]:
-    """Start ``python -m`` with ``command``, its standard output in a pipe."""
+    """Start ``python -m`` with ``command``. Its standard output is a pipe."""
     environment = clean_environment() if environment is None else environment
     if is_enabled and _may_fork(command[0], cwd, environment):
         return Forked(command, stderr, cwd, environment)
@@ -124,7 +124,7 @@ def _may_fork(module: str, cwd: Path, environment: Mapping[str, str]) -> bool:
 def run(
     *command: str, cwd: Path = ROOT, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
 ) -> subprocess.CompletedProcess[str]:
-    """Run ``python -m`` with ``command`` to its end, and keep what it printed."""
+    """Run ``python -m`` with ``command`` until it exits, and capture its output."""
     with tempfile.TemporaryFile("w+") as errors:
         process = start(command, errors, cwd=cwd, environment=environment)
         timer = threading.Timer(timeout_s, process.kill)
@@ -159,7 +159,10 @@ def server() -> socket.socket:
 
 
 def _serve() -> list[str]:
-    """Fork for each order on stdin, and kill what is left when stdin ends. Returns only in a child: its command."""
+    """Fork a child for each request on stdin, and kill the remaining children when stdin closes.
+
+    Returns only in a child, with the command to run.
+    """
     orders = socket.socket(fileno=0)
     wakes, woken = os.pipe()
     os.set_blocking(woken, False)
@@ -211,7 +214,7 @@ def _write_number(descriptor: int, number: int) -> None:
 if __name__ == "__main__":
     for name in IMPORTED:
         importlib.import_module(name)
-    # Parses the default settings, which every node would do otherwise.
+    # Parse the default settings once here, instead of in every node.
     importlib.import_module("ringraft.config").load_settings({}, env={})
     gc.collect()
     gc.freeze()

@@ -1,4 +1,4 @@
-"""A tracer that keeps what it is told."""
+"""A tracer that records finished spans, for tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ringraft.telemetry.trace import Attributes, Kind, Span, Tracer
 
 @dataclass(slots=True)
 class Told:
-    """One span that has ended."""
+    """One finished span. ``within`` is its parent's trace context, and ``place`` is its own."""
 
     name: str
     within: str
@@ -22,17 +22,17 @@ class Told:
 
 
 class Recorder(Tracer):
-    """Keeps what it is told."""
+    """A tracer that appends each finished span to a list."""
 
     def __init__(self) -> None:
         self.told: list[Told] = []
         self.numbers = itertools.count(1)
 
     def chain(self, context: str) -> list[Told]:
-        """What was done for ``context``, what was done for that, and so on; one thing for each."""
+        """Return the chain of spans under the trace context ``context``: its child, that span's child, and so on."""
         found = [one for one in self.told if one.within == context]
         assert len(found) <= 2
-        # A follower tries the log first, which leads nowhere.
+        # A follower first tries its own log, which gives a second child without descendants. Skip that one.
         found.sort(key=lambda one: any(other.within == one.context for other in self.told))
         return [found[-1], *self.chain(found[-1].context)] if found else []
 

@@ -22,7 +22,10 @@ PURE_MODULES = {
     "datetime", "enum", "functools", "hashlib", "heapq", "itertools", "logging", "math", "operator", "re", "struct",
     "types", "typing", "weakref",
 }  # fmt: skip
-"""The standard library's value modules; ``logging`` only for the alarm of a broken decider."""
+"""The standard library modules that the state machine may import.
+
+``logging`` is only for reporting an internal error.
+"""
 
 BANNED_MODULES = {"pickle", "cPickle", "dill", "shelve", "marshal", "cloudpickle"}
 BANNED_NAMES = {"eval", "exec", "compile", "__import__", "breakpoint"}
@@ -33,13 +36,13 @@ BANNED_CALLS = {
 
 
 def part_of(name: str) -> str:
-    """The part a module belongs to: ``ringraft/state/model.py`` and ``ringraft.state.model`` are of ``state``."""
+    """Return a module's top-level package: ``state`` for ``ringraft/state/model.py`` or ``ringraft.state.model``."""
     pieces = name.removesuffix(".py").replace("/", ".").split(".")
     return pieces[1] if len(pieces) > 1 else ""
 
 
 def imports(tree: ast.AST) -> Iterator[tuple[str, int]]:
-    """Every module imported, wherever it stands, with its line; ``from a import b`` is both a and a.b."""
+    """Yield each imported module with its line number, including imports inside functions."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
@@ -49,7 +52,7 @@ def imports(tree: ast.AST) -> Iterator[tuple[str, int]]:
 
 
 def dotted(node: ast.expr) -> str:
-    """``os.path.join`` for the expression that says so, else nothing."""
+    """Return the dotted name of an expression, such as ``os.path.join``, or an empty string if it is not a name."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):
@@ -75,7 +78,7 @@ def test_state_is_pure() -> None:
     assert wrong == []
 
 
-def test_state_asks_no_clock_and_no_chance() -> None:
+def test_state_uses_no_clock_and_no_randomness() -> None:
     asked = ("now", "utcnow", "today", "time", "monotonic", "random", "urandom", "uuid4", "getpid", "open")
     wrong = [
         f"{path}:{call.lineno} calls {dotted(call.func)}"
@@ -87,8 +90,8 @@ def test_state_asks_no_clock_and_no_chance() -> None:
     assert wrong == []
 
 
-def test_every_request_to_another_node_says_who_may_get_it() -> None:
-    """``**channel.towards(node_id)``: without it a node with certificates would believe whoever answers, or nobody."""
+def test_every_request_to_another_node_verifies_the_peer() -> None:
+    """Each request must pass ``**channel.towards(node_id)``, which verifies the peer's TLS certificate."""
     verbs = ("client.get", "client.post", "client.put", "client.request", "client.ws_connect")
     wrong = [
         f"{path}:{call.lineno}"
@@ -156,13 +159,13 @@ def test_only_config_reads_the_environment() -> None:
 
 
 def broad(handler: ast.ExceptHandler) -> bool:
-    """It catches everything: bare, ``Exception`` or ``BaseException``."""
+    """Whether the handler catches everything: a bare ``except``, ``Exception`` or ``BaseException``."""
     named = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
     return any(name is None or dotted(name) in ("Exception", "BaseException") for name in named)
 
 
 def stops(handler: ast.ExceptHandler) -> bool:
-    """It raises, or says what happened (a log line, a traceback) or keeps it for a caller that waits for it."""
+    """Whether the handler raises, logs the error, or passes it to a waiting caller."""
     for node in ast.walk(handler):
         if isinstance(node, ast.Raise):
             return True
@@ -183,7 +186,7 @@ def test_no_failure_is_swallowed() -> None:
     assert wrong == []
 
 
-def test_no_import_is_guessed() -> None:
+def test_no_import_error_is_ignored() -> None:
     wrong = [
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
@@ -201,7 +204,7 @@ def lines_of(node: ast.stmt) -> int:
 
 
 def table_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
-    """Lines of a literal that is returned: rows to look things up in may be as many as there are."""
+    """Return the length of a returned list or tuple literal. Such tables do not count towards a function's length."""
     last = node.body[-1]
     return lines_of(last) if isinstance(last, ast.Return) and isinstance(last.value, ast.List | ast.Tuple) else 0
 
@@ -229,7 +232,7 @@ def test_no_mixins_and_no_managers() -> None:
     assert [path for path in TREES if Path(path).stem in ("utils", "helpers", "common", "misc")] == []
 
 
-def test_no_work_is_left_in_comments() -> None:
+def test_no_todo_comments() -> None:
     words = ("TODO", "FIXME", "XXX", "HACK")
     wrong = [
         f"{path}:{number}"
@@ -240,5 +243,5 @@ def test_no_work_is_left_in_comments() -> None:
     assert wrong == []
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     assert [path for path, tree in TREES.items() if tree.body and not ast.get_docstring(tree)] == []

@@ -126,7 +126,7 @@ def test_every_file_of_the_package_is_installed(installed):
 
 
 def test_only_the_modules_of_an_extra_need_it(installed):
-    """The node, the API and the commands import parts of ``training``; those parts must do without NumPy too."""
+    """The node, the API and the commands import parts of ``training``, so those parts must not need NumPy."""
     failed = json.loads(installed.output("python", "-c", EVERY_IMPORT))
     others = {module: needs for module, needs in failed.items() if not module.startswith("ringraft.training.")}
     assert others == {

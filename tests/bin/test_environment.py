@@ -1,4 +1,7 @@
-"""The scripts' own environment: what they say when they cannot make one. Nothing is installed here."""
+"""``bin/environment.py``: reusing the scripts' virtual environment, and its error messages.
+
+Nothing is installed here.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ def test_finished_environment_is_used_again(environment: ModuleType, tmp_path: P
     assert not environment.is_ready(tmp_path / "venv", "test")
 
 
-def test_test_environment_serves_running_too(environment: ModuleType, tmp_path: Path) -> None:
+def test_test_environment_also_satisfies_the_run_lock(environment: ModuleType, tmp_path: Path) -> None:
     finished(environment, tmp_path / "venv", *environment.LOCKS["test"])
     assert environment.is_ready(tmp_path / "venv", "run")
 
@@ -50,14 +53,14 @@ def test_unfinished_or_other_environment_is_not_used(environment: ModuleType, tm
     assert not environment.is_ready(tmp_path / "venv", "run")
 
 
-def test_somebody_elses_venv_is_left_alone(environment: ModuleType, tmp_path: Path) -> None:
+def test_foreign_venv_is_not_deleted(environment: ModuleType, tmp_path: Path) -> None:
     (tmp_path / "venv").mkdir()
     (tmp_path / "venv" / "precious").touch()
     assert "was not made by this script" in environment.build(tmp_path / "venv", "run")
     assert (tmp_path / "venv" / "precious").exists()
 
 
-def test_locks_name_no_host_and_hash_everything(environment: ModuleType) -> None:
+def test_lock_files_have_no_urls_and_hash_every_package(environment: ModuleType) -> None:
     for name in ("build", "run", "test"):
         text = (ROOT / "requirements" / f"{name}.txt").read_text()
         assert "://" not in text
@@ -66,7 +69,7 @@ def test_locks_name_no_host_and_hash_everything(environment: ModuleType) -> None
         assert [line for line in entries if line.strip() and "--hash=sha256:" not in line] == []
 
 
-def test_test_lock_holds_the_run_lock(environment: ModuleType) -> None:
+def test_test_lock_includes_the_run_lock(environment: ModuleType) -> None:
     def pins(name: str) -> set[str]:
         lines = (ROOT / "requirements" / f"{name}.txt").read_text().splitlines()
         return {line.split()[0] for line in lines if "==" in line.partition(" ")[0]}
@@ -74,7 +77,7 @@ def test_test_lock_holds_the_run_lock(environment: ModuleType) -> None:
     assert pins("run") <= pins("test")
 
 
-def test_without_python_there_is_a_sentence(tmp_path: Path) -> None:
+def test_missing_python_gives_a_clear_error(tmp_path: Path) -> None:
     for tool in ("sh", "dirname"):
         (tmp_path / tool).symlink_to(str(shutil.which(tool)))
     ended = subprocess.run(
@@ -98,7 +101,7 @@ def test_interpreter_that_has_every_locked_package_is_used_as_it_is(
 
 
 @pytest.mark.parametrize("runner", [["sh"], [sys.executable], []])
-def test_scripts_run_by_shell_by_python_and_by_themselves(runner: list[str]) -> None:
+def test_scripts_run_with_sh_with_python_and_directly(runner: list[str]) -> None:
     script = str(ROOT / "bin" / "ringraft-voter")
     done = subprocess.run([*runner, script, "--help"], capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""A voter and a worker that stay up for one file of live tests of the command line."""
+"""Fixtures that run the command line in-process, and a cluster of one voter and one worker per test file."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ for i in range(30):
         print(i * 1000 + j, 'x' * 40)
     time.sleep(0.05)
 """
-"""Prints 1.4 MiB, more than is kept of an output."""
+"""A program that prints 1.4 MiB, which is more than the cluster stores of an attempt's output."""
 
 EXECUTORS = {
     "t-talks": {"command": [sys.executable, "-uc", TALKS]},
@@ -43,7 +43,7 @@ def crew(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Command:
-    """Run ``ringraft`` here: ``on(address, "work", "list")`` gives exit code, stdout and stderr."""
+    """Run ``ringraft`` in this process: ``on(address, "work", "list")`` returns the exit code, stdout and stderr."""
 
     def call(address: str | None, *words: str) -> Said:
         if address is not None:
@@ -59,7 +59,7 @@ def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_
 
 @pytest.fixture
 def live(crew: Cluster, on: Command) -> Command:
-    """The same against the cluster of this file."""
+    """Run ``ringraft`` in this process against the test file's cluster. Returns the exit code, stdout and stderr."""
     return lambda *words: on(crew.nodes["n1"].url, *words)
 
 

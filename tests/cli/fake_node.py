@@ -1,4 +1,4 @@
-"""A node that gives prepared answers and remembers what it was asked, for tests of the command line."""
+"""A fake node that serves scripted responses and records the requests, for tests of the command line."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class FakeNode:
         self.answers: dict[tuple[str, str], Answer | Callable[[dict[str, str], Any], Answer]] = {}
         self.asked: list[tuple[str, str, Any]] = []
         self.credentials: set[str | None] = set()
-        """What it was shown as ``Authorization``; None for a request without."""
+        """The ``Authorization`` headers received; None for a request without one."""
         self.address = ""
         self._loop = asyncio.new_event_loop()
         self._ready = threading.Event()

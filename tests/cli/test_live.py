@@ -10,16 +10,16 @@ import pytest
 from tests.cli.kit import Command
 
 
-def test_followed_output_has_each_line_once_also_when_more_is_written_than_kept(live: Command) -> None:
+def test_followed_output_has_each_line_once_beyond_the_stored_size(live: Command) -> None:
     work_id = live("work", "add", "t-talks")[1].strip()
     code, out, err = live("work", "logs", "-f", work_id)
     assert (code, err) == (0, "")
-    numbers = [int(line.split()[0]) for line in out.splitlines()[1:]]  # the first may begin in its middle
+    numbers = [int(line.split()[0]) for line in out.splitlines()[1:]]  # The first line may be incomplete.
     assert numbers == list(range(numbers[0], 30_000))
 
 
 @pytest.mark.parametrize(("text", "expected"), [("node: {port: 9000}", 0), ("node: {prot: 9000}", 1), (None, 255)])
-def test_validating_settings_ends_like_why(on: Command, tmp_path: Path, text: str | None, expected: int) -> None:
+def test_config_validate_exits_0_1_or_255(on: Command, tmp_path: Path, text: str | None, expected: int) -> None:
     path = tmp_path / "my.yaml"
     if text is not None:
         path.write_text(text)
@@ -28,7 +28,7 @@ def test_validating_settings_ends_like_why(on: Command, tmp_path: Path, text: st
     assert ("node.prot" in err) == (expected == 1)
 
 
-def test_the_cluster_takes_every_field_that_add_can_say(live: Command) -> None:
+def test_the_cluster_accepts_the_scheduling_options_of_add(live: Command) -> None:
     work_id = live(
         "work", "add", "t-never", "--not-before", "+1h", "--exclude-node", "w9", "--gang", "2", "--gang-timeout-s", "5",
         "--gpu", "H100", "--gpus", "2", "--cpus", "2", "--memory-gb", "1", "--label", "a=b", "--priority", "0",
@@ -46,7 +46,7 @@ def test_status_shows_the_newest_events_when_there_are_more_than_a_page(live: Co
     assert "work_id=the-last" in live("status")[1]
 
 
-def test_a_refusal_that_ends_with_a_question_gets_no_full_stop(live: Command) -> None:
+def test_an_error_that_ends_with_a_question_gets_no_full_stop(live: Command) -> None:
     assert live("loop", "start", "board_type=hex5", "generatons=2")[2].endswith("did you mean 'generations'?\n")
 
 

@@ -1,4 +1,4 @@
-"""A file or directory that does not exist is called missing, by every command that reads one."""
+"""Every command that reads a file or directory reports a nonexistent one as "missing"."""
 
 import re
 import shlex
@@ -27,7 +27,7 @@ LINES = [
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_a_missing_file_is_called_missing(on, tmp_path, monkeypatch, line):
+def test_a_missing_file_is_reported_as_missing(on, tmp_path, monkeypatch, line):
     if line.startswith("fleet"):
         pytest.importorskip("asyncssh")
     monkeypatch.chdir(tmp_path)
@@ -40,7 +40,7 @@ def test_a_missing_file_is_called_missing(on, tmp_path, monkeypatch, line):
     assert node.asked == [] or line.startswith("doctor")
 
 
-def test_every_command_with_a_file_argument_is_tried():
+def test_every_command_with_a_file_argument_is_covered():
     writes_its_file = {"game init", "fleet key"}
     takes_a_file = {
         " ".join(words)

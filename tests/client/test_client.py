@@ -1,4 +1,4 @@
-"""What the client promises: safe repeats, one key a write, typed endings, one frame for many calls."""
+"""``Client`` and ``Stream``: safe retries, one idempotency key per write, outcomes of errors, and batching of calls."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def problem(status: int, code: str, *, outcome: str = "not_applied", **members: 
 
 @asynccontextmanager
 async def serving(handler: Handler) -> AsyncIterator[str]:
-    """A node that gives every request to ``handler``; yields its address."""
+    """Start an HTTP server that passes every request to ``handler``, and yield its address."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", handler)
     async with TestServer(app) as server:
@@ -59,7 +59,7 @@ async def test_a_write_keeps_its_key_over_retries_and_addresses(free_address: st
     assert len({key for _, key in seen}) == 1
 
 
-async def test_a_refusal_is_not_repeated_and_keeps_what_it_says() -> None:
+async def test_a_validation_error_is_not_retried_and_keeps_its_details() -> None:
     calls = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -75,7 +75,7 @@ async def test_a_refusal_is_not_repeated_and_keeps_what_it_says() -> None:
     assert "/priority: 101 is above 100" in str(caught.value)
 
 
-async def test_a_write_without_key_whose_ending_is_unknown_is_not_repeated() -> None:
+async def test_a_write_without_key_and_with_unknown_outcome_is_not_retried() -> None:
     calls = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -92,7 +92,7 @@ async def test_a_write_without_key_whose_ending_is_unknown_is_not_repeated() -> 
     assert caught.value.outcome == "unknown"
 
 
-async def test_the_last_refusal_stays_unknown_when_an_earlier_try_was_unknown() -> None:
+async def test_outcome_stays_unknown_when_an_earlier_try_was_unknown() -> None:
     answers = [problem(504, "commit_unknown", outcome="unknown")]
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -104,9 +104,9 @@ async def test_the_last_refusal_stays_unknown_when_an_earlier_try_was_unknown() 
     assert (caught.value.code, caught.value.outcome) == ("no_leader", "unknown")
 
 
-async def test_nobody_there_is_not_applied(free_address: str) -> None:
+async def test_a_refused_connection_has_the_outcome_not_applied(free_address: str) -> None:
     class Patient(random.Random):
-        """Pauses as long as it may, so that the last try has more than half of the deadline left."""
+        """Always picks the longest backoff, so that the last try has more than half of the deadline left."""
 
         def random(self) -> float:
             return 1.0
@@ -133,7 +133,7 @@ async def test_retry_after_is_honoured() -> None:
     assert times[1] - times[0] >= 0.4
 
 
-async def test_a_leader_hint_is_asked_next() -> None:
+async def test_the_hinted_leader_is_tried_next() -> None:
     asked: list[str] = []
     leader_url = ""
 
@@ -155,7 +155,7 @@ async def test_a_leader_hint_is_asked_next() -> None:
     assert asked == ["follower", "leader"]
 
 
-async def test_a_silent_node_costs_one_try_not_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unresponsive_node_costs_one_try_not_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringraft.client.cluster.TRY_S", 0.2)
     release = asyncio.Event()
 
@@ -170,7 +170,7 @@ async def test_a_silent_node_costs_one_try_not_the_deadline(monkeypatch: pytest.
         started = asyncio.get_running_loop().time()
         assert await client.get("/work/status") == {"ok": True}
         assert asyncio.get_running_loop().time() - started < 2
-        assert await client.get("/work/status") == {"ok": True}  # the one that answered is asked first
+        assert await client.get("/work/status") == {"ok": True}  # The address that answered last is tried first.
         release.set()
 
 
@@ -193,7 +193,7 @@ def test_an_address_is_host_and_port_or_a_url() -> None:
 
 
 class StreamNode:
-    """A node's ``/work/stream``: ``answer`` decides what each call gets; None leaves it unanswered."""
+    """A fake ``/work/stream`` endpoint. ``answer`` returns each call's response, or None to leave it unanswered."""
 
     def __init__(self, answer: Callable[[int, str, dict[str, Any]], tuple[int, Any] | None]) -> None:
         self.answer = answer
@@ -216,7 +216,7 @@ class StreamNode:
         return ws
 
 
-async def test_calls_of_one_turn_travel_in_one_frame() -> None:
+async def test_calls_of_one_loop_iteration_share_a_frame() -> None:
     node = StreamNode(lambda seq, verb, body: (200, {"seq": seq, "verb": verb}))
     async with serving(node.serve) as address, Client([address]) as client, client.stream() as stream:
         bodies = await stream.calls([("start", {"work_id": f"w{i}", "token": i}) for i in range(50)])
@@ -239,7 +239,7 @@ async def test_at_most_a_window_is_in_flight() -> None:
     assert sum(len(frame) for frame in node.frames) == 100
 
 
-async def test_unanswered_calls_go_again_elsewhere_with_their_keys() -> None:
+async def test_unanswered_calls_are_resent_to_another_node_with_their_keys() -> None:
     lost = StreamNode(lambda seq, verb, body: None)
     found = StreamNode(lambda seq, verb, body: (200, {"key": body.get("idempotency_key")}))
     async with serving(lost.serve) as a, serving(found.serve) as b, Client([a, b]) as client, client.stream() as stream:
@@ -253,7 +253,7 @@ async def test_unanswered_calls_go_again_elsewhere_with_their_keys() -> None:
     assert len(set(keys)) == 3
 
 
-async def test_a_stream_repeats_what_may_be_repeated_and_raises_the_rest() -> None:
+async def test_a_stream_retries_retryable_errors_and_raises_the_rest() -> None:
     tries: dict[str, int] = {}
 
     def answer(seq: int, verb: str, body: dict[str, Any]) -> tuple[int, Any]:
@@ -272,7 +272,7 @@ async def test_a_stream_repeats_what_may_be_repeated_and_raises_the_rest() -> No
     assert tries == {"add": 2, "complete": 1}
 
 
-async def test_a_call_without_answer_ends_at_its_deadline_unknown(free_address: str) -> None:
+async def test_a_timed_out_call_is_unknown_only_if_it_was_sent(free_address: str) -> None:
     node = StreamNode(lambda seq, verb, body: None)
     async with serving(node.serve) as address, Client([address]) as client, client.stream() as stream:
         with pytest.raises(Unreachable) as caught:
@@ -284,7 +284,7 @@ async def test_a_call_without_answer_ends_at_its_deadline_unknown(free_address: 
     assert caught.value.outcome == "not_applied"
 
 
-async def test_a_wrong_credential_ends_every_call_at_once() -> None:
+async def test_a_wrong_credential_fails_every_call_at_once() -> None:
     async def refuse(request: web.Request) -> web.StreamResponse:
         return problem(401, "unauthenticated")
 
@@ -294,7 +294,7 @@ async def test_a_wrong_credential_ends_every_call_at_once() -> None:
     assert caught.value.code == "unauthenticated"
 
 
-async def test_closing_a_stream_ends_what_waits() -> None:
+async def test_closing_a_stream_fails_pending_calls() -> None:
     node = StreamNode(lambda seq, verb, body: None)
     async with serving(node.serve) as address, Client([address]) as client:
         stream = client.stream()
@@ -307,7 +307,7 @@ async def test_closing_a_stream_ends_what_waits() -> None:
             stream.call("add", {})
 
 
-def test_an_error_says_each_fault_once() -> None:
+def test_an_api_error_lists_each_field_error_once() -> None:
     fault = {"pointer": "/address", "message": "is none"}
     other = {"pointer": "/wait_s", "message": "is 61"}
     assert (
@@ -317,7 +317,7 @@ def test_an_error_says_each_fault_once() -> None:
     assert told == "422 c: /address is none (and 1 more) (/wait_s: is 61)"
 
 
-async def test_a_node_that_is_known_to_be_silent_is_not_asked_while_another_answers(free_address: str) -> None:
+async def test_an_unresponsive_address_is_skipped_while_another_answers(free_address: str) -> None:
     asked = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -333,7 +333,7 @@ async def test_a_node_that_is_known_to_be_silent_is_not_asked_while_another_answ
     assert asked == 16
 
 
-async def test_the_credential_is_shown_only_where_it_was_meant_for() -> None:
+async def test_the_credential_is_sent_only_to_trusted_addresses() -> None:
     shown: list[tuple[str, str | None]] = []
 
     def node(name: str) -> Handler:

@@ -1,4 +1,4 @@
-"""A lock held by a client: never believed longer than the cluster says, renewed, and let go."""
+"""The client's ``Lock``: acquiring, renewing, losing and releasing it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def held(node: FakeNode) -> tuple[str, int] | None:
     return None if found is None else (found.holder, found.token)
 
 
-async def test_it_is_held_inside_the_block_only(node: FakeNode, client: Client) -> None:
+async def test_lock_is_held_only_inside_the_block(node: FakeNode, client: Client) -> None:
     before_s = time.monotonic()
     async with Lock(client, "l", holder="a", ttl_s=20) as lock:
         assert held(node) == ("a", lock.token)
@@ -46,7 +46,7 @@ async def test_it_is_held_inside_the_block_only(node: FakeNode, client: Client) 
         assert lock.token > first
 
 
-async def test_it_waits_for_who_holds_it(node: FakeNode, client: Client) -> None:
+async def test_acquire_waits_until_the_holder_releases(node: FakeNode, client: Client) -> None:
     first, second = Lock(client, "l", holder="a"), Lock(client, "l", holder="b", wait_s=10)
     await first.acquire()
     waiting = asyncio.create_task(second.acquire())
@@ -55,14 +55,14 @@ async def test_it_waits_for_who_holds_it(node: FakeNode, client: Client) -> None
     assert (await waiting)["holder"] == "b"
 
 
-async def test_it_is_renewed_before_its_time_is_over(node: FakeNode, client: Client) -> None:
+async def test_lock_is_renewed_before_it_expires(node: FakeNode, client: Client) -> None:
     async with Lock(client, "l", holder="a", ttl_s=0.3) as lock:
         await until(lambda: sum(type(one.op).__name__ == "LockRenew" for one in node.cluster.proposed) >= 2)
         assert not lock.lost.is_set()
         assert lock.left_s > 0
 
 
-async def test_a_lock_that_another_took_is_lost(node: FakeNode, client: Client) -> None:
+async def test_lock_is_lost_when_another_holder_acquires_it(node: FakeNode, client: Client) -> None:
     async with Lock(client, "l", holder="a", ttl_s=0.3) as lock:
         node.cluster.clock.advance_ms(300)
         node.cluster.append(Command(Tick()))
@@ -72,10 +72,10 @@ async def test_a_lock_that_another_took_is_lost(node: FakeNode, client: Client) 
         assert lock.left_s == 0
         with pytest.raises(LockLost):
             await lock.renew()
-    assert held(node) is not None, "what was lost is not released"
+    assert held(node) is not None, "leaving the block must not release the new holder's lock"
 
 
-async def test_a_lock_that_nobody_can_renew_is_lost_with_its_time(node: FakeNode, client: Client) -> None:
+async def test_lock_is_lost_after_its_ttl_if_renewals_fail(node: FakeNode, client: Client) -> None:
     async with Lock(client, "l", holder="a", ttl_s=0.3) as lock:
         node.consensus.fails = Unavailable("disk_full", "no room")
         async with asyncio.timeout(5):

@@ -1,4 +1,4 @@
-"""The typed client against a real node: waiting and blocking, claims as contexts, tasks, events."""
+"""``Queue``, ``SyncQueue``, ``Work``, ``Worker`` and ``Router`` against a real node."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def queue(url: str) -> AsyncIterator[Queue]:
 
 
 async def held(queue: Queue, lease_s: float = 30.0, **fields: int) -> Work:
-    """An item of a type of its own, claimed."""
+    """Add an item of a new, unique work type and claim it."""
     work_type = fresh()
     await queue.add(work_type, {"n": 2}, **fields)  # type: ignore[arg-type]
     work = await queue.claim("w-test", [work_type], lease_s=lease_s)
@@ -42,7 +42,7 @@ async def held(queue: Queue, lease_s: float = 30.0, **fields: int) -> Work:
     return work
 
 
-async def test_what_the_block_made_is_the_items_result(queue: Queue) -> None:
+async def test_leaving_the_block_completes_the_item_with_its_result(queue: Queue) -> None:
     work = await held(queue)
     assert (await queue.item(work.item.work_id)).state == "ASSIGNED"
     async with work:
@@ -61,7 +61,7 @@ async def test_a_block_that_raises_fails_the_attempt(queue: Queue) -> None:
     assert (item.state, item.error) == ("FAILED", "ZeroDivisionError: division by zero")
 
 
-async def test_a_block_that_is_cancelled_hands_the_item_back(queue: Queue) -> None:
+async def test_a_cancelled_block_releases_the_item(queue: Queue) -> None:
     work = await held(queue)
     begun = asyncio.Event()
 
@@ -88,7 +88,7 @@ async def test_a_lease_is_renewed_as_long_as_the_block_lasts(queue: Queue) -> No
     assert (await queue.item(work.item.work_id)).is_completed
 
 
-async def test_progress_that_cannot_be_told_does_not_cost_the_lease(queue: Queue) -> None:
+async def test_invalid_progress_does_not_cost_the_lease(queue: Queue) -> None:
     nested: list[object] = []
     for _ in range(40):
         nested = [nested]
@@ -103,7 +103,7 @@ async def test_progress_that_cannot_be_told_does_not_cost_the_lease(queue: Queue
     assert await asyncio.gather(*map(state_with, untold)) == ["RUNNING"] * 4
 
 
-async def test_who_has_lost_an_item_is_told(queue: Queue) -> None:
+async def test_cancelling_an_item_raises_lease_gone_in_its_worker(queue: Queue) -> None:
     work = await held(queue, lease_s=0.6)
     with pytest.raises(LeaseGone):
         async with work:
@@ -113,7 +113,7 @@ async def test_who_has_lost_an_item_is_told(queue: Queue) -> None:
                 await work.gone.wait()
 
 
-async def test_tasks_are_run_and_one_that_fails_harms_no_other(queue: Queue) -> None:
+async def test_a_failing_task_does_not_affect_other_tasks(queue: Queue) -> None:
     doubles, breaks = fresh(), fresh()
     worker = Worker(queue.client, node_id="w-tasks", slots=2)
 
@@ -131,14 +131,14 @@ async def test_tasks_are_run_and_one_that_fails_harms_no_other(queue: Queue) -> 
     assert [(await queue.wait(one.work_id, wait_s=20)).result for one in added] == [0, 2, 4, 6, 8]
     error = (await queue.wait(broken.work_id, wait_s=20)).error
     assert error is not None
-    assert "ringraft-task_" in error, "off the loop"
+    assert "ringraft-task_" in error, "a synchronous task runs in a thread"
     running.cancel()
     await asyncio.wait({running})
     with pytest.raises(ValueError, match="a task is already registered"):
         worker.task(doubles)(double)
 
 
-async def test_handlers_hear_of_each_event_once_and_a_broken_one_ends_nothing(queue: Queue) -> None:
+async def test_handlers_get_each_event_once_despite_a_failing_handler(queue: Queue) -> None:
     heard: list[str] = []
     told = asyncio.Event()
     router = Router(queue.client)
@@ -168,7 +168,7 @@ async def test_handlers_hear_of_each_event_once_and_a_broken_one_ends_nothing(qu
     assert heard == added
 
 
-async def test_events_begin_with_what_happens_from_now_on(queue: Queue) -> None:
+async def test_events_start_from_now_by_default(queue: Queue) -> None:
     events, added = queue.events(), [(await queue.add(fresh())).work_id]
 
     async def first() -> Event:
@@ -181,7 +181,7 @@ async def test_events_begin_with_what_happens_from_now_on(queue: Queue) -> None:
     assert (await coming).data["work_id"] in added[1:]
 
 
-def test_a_program_without_a_loop_does_the_same(url: str) -> None:
+def test_sync_queue_works_without_an_event_loop(url: str) -> None:
     work_type = fresh()
     with SyncQueue([url], timeout_s=5) as queue:
         added = queue.add(work_type, {"n": 1}, work_id=fresh(), priority=90)

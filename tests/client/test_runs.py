@@ -55,7 +55,7 @@ def test_two_inputs_of_one_name_are_refused(tmp_path):
         submission(inputs=[tmp_path / "a/net.pt", tmp_path / "b/net.pt"])
 
 
-def test_likely_mistakes_are_warned_of(tmp_path, monkeypatch):
+def test_likely_mistakes_get_warnings(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "train.py").touch()
     assert "use --workdir or --input" in submission(["python3", "train.py"]).warnings[0]
@@ -66,6 +66,6 @@ def test_likely_mistakes_are_warned_of(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["array", "each"])
-def test_an_empty_array_is_not_called_too_large(name):
+def test_an_empty_array_is_reported_as_empty(name):
     with pytest.raises(ValueError, match=f"^{name} is empty"):
         submission(**{name: []})

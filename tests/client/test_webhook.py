@@ -1,4 +1,4 @@
-"""Events posted to a receiver: what it can check, and what happens when it does not take them."""
+"""``Webhook``: signatures, and retries when the receiver rejects an event."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KEY = base64.b64decode(SECRET.removeprefix("whsec_"))
 
 
 class Receiver:
-    """Answers as it is told, then 204; time passes at once for who waits."""
+    """A webhook receiver that answers with the scripted ``statuses``, then 204. ``sleep`` uses a virtual clock."""
 
     def __init__(self) -> None:
         self.statuses: list[int] = []
@@ -51,13 +51,13 @@ async def hook(receiver: Receiver) -> AsyncIterator[Webhook]:
         yield Webhook(session, url, SECRET, sleep=receiver.sleep, wall_s=lambda: receiver.now_s)
 
 
-def test_a_signature_is_what_other_libraries_compute() -> None:
-    """The example that those of the specification are tested with."""
+def test_signature_matches_the_reference_libraries() -> None:
+    """The expected value is the test vector of the Standard Webhooks reference libraries."""
     made = signature(KEY, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1614265330, b'{"test": 2432232314}')
     assert made == "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
 
 
-async def test_an_event_is_posted_until_it_is_taken_with_one_id(receiver: Receiver, hook: Webhook) -> None:
+async def test_an_event_is_retried_with_the_same_id_until_accepted(receiver: Receiver, hook: Webhook) -> None:
     receiver.statuses = [500, 429, 503]
     assert await hook.post(EVENT)
     assert len(receiver.seen) == 4
@@ -66,26 +66,26 @@ async def test_an_event_is_posted_until_it_is_taken_with_one_id(receiver: Receiv
         made = signature(KEY, headers["webhook-id"], int(headers["webhook-timestamp"]), body)
         assert headers["webhook-signature"] == made
     first, *_, last = (int(headers["webhook-timestamp"]) for headers, _ in receiver.seen)
-    assert last > first + 60, "receivers refuse an old one"
+    assert last > first + 60, "each retry has a new timestamp, because receivers refuse old ones"
     assert len({body for _, body in receiver.seen}) == 1
-    assert receiver.pauses_s[1] > 60, "as long as it asks for"
+    assert receiver.pauses_s[1] > 60, "Retry-After is honoured"
     receiver.statuses = [500] * 30
     assert await hook.post(EVENT)
     assert max(receiver.pauses_s) <= 300
 
 
-async def test_what_a_receiver_refuses_holds_up_nothing_for_ever(receiver: Receiver, hook: Webhook) -> None:
+async def test_an_event_that_is_always_rejected_is_skipped(receiver: Receiver, hook: Webhook) -> None:
     receiver.statuses = [400] * 100
     assert not await hook.post(EVENT)
     assert len(receiver.seen) == REFUSALS_MAX
     receiver.statuses = [302]
-    assert await hook.post(EVENT), "asked again, and not where it points to"
+    assert await hook.post(EVENT), "a redirect is not followed; the same URL is retried"
     receiver.statuses = [410]
     with pytest.raises(NotWanted):
         await hook.post(EVENT)
 
 
-async def test_a_secret_has_two_lines_while_it_is_changed(receiver: Receiver) -> None:
+async def test_a_secret_has_two_lines_during_a_rotation(receiver: Receiver) -> None:
     async with aiohttp.ClientSession() as session:
         for bad in ("", "password", "whsec_c2hvcnQ=", f"{SECRET}!"):
             with pytest.raises(ValueError, match="secret"):

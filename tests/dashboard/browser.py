@@ -1,4 +1,4 @@
-"""Chromium, driven over its DevTools protocol: pages that are clicked, typed into, looked at and listened to."""
+"""Drives Chromium over the DevTools protocol: opens pages, clicks, types, reads the DOM and records the console."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ START_S = 30.0
 ANSWER_S = 20.0
 FLAGS = (
     "--headless=new",
-    # Tests run as root in containers, where Chromium's own sandbox cannot be.
+    # Tests run as root in containers, where Chromium's sandbox does not work.
     "--no-sandbox",
     "--disable-dev-shm-usage",
     "--disable-gpu",
@@ -30,7 +30,7 @@ FLAGS = (
     "--disable-extensions",
     "--disable-sync",
     "--no-first-run",
-    # No name resolves: what is not on this machine cannot be reached.
+    # Disable name resolution, so that only this machine can be reached.
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     "--remote-debugging-port=0",
 )
@@ -39,7 +39,7 @@ needs_chromium = pytest.mark.skipif(chromium is None, reason="chromium is not in
 
 
 class Page:
-    """One tab. ``console`` has what it complained of or logged, ``requests`` the URLs it asked for."""
+    """One browser tab. ``console`` collects its log messages and errors, and ``requests`` the requested URLs."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -50,7 +50,7 @@ class Page:
         self.requests: list[str] = []
 
     async def listen(self) -> None:
-        """Hand answers to who waits for them and keep the news; ends with the socket."""
+        """Dispatch responses to their callers and record console and network events, until the socket closes."""
         async for message in self._socket:
             told = json.loads(message.data)
             if "id" in told:
@@ -68,7 +68,7 @@ class Page:
                     self.requests.append(said["request"]["url"])
 
     async def send(self, method: str, **params: Any) -> dict[str, Any]:
-        """One command of the protocol; its result."""
+        """Send one DevTools command and return its result."""
         number = next(self._ids)
         answer = self._waiting[number] = asyncio.get_running_loop().create_future()
         session = {} if self._session is None else {"sessionId": self._session}
@@ -87,26 +87,26 @@ class Page:
                 await self.send(f"{domain}.enable")
         told = await self.send("Page.navigate", url=url)
         assert "errorText" not in told, (url, told)
-        # The answer comes before the page is there to be looked at.
+        # The navigation is acknowledged before the page has loaded.
         await self.until(
             f"location.href.startsWith({json.dumps(url)}) && document.readyState === 'complete'", deadline_s=START_S
         )
 
     async def look(self, expression: str) -> Any:
-        """The value of a JavaScript expression."""
+        """Evaluate a JavaScript expression in the page and return its value."""
         found = await self.send("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in found, (expression, found)
         return found["result"].get("value")
 
     async def text(self, selector: str) -> str:
-        """What is there to read."""
+        """Return the visible text of the first element that matches, or an empty string."""
         return str(await self.look(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
     async def until(self, expression: str, *, deadline_s: float = 40.0) -> Any:
-        """The first true value of ``expression``; fails, with what the page shows, when it is not in time."""
+        """Wait until ``expression`` is truthy and return its value. On a timeout, fail with the page's text."""
         try:
             async with asyncio.timeout(deadline_s):
-                while not (found := await self.look(expression)):  # noqa: ASYNC110 - a page has no event for all
+                while not (found := await self.look(expression)):  # noqa: ASYNC110  # most conditions have no event
                     await asyncio.sleep(0.05)
         except TimeoutError:
             shown = await self.text("body")
@@ -139,7 +139,7 @@ class Page:
         await self.until("!window.isOld && document.querySelector('main')?.ariaBusy === 'false'")
 
     async def click(self, selector: str) -> None:
-        """Click the middle of what ``selector`` finds, with the mouse."""
+        """Click the centre of the first element that matches, with real mouse events."""
         found = json.dumps(selector)
         await self.until(f"document.querySelector({found}) !== null")
         box = await self.look(
@@ -151,7 +151,7 @@ class Page:
             await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **box)
 
     async def type(self, selector: str, text: str) -> None:
-        """Put ``text`` into a field in place of what it has."""
+        """Replace the content of an input field with ``text``."""
         await self.look(
             f"(node => {{ node.focus(); node.value = '' }})(document.querySelector({json.dumps(selector)}))"
         )
@@ -170,11 +170,11 @@ class Page:
         )
 
     async def scheme(self, name: str) -> None:
-        """``light`` or ``dark``."""
+        """Emulate the system's colour scheme: ``light`` or ``dark``."""
         await self.send("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": name}])
 
     async def nameless(self) -> list[str]:
-        """Roles of the controls that a screen reader would have no name for."""
+        """Return the roles of the controls that have no accessible name for a screen reader."""
         tree = await self.send("Accessibility.getFullAXTree")
         controls = {"button", "textbox", "searchbox", "combobox", "checkbox", "link", "dialog", "region", "meter"}
         return [
@@ -184,14 +184,14 @@ class Page:
         ]
 
     async def picture(self, path: Path) -> None:
-        """Keep what the whole page looks like."""
+        """Save a screenshot of the whole page."""
         shot = await self.send("Page.captureScreenshot", captureBeyondViewport=True)
         await asyncio.to_thread(path.write_bytes, base64.b64decode(shot["data"]))
 
 
 @asynccontextmanager
 async def browser(directory: Path) -> AsyncIterator[Page]:
-    """A Chromium of the test's own with one tab."""
+    """Start a new Chromium and yield its only tab."""
     assert chromium is not None
     profile = directory / "chromium"
     process = await asyncio.create_subprocess_exec(
@@ -211,13 +211,13 @@ async def browser(directory: Path) -> AsyncIterator[Page]:
             finally:
                 listening.cancel()
     finally:
-        # Its children are in a session of their own, and go with it.
+        # Chromium runs in its own session, so this kills its child processes too.
         os.killpg(process.pid, signal.SIGKILL)
         await process.wait()
 
 
 async def _address(file: Path) -> tuple[str, str]:
-    """Where Chromium listens, once it says so."""
+    """Wait until Chromium has written its DevTools port and path to ``file``, and return them."""
     async with asyncio.timeout(START_S):
         while len(lines := await asyncio.to_thread(_lines, file)) < 2:  # noqa: ASYNC110 - a file has no event
             await asyncio.sleep(0.02)

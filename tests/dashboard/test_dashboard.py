@@ -1,4 +1,4 @@
-"""The dashboard in Chromium. All tests share one browser, and one real cluster that asks for a token."""
+"""The dashboard in Chromium. All tests share one browser, and one real cluster that requires a token."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def tab(tmp_path_factory):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def page(tab):
-    """The tab at a laptop's size. No test may leave a script error, or markup from a user that was run."""
+    """The tab at a laptop's width. The test fails if a script error occurred, or if a user's markup was executed."""
     await tab.width(1280)
     await tab.scheme("light")
     tab.console.clear()
@@ -92,7 +92,7 @@ async def downloaded(page, button, file):
     return await asyncio.to_thread(eventually, file.read_bytes)
 
 
-async def test_the_first_screen_answers_the_three_questions_and_leads_to_a_failures_output(page, cluster):
+async def test_overview_shows_strength_gpus_and_failures_and_links_to_output(page, cluster):
     url = cluster.nodes["n2"].url
     await sign_in(page, url, "")
     await page.shows("#gpus", "1 of 2 busy")
@@ -111,7 +111,7 @@ async def test_the_first_screen_answers_the_three_questions_and_leads_to_a_failu
     assert {request.split("/")[2] for request in page.requests if "//" in request} == {url.split("/")[2]}
 
 
-async def test_every_page_fits_a_phone_and_a_desk_and_names_its_controls(page, cluster, tmp_path):
+async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, cluster, tmp_path):
     gauntlet, tournament = (
         cluster.get("n1", f"/{kind}/list").ok()["items"][0]["id"] for kind in ("gauntlet", "tournament")
     )
@@ -140,7 +140,7 @@ async def test_every_page_fits_a_phone_and_a_desk_and_names_its_controls(page, c
     assert len(backgrounds) == 2
 
 
-async def test_filters_are_in_the_address_and_survive_a_reload(page, cluster):
+async def test_filters_are_in_the_url_and_survive_a_reload(page, cluster):
     await sign_in(page, cluster.nodes["n2"].url, "#/work")
     await page.press("/")
     await page.send("Input.insertText", text="out of MEMORY")
@@ -241,7 +241,7 @@ async def test_a_reader_is_told_which_token_an_action_needs(page, cluster):
     await page.shows("#sign-in", "does not know this token")
 
 
-async def test_it_transfers_leadership_and_recovers_from_the_loss_of_its_node(page, cluster):
+async def test_dashboard_transfers_leadership_and_survives_losing_its_node(page, cluster):
     here, other = await asyncio.to_thread(cluster.followers)
     await sign_in(page, cluster.nodes[here].url, "#/cluster")
     await confirm(page, f"[aria-label='Make {other} the leader']", f"{other} is the leader.")
@@ -270,7 +270,7 @@ async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
             await page.shows("main", text)
 
 
-async def test_long_lists_are_paged_and_a_retired_failure_is_added_again(page):
+async def test_long_lists_are_paged_and_an_archived_failure_is_added_again(page):
     gpus = ({"name": HOSTILE, "percent": 50},) * 8
     members = {f"w{n}": Member(f"w{n}", MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=gpus) for n in range(200)}
     async with one_node(secret=None) as node, ApiClient(node, None) as ask:

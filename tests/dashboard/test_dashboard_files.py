@@ -1,4 +1,4 @@
-"""The dashboard's files as they are served: to everyone, under a policy that lets nothing else in."""
+"""Serving the dashboard's files: without authentication, and under a strict content security policy."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def node() -> AsyncIterator[FakeNode]:
         yield node
 
 
-async def test_every_file_is_served_to_a_stranger_as_it_is(node: FakeNode) -> None:
+async def test_every_file_is_served_unchanged_without_authentication(node: FakeNode) -> None:
     async with ApiClient(node, None) as asker:
         for file in WEB.rglob("*.*"):
             path = "/" if file.name == "index.html" else f"/web/{file.relative_to(WEB)}"
@@ -39,8 +39,8 @@ async def test_every_file_is_served_to_a_stranger_as_it_is(node: FakeNode) -> No
                 assert answer.status == 401, path
 
 
-def test_the_files_name_no_other_host_and_take_no_html() -> None:
-    """What the policy forbids at run time is not there to be forbidden."""
+def test_the_files_name_no_other_host_and_inject_no_html() -> None:
+    """The files contain nothing that the content security policy would block at run time."""
     for file in WEB.rglob("*.*"):
         text = file.read_text("utf-8")
         hosts = set(re.findall(r"(?:https?:)?//[a-z0-9.-]+\.[a-z]+", text))
@@ -55,7 +55,7 @@ def test_the_files_name_no_other_host_and_take_no_html() -> None:
 def test_every_type_of_event_has_a_sentence() -> None:
     source = "".join(file.read_text("utf-8") for file in (WEB.parent / "state").rglob("*.py"))
     emitted = set(re.findall(r'"([A-Z]+(?:_[A-Z]+)+)"', source))
-    # These names are put together at run time.
+    # These event types are built from parts at run time.
     emitted |= {f"SCHEDULE_{verb}" for verb in ("PAUSED", "RESUMED", "FIRED", "SKIPPED", "REFUSED")}
     emitted |= {f"CAMPAIGN_{verb}" for verb in ("PAUSED", "RESUMED", "CANCELLED")}
     described = set(re.findall(r"^  ([A-Z_]+): ", (WEB / "events.js").read_text("utf-8"), re.MULTILINE))
@@ -72,7 +72,7 @@ async def test_whoami_says_the_role(node: FakeNode) -> None:
         assert {"admin", "submitter", "worker"} <= set((await asker.get("/whoami"))[1]["includes"])
 
 
-async def test_an_administrator_may_ask_from_this_hosts_page_only(node: FakeNode) -> None:
+async def test_admin_requests_from_another_origin_are_refused(node: FakeNode) -> None:
     own = node.url.lower()
     async with ApiClient(node) as asker:
         assert (await asker.post("/election/transfer", {"to": "n1"}, headers={"Origin": own}))[0] == 200
@@ -80,7 +80,7 @@ async def test_an_administrator_may_ask_from_this_hosts_page_only(node: FakeNode
             {"Origin": "http://evil.example"},
             {"Origin": "null"},
             {"Origin": own.replace("http:", "ftp:")},
-            # A name that an attacker made resolve to this address: both headers agree, and the name is none of ours.
+            # DNS rebinding: Origin and Host agree, but the host name is not one of this node's.
             {"Origin": "http://evil.example:8770", "Host": "evil.example:8770"},
             {"Origin": own.rpartition(":")[0]},
         ):

@@ -1,4 +1,4 @@
-"""The commands that README.md and ``docs/`` tell a reader to type."""
+"""Extracts the shell commands and code blocks of README.md and ``docs/``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PAGES = ["README.md", *sorted(f"docs/{path.name}" for path in (ROOT / "docs").gl
 
 
 def code(page: str, language: str) -> list[str]:
-    """The blocks of a page in one language, such as ``bash``."""
+    """Return a page's code blocks in one language, such as ``bash``."""
     text = (ROOT / page).read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
@@ -22,5 +22,5 @@ def commands(block: str) -> list[str]:
 
 
 def listed(page: str) -> list[str]:
-    """Every command of a page, in its order."""
+    """Return all shell commands of a page, in order."""
     return [line for block in code(page, "bash") for line in commands(block)]

@@ -1,4 +1,4 @@
-"""The commands of README.md and ``docs/``, typed as they stand at the nodes that they start; only ports differ."""
+"""Runs the commands of README.md and ``docs/`` as written, against the nodes that they start. Only the ports differ."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.node.processes import free_ports
 
 README, NODES = "README.md", "docs/nodes.md"
 ALONE = commands(code(README, "bash")[-1])
-"""A cluster of one and a worker: what README.md asks is asked of them."""
+"""The README's commands that start a single voter and a worker. Its other commands run against these nodes."""
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
@@ -33,30 +33,30 @@ ELSEWHERE = {
     "bin/ringraft dev kill leader": "tests/cli/demo/test_processes.py",
     "prometheus --config.file=config/prometheus/prometheus.yaml": "tests/ops/test_prometheus.py",
 }
-"""Pages and commands that other tests type: they want other machines, or take long."""
+"""Pages and commands that other tests run, because they need other machines or take long."""
 NOT_HERE = {
-    "bin/test": "this is a part of it",
-    "ssh HOST systemctl status ringraft-node": "wants another machine, with systemd",
+    "bin/test": "this test is part of it",
+    "ssh HOST systemctl status ringraft-node": "needs another machine, with systemd",
 }
 REFUSED = {
     r"ringraft recover (?!.*--confirm)": "--confirm",
     r"ringraft token create": "this cluster has no secret",
     r"ringraft work why": "it is COMPLETED",
 }
-"""What ends with code 1 here, and what it then says."""
+"""Patterns of the commands that exit with code 1 here, each with a text that it must print."""
 UNTIL_CTRL_C = {
     r"ringraft(-voter|-worker| node) --": '"event":"ready"',
     r"ringraft status --watch": "leader",
     r"ringraft events post": "made hook.secret",
     r"curl -N": "data:",
 }
-"""What goes on until it is ended, and what it says when it is well."""
+"""Patterns of the commands that run until interrupted, each with the text that it prints once it is working."""
 
 READY_S = 60.0
 
 
 def own(page: str) -> list[str]:
-    """The commands of a page that neither another test nor an earlier page types; ``bin/`` makes no other one."""
+    """Return the commands of a page that no other test and no earlier page runs. A ``bin/`` prefix is ignored."""
     pages = [*(name for name in ELSEWHERE if name in PAGES), *ORDER[: ORDER.index(page)]]
     typed = {*ELSEWHERE, *NOT_HERE, *(line for other in pages for line in listed(other))}
     names = {line.removeprefix("bin/") for line in typed}
@@ -64,13 +64,13 @@ def own(page: str) -> list[str]:
 
 
 class Terminal:
-    """A shell in a directory of its own. What a line exports holds for the next ones; what it starts, until the end."""
+    """A bash session in its own directory. Exported variables persist, and background commands run until ``close``."""
 
     def __init__(self, directory: Path, ports: dict[str, str], names: dict[str, str]) -> None:
         self.directory = directory
         self.ports = ports
         self.names = names
-        """What stands for ``ID`` and the like."""
+        """The values that replace placeholders such as ``ID``."""
         self._pids: dict[str, str] = {}
         self._prepare()
         environment = clean_environment() | {
@@ -82,7 +82,7 @@ class Terminal:
         )
 
     def _prepare(self) -> None:
-        """The scripts of the checkout, the installed command, and what a reader has."""
+        """Create the scripts of ``bin/``, the installed command, and the files that the docs assume a reader has."""
         for name, module in (
             ("installed/ringraft", "ringraft"),
             ("bin/ringraft", "ringraft"),
@@ -99,7 +99,10 @@ class Terminal:
         (self.directory / "train.py").write_text("print('trained')\n")
 
     def type(self, line: str) -> str:
-        """What a command says. It has to end well; one that goes on has to say that it is well."""
+        """Run a command and return its output.
+
+        It must exit as expected, or, if it keeps running, print its ready text.
+        """
         here = re.sub(r"\b[89]77\d\b", lambda found: self.ports[found[0]], line)
         for name, value in self.names.items():
             here = re.sub(rf"\b{name}\b", value, here)
@@ -116,7 +119,7 @@ class Terminal:
     def _begin(self, line: str, well: str) -> str:
         port = re.search(r" --(?:port|bind \S+:)\s*(\d+)", line)
         name = port[1] if port else f"command{len(self._pids)}"
-        if name in self._pids:  # another one in its place
+        if name in self._pids:  # Stop the earlier command that uses this port.
             self._ask(f"kill {self._pids[name]}; wait {self._pids[name]}; echo $?")
         self._pids[name] = self._ask(f"{line} >{name} 2>&1 </dev/null & echo $!")
         eventually(lambda: well in self._said(name), READY_S)
@@ -136,7 +139,7 @@ class Terminal:
 
 
 def on_each(line: str) -> list[str]:
-    """A voter's command as it is typed on each of its ``--peers``."""
+    """Expand a voter's command into one command for each of its ``--peers``."""
     peers = re.search(r"--peers (\S+)", line)
     if peers is None or "ringraft-voter" not in line:
         return [line]
@@ -146,14 +149,14 @@ def on_each(line: str) -> list[str]:
     return [f"{begin.replace(there, address).replace(first, name)} --peers{rest}" for name, address in pairs]
 
 
-def test_what_is_not_typed_here_is_still_on_a_page_and_has_its_test() -> None:
+def test_excluded_commands_are_still_documented_and_their_tests_exist() -> None:
     lines = {line for page in PAGES for line in listed(page)}
     assert {*ELSEWHERE, *NOT_HERE} <= lines | set(PAGES)
     assert [path for path in ELSEWHERE.values() if not (ROOT / path).exists()] == []
 
 
 def some_ports() -> dict[str, str]:
-    """A free one for each that is named."""
+    """Map each port that the docs mention to a free one."""
     named = sorted({port for page in PAGES for line in listed(page) for port in re.findall(r"\b[89]77\d\b", line)})
     return dict(zip(named, map(str, free_ports(len(named))), strict=True))
 
@@ -165,7 +168,7 @@ def type_all(terminal: Terminal, lines: list[str]) -> None:
             terminal.names["CLUSTER_ID"] = found[1]
 
 
-def test_every_command_of_the_readme_does_its_work(tmp_path: Path) -> None:
+def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
     terminal = Terminal(tmp_path, some_ports(), {})
     try:
         type_all(terminal, ALONE)
@@ -176,7 +179,7 @@ def test_every_command_of_the_readme_does_its_work(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    """What the page on nodes starts, and an item that it has completed: its id, and that of a file it made."""
+    """The cluster that docs/nodes.md starts, with one completed item to fill the placeholders ``ID`` and ``SHA256``."""
     terminal = Terminal(tmp_path_factory.mktemp("nodes"), some_ports(), {})
     try:
         type_all(terminal, [each for line in listed(NODES) for each in on_each(line)])
@@ -191,7 +194,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", [page for page in ORDER if page not in (README, NODES) and own(page)])
-def test_every_command_of_a_page_does_its_work(page: str, cluster: Terminal, tmp_path: Path) -> None:
+def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: Path) -> None:
     terminal = Terminal(tmp_path, cluster.ports, dict(cluster.names))
     for text in code(page, "yaml"):
         (tmp_path / "mine.yaml").write_text(text)

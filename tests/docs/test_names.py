@@ -1,4 +1,4 @@
-"""README.md and the pages under ``docs/`` name what exists: commands, options, settings, links."""
+"""The commands, options, settings and links in README.md and ``docs/`` exist."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.node.processes import ROOT
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_command_of_a_page_is_one_that_the_command_line_takes(page: str) -> None:
-    """Also what no test types: its real parser refuses an unknown command or option, or one without its value."""
+def test_every_command_of_a_page_parses(page: str) -> None:
+    """This covers the commands that no test runs. The real parser refuses an unknown command or option."""
     for line in listed(page):
         found = re.match(r"(?:\w+=\S+ )*(?:bin/)?(?:ringraft |(?=demo))(.*)", line)
         words = shlex.split(found[1]) if found else []
@@ -32,11 +32,13 @@ def test_every_command_of_a_page_is_one_that_the_command_line_takes(page: str) -
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_link_and_setting_of_a_page_leads_somewhere(page: str) -> None:
+def test_every_link_and_setting_of_a_page_exists(page: str) -> None:
     text = (ROOT / page).read_text("utf-8")
     for target in re.findall(r"\]\((?!https?:|#)([^)#\s]+)", text):
         assert ((ROOT / page).parent / target).exists(), f"{page}: {target}"
-        assert page == "README.md" or not re.match(r"\.\./.*\.md", target), f"{page}: {target} is no page of the site"
+        assert page == "README.md" or not re.match(r"\.\./.*\.md", target), (
+            f"{page}: {target} is not a page of the docs site"
+        )
     sections = {key.partition(".")[0] for key in setting_types()}
     for section, name in re.findall(r"`([a-z]+)\.([a-z_]+)`", text):
         if section in sections and name not in ("py", "md", "yaml", "json", "jsonl", "db"):

@@ -1,4 +1,4 @@
-"""The programs of ``docs/python.md``, run as they stand against a real node."""
+"""Runs the programs of ``docs/python.md`` as written, against a real node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.integration.cluster import ROOT, Cluster, clean_environment, eventual
 
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.MULTILINE | re.DOTALL)
 SAID = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "at work on cat.png"]
-"""By those that end."""
+"""The expected output of the programs that exit by themselves."""
 
 
 def begin(program: str, cluster: Cluster, output: Path) -> subprocess.Popen[bytes]:

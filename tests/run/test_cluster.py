@@ -1,4 +1,4 @@
-"""``ringraft run`` and ``Queue.run`` on a real cluster with a secret, a worker for each role, and tokens."""
+"""``ringraft run`` and ``Queue.run`` on a real cluster with a secret, tokens, and three kinds of worker."""
 
 import json
 import signal
@@ -95,7 +95,7 @@ def queue(cluster):
         yield found
 
 
-def test_a_sweep_over_a_spreadsheet_comes_back_with_its_files(cluster, tmp_path):
+def test_a_sweep_over_a_csv_file_downloads_its_artifacts(cluster, tmp_path):
     code = tmp_path / "code"
     code.mkdir()
     (code / "job.py").write_text(
@@ -129,7 +129,7 @@ def test_a_sweep_over_a_spreadsheet_comes_back_with_its_files(cluster, tmp_path)
     assert (tmp_path / "setups").read_text() == "ran\n" and not (tmp_path / "x").exists()
 
 
-def test_another_setup_of_the_same_bundle_runs_anew_and_a_failed_one_shows_its_output(queue):
+def test_a_changed_setup_runs_again_and_a_failed_one_shows_its_output(queue):
     jobs = [queue.run(["cat", "made"], setup=f"echo '{{\"n\": {n}}}' > made", target_node="code") for n in (1, 2)]
     assert [queue.wait_all(job, wait_s=END_S)[0].result for job in jobs] == [{"n": 1}, {"n": 2}]
     broken = queue.run(["true"], setup="echo no compiler; exit 9", target_node="code", max_attempts=1)
@@ -137,7 +137,7 @@ def test_another_setup_of_the_same_bundle_runs_anew_and_a_failed_one_shows_its_o
     assert item.state == "FAILED" and "no compiler" in item.error
 
 
-def test_an_input_keeps_its_run_bit_and_a_large_one_in_the_workdir_is_not_bundled_too(queue, tmp_path):
+def test_an_input_stays_executable_and_a_large_one_is_uploaded_once(queue, tmp_path):
     (tmp_path / "engine").write_text('#!/bin/sh\necho "{\\"size\\": $(wc -c < data.bin)}"\n')
     (tmp_path / "engine").chmod(0o755)
     (tmp_path / "data.bin").write_bytes(bytes(LARGE_INPUT_BYTES + 1))
@@ -238,7 +238,7 @@ def test_the_scheduling_flags_reach_the_item(cluster):
     assert (item["gang"]["size"], item["priority"], item["timeout_s"]) == (2, 70, 9)
 
 
-def test_a_secret_reaches_the_program_and_nothing_that_is_stored_or_answered(cluster, queue):
+def test_a_secret_reaches_the_program_and_is_never_stored_or_served(cluster, queue):
     script = """echo "key $API_KEY ${#API_KEY}"; echo "{\\"k\\": \\"$API_KEY\\"}" | tee -a "$RINGRAFT_METRICS_FILE"
         [ $1 = 1 ] || { echo "bad $API_KEY" >&2; exit 1; }"""
     job = queue.run(["sh", "-c", script, "sh", "{index}"], secrets=["API_KEY"], array=[1, 2], max_attempts=1)
@@ -352,7 +352,7 @@ def test_a_worker_spawns_no_command(cluster):
         assert forwarded["state"] == "FAILED" and "may not spawn" in forwarded["error"]
 
 
-def test_a_submitter_cannot_forge_the_mark_change_a_command_or_import_one(cluster, queue, tmp_path):
+def test_a_submitter_cannot_forge_change_or_import_a_command(cluster, queue, tmp_path):
     cluster.ask("submitter", "/work/add", {"work_type": "t", "requirements": {"code": True}}).refused(
         422, "unknown_field"
     )

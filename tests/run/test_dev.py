@@ -1,4 +1,4 @@
-"""Commands on ``ringraft dev``: who may run them, and the commands of docs/running-jobs.md as they are printed."""
+"""``ringraft run`` on a dev cluster: who may run commands, and the commands of docs/running-jobs.md as written."""
 
 import json
 import shutil
@@ -79,7 +79,7 @@ def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
     ]
     assert (item["state"], item["result"]) == ("COMPLETED", {})
     mark = tmp_path / "ran"
-    # Another user has another private directory, in which no dev cluster is noted.
+    # Another user has a different private directory, which has no state file of this dev cluster.
     assert "only the user who started it" in dev.type(f"ringraft run touch {mark}", 7, TMPDIR=str(tmp_path)).stderr
     own = {"work_type": item["work_type"], "work_id": item["work_id"], "config": item["config"]}
     changes = ({"command": ["touch", str(mark)]}, {"setup": f"touch {mark}"}, {"env": {"LD_PRELOAD": "x"}},
@@ -90,7 +90,7 @@ def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
     call(dev.url, "POST", "/schedules", {"every_s": 60, "item": own}).refused(403, "forbidden")
     call(dev.url, "POST", "/campaigns", own | {"target": 1}).refused(403, "forbidden")
 
-    # Without a secret the log can be written by others too, so the workers check for themselves.
+    # Without a secret any local user can write to the log, so the workers check the approval too.
     dev.type(f"ringraft work pause {run_config.RUN_TYPE} && ringraft run --id revoked touch {mark}")
     digest = run_config.digest({"command": ["touch", str(mark)]}, "revoked")
     [approval] = dev.directory.glob(f"ringraft-dev-*/*/approved-bundles/{digest}")

@@ -1,4 +1,4 @@
-"""Settings: which layer wins, what is refused, and how it is said."""
+"""Loading settings: precedence, derived values, validation and error messages."""
 
 from __future__ import annotations
 
@@ -58,17 +58,17 @@ def test_defaults_file_has_every_key_and_no_other() -> None:
     assert documented == list(setting_types())
 
 
-def test_every_default_carries_a_reason() -> None:
+def test_every_default_has_a_comment() -> None:
     text = defaults_text().split("\nprofiles:")[0]
     keys = [line for line in text.splitlines() if line.startswith("  ")]
     assert [line for line in keys if len(line.partition("# ")[2].split()) < 3] == []
 
 
-def test_default_limits_are_the_state_machines_own() -> None:
+def test_default_limits_equal_those_of_the_state_machine() -> None:
     assert load().limits() == Limits()
 
 
-def test_later_layer_wins_and_says_so(tmp_path: Path) -> None:
+def test_higher_precedence_source_wins_and_is_the_origin(tmp_path: Path) -> None:
     first = written(tmp_path / "a.yaml", "raft: {heartbeat_ms: 41, election_max_ms: 601}\nstream: {window: 7}")
     second = written(tmp_path / "b.yaml", "stream: {window: 8}")
     env = {"RINGRAFT_RAFT__HEARTBEAT_MS": "42", "P2P_LOG_LEVEL": "debug", "RINGRAFT_NODE__LOG_LEVEL": "error"}
@@ -81,7 +81,7 @@ def test_later_layer_wins_and_says_so(tmp_path: Path) -> None:
     assert settings.origin("lease.default_s") == "default"
 
 
-def test_all_faults_are_told_at_once_with_the_nearest_name(tmp_path: Path) -> None:
+def test_all_errors_are_reported_at_once_with_suggestions(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "raft: {hartbeat_ms: 41}\nqueu: {}\nlease: 3")
     said = faults({"queue.items_max": "0"}, {"RINGRAFT_RAFT__HEARTBEAT": "1", "RINGRAFT_HTTP__WAITERS_MAX": "x"}, file)
     assert "unknown setting raft.hartbeat_ms" in said
@@ -93,7 +93,7 @@ def test_all_faults_are_told_at_once_with_the_nearest_name(tmp_path: Path) -> No
     assert "http.waiters_max must be a number, not 'x' (RINGRAFT_HTTP__WAITERS_MAX)" in said
 
 
-def test_what_does_not_fit_is_told_together_with_what_cannot_be_read(tmp_path: Path) -> None:
+def test_rule_violations_are_reported_together_with_parse_errors(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "stream: {window: 1.5}\nraft: {election_max_ms: 299}\nqueu: {items_max: 0}")
     given = {"auth.secret": "a", "auth.secret_file": "/nowhere", "lease.lock_min_s": "2", "lease.lock_max_s": "1"}
     said = faults(given | {"node.bind": "0.0.0.0:1", "node.log_level": "loud"}, {"RINGRIFT_RAFT_ENABLED": "off"}, file)
@@ -120,7 +120,7 @@ def test_what_does_not_fit_is_told_together_with_what_cannot_be_read(tmp_path: P
         {"consensus.mode": "paxos"},
     ],
 )  # fmt: skip
-def test_what_hangs_on_a_value_that_cannot_be_read_is_not_held_against_anybody(overrides: dict[str, str]) -> None:
+def test_an_invalid_value_causes_no_follow_up_errors(overrides: dict[str, str]) -> None:
     assert (
         len(faults(overrides, {"RINGRIFT_RAFT_ENABLED": "off"} if "consensus.mode" in overrides else {}).splitlines())
         == 1
@@ -128,7 +128,7 @@ def test_what_hangs_on_a_value_that_cannot_be_read_is_not_held_against_anybody(o
 
 
 @pytest.mark.parametrize("text", ["raft: [", "- raft", "rafd: {heartbeat_ms: 20}", "raft: 20"])
-def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path: Path, text: str) -> None:
+def test_an_invalid_file_causes_no_follow_up_errors(tmp_path: Path, text: str) -> None:
     assert len(faults({"raft.election_min_ms": "200"}, {}, written(tmp_path / "a.yaml", text)).splitlines()) == 1
 
 
@@ -176,7 +176,7 @@ def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path
         ({"stream.window": "1.5"}, "must be a whole number"),
     ],
 )
-def test_what_does_not_fit_is_refused_in_a_sentence(overrides: dict[str, str], sentence: str) -> None:
+def test_invalid_settings_get_a_specific_error(overrides: dict[str, str], sentence: str) -> None:
     assert sentence in faults(overrides)
 
 
@@ -202,7 +202,7 @@ def test_yaml_cannot_build_objects(tmp_path: Path) -> None:
     assert "could not determine a constructor" in faults({}, {}, file)
 
 
-def test_missing_file_is_one_sentence(tmp_path: Path) -> None:
+def test_missing_file_is_reported(tmp_path: Path) -> None:
     assert "is missing: no such file" in faults({}, {}, tmp_path / "none.yaml")
 
 
@@ -235,7 +235,7 @@ def test_legacy_variables_keep_their_meaning() -> None:
     assert settings.gossip.interval_s == 30
     assert settings.node.work_poll_interval_s == 5
     for name in env:
-        if name != "RINGRIFT_SWIM_ENABLED":  # false: nothing was asked for
+        if name != "RINGRIFT_SWIM_ENABLED":  # A switch that is off gets no warning.
             assert sum(warning.startswith(f"{name} ") for warning in settings.warnings) == 1, name
 
 
@@ -247,7 +247,7 @@ def test_swim_switch() -> None:
     assert "membership.mode hybrid (command line) needs it" in said
 
 
-def test_all_times_of_the_membership_follow_one_base() -> None:
+def test_membership_timeouts_scale_with_the_heartbeat() -> None:
     member = load({"membership.heartbeat_s": "3"}).membership
     assert (member.peer_timeout_s, member.startup_grace_s) == (15, 30)
     member = load({"membership.profile": "seed"}).membership
@@ -257,31 +257,31 @@ def test_all_times_of_the_membership_follow_one_base() -> None:
     assert (member.peer_timeout_s, member.startup_grace_s) == (10, 20)
 
 
-def test_the_times_of_elections_follow_the_heartbeat_of_the_log() -> None:
+def test_election_timeouts_scale_with_the_raft_heartbeat() -> None:
     for profile in ("lan", "wan"):
         said = load({"membership.profile": profile}).raft
         settings = load({"membership.profile": profile, "raft.heartbeat_ms": str(said.heartbeat_ms)})
-        assert settings.raft == said, "what the files spell out is what follows"
+        assert settings.raft == said, "the profile's timeouts equal the derived ones"
     settings = load({"raft.heartbeat_ms": "20"})
     assert (settings.raft.election_min_ms, settings.raft.election_max_ms) == (80, 133)
     assert settings.origin("raft.election_min_ms") == "raft.heartbeat_ms"
 
 
-def test_what_a_person_said_follows_no_heartbeat(tmp_path: Path) -> None:
+def test_explicit_timeouts_do_not_scale_with_the_heartbeat(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "raft: {election_max_ms: 900}\nmembership: {peer_timeout_s: 40}")
     settings = load({"raft.heartbeat_ms": "100", "membership.heartbeat_s": "2"}, {}, file)
     assert (settings.raft.election_min_ms, settings.raft.election_max_ms) == (400, 900)
     assert (settings.membership.peer_timeout_s, settings.membership.startup_grace_s) == (40, 20)
 
 
-def test_who_names_a_collector_wants_spans_sent_unless_told_otherwise() -> None:
+def test_a_tracing_endpoint_enables_export_by_default() -> None:
     named = {"tracing.endpoint": "http://localhost:4318"}
     for values, is_sent in (({}, False), (named, True), ({"tracing.export": "true"}, True)):
         assert load(values).tracing.export is is_sent
     assert load(named | {"tracing.export": "false"}).tracing.export is False
 
 
-def test_swim_listens_beside_the_rest_port() -> None:
+def test_swim_port_defaults_to_the_rest_port_plus_1000() -> None:
     assert load({"node.bind": "127.0.0.1:8771"}).membership.swim_bind == "127.0.0.1:9771"
     assert load({"node.bind": "127.0.0.1:0"}).membership.swim_bind == "127.0.0.1:0"
     assert load({"membership.swim_bind": "127.0.0.1:7946"}).membership.swim_bind == "127.0.0.1:7946"
@@ -297,14 +297,14 @@ def test_raft_switch() -> None:
     assert "consensus.mode hybrid (command line) needs it" in faults({"consensus.mode": "hybrid"}, off)
 
 
-def test_node_alone_is_a_cluster_of_one() -> None:
+def test_a_node_without_peers_is_a_single_node_cluster() -> None:
     settings = load({"node.node_id": "my-node", "node.port": "8770", "node.roles": "voter"})
     assert settings.cluster.voters == {"my-node": "127.0.0.1:8770"}
     assert settings.node.roles == (NodeRole.VOTER,)
     assert settings.node.advertise == "127.0.0.1:8770"
 
 
-def test_node_id_is_the_host_name_when_nobody_says() -> None:
+def test_node_id_defaults_to_the_host_name() -> None:
     assert load().origin("node.node_id") == "host name"
 
 
@@ -319,13 +319,13 @@ def test_configured_voter_list_always_wins(roles: str) -> None:
     assert any("not in cluster.voters" in warning for warning in other.warnings) == (roles == "voter")
 
 
-def test_voter_listens_where_its_entry_says() -> None:
+def test_voter_binds_to_its_entry_in_the_voter_list() -> None:
     settings = load({"node.node_id": "n2"}, {}, CONFIG / "dev-3.yaml")
     assert settings.node.bind == "127.0.0.1:8771"
     assert settings.node.advertise == "127.0.0.1:8771"
 
 
-def test_port_replaces_only_what_was_said_more_weakly(tmp_path: Path) -> None:
+def test_port_overrides_only_a_bind_of_lower_precedence(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "node: {bind: '127.0.0.9:1'}")
     assert load({}, {"P2P_PORT": "2"}, file).node.bind == "127.0.0.9:2"
     assert load({"node.bind": "127.0.0.1:3"}, {"P2P_PORT": "2"}, file).node.bind == "127.0.0.1:3"
@@ -376,12 +376,12 @@ def test_mistyped_field_of_a_node_is_named(tmp_path: Path) -> None:
     assert "nodes entry b: port must be a number" in said
 
 
-def test_template_loads_without_a_fault() -> None:
+def test_hosts_template_loads_without_errors() -> None:
     settings = load({"node.node_id": "nebius-backbone-1"}, {}, CONFIG / "distributed_hosts.template.yaml")
     assert len(settings.cluster.voters) == 3
 
 
-def test_wan_profile_is_a_layer_of_its_own() -> None:
+def test_wan_profile_is_an_origin_that_explicit_values_override() -> None:
     settings = load({"membership.profile": "wan", "raft.election_max_ms": "3000"})
     assert (settings.raft.heartbeat_ms, settings.origin("raft.heartbeat_ms")) == (300, "profile wan")
     assert settings.raft.election_max_ms == 3000
@@ -396,7 +396,7 @@ def test_secret_is_read_from_its_file_and_never_shown(tmp_path: Path) -> None:
     assert settings.warnings == ()
 
 
-def test_a_secret_file_has_a_second_line_while_it_is_changed(tmp_path: Path) -> None:
+def test_a_secret_file_has_a_second_line_during_a_rotation(tmp_path: Path) -> None:
     settings = load({"auth.secret_file": str(written(tmp_path / "two", "the-new-secret-1\nthe-old-secret-2\n"))})
     assert settings.auth.keys() == ("the-new-secret-1", "the-old-secret-2")
     assert settings.auth.credential() == Secret("the-new-secret-1", "the-old-secret-2")
@@ -407,13 +407,13 @@ def test_a_secret_file_has_a_second_line_while_it_is_changed(tmp_path: Path) -> 
     assert "must hold one line with a token" in faults({"auth.token_file": str(written(tmp_path / "bad", "a\nb"))})
 
 
-def test_open_secret_file_is_a_warning_and_an_empty_one_a_fault(tmp_path: Path) -> None:
+def test_world_readable_secret_file_warns_and_an_empty_one_fails(tmp_path: Path) -> None:
     open_file = written(tmp_path / "open", "correct-horse-battery", mode=0o644)
     assert "chmod 600" in load({"auth.secret_file": str(open_file)}).warnings[0]
     assert "holds no credential" in faults({"auth.secret_file": str(written(tmp_path / "empty", "\n"))})
 
 
-def test_token_file_is_what_a_worker_shows(tmp_path: Path) -> None:
+def test_a_workers_token_is_sent_instead_of_the_secret(tmp_path: Path) -> None:
     file = written(tmp_path / "token", "worker-token")
     settings = load({"auth.token_file": str(file), "auth.secret": "the-cluster-secret"})
     assert settings.auth.credential() == Secret("worker-token")
@@ -431,13 +431,13 @@ def test_beyond_loopback_a_voter_needs_the_secret_and_a_worker_a_token(tmp_path:
             load(without)
 
 
-def test_stronger_secret_wins_over_a_weaker_file(tmp_path: Path) -> None:
+def test_secret_of_higher_precedence_overrides_a_secret_file(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "auth: {secret_file: /nowhere}")
     settings = load({}, {"RINGRAFT_AUTH__SECRET": "correct-horse-battery"}, file)
     assert settings.auth.secret == Secret("correct-horse-battery")
 
 
-def test_what_a_worker_tells_its_program_is_no_setting() -> None:
+def test_executor_variables_are_not_settings() -> None:
     assert load({}, {"RINGRAFT_ITEM_FILE": "/x", "RINGRAFT_ADDR": "a:1"}).warnings == ()
     assert "unknown setting RINGRAFT_ITEM" in faults({}, {"RINGRAFT_ITEM": "/x"})
 
@@ -462,15 +462,15 @@ def test_public_view_is_plain_json() -> None:
         ),
     ],
 )
-def test_an_address_that_leads_nowhere_or_to_another_is_not_advertised(values: dict[str, Any], sentence: str) -> None:
+def test_advertising_an_unreachable_or_foreign_address_is_refused(values: dict[str, Any], sentence: str) -> None:
     given = {"node.node_id": "n1", "node.bind": "0.0.0.0:8770", "auth.secret": "x" * 32, **values}
     assert sentence in faults(given)
 
 
-def test_bind_and_advertise_are_apart() -> None:
+def test_bind_and_advertise_are_independent() -> None:
     given = {"node.node_id": "n1", "node.bind": "0.0.0.0:8770", "auth.secret": "x" * 32}
     given["auth.insecure_transport"] = "true"
-    assert load(given).node.advertise is None, "nobody connects to 0.0.0.0: the host name is used"
+    assert load(given).node.advertise is None, "0.0.0.0 is not advertised; the host name is used"
     settings = load({**given, "node.advertise": "192.0.2.1:9000", "node.advertise_also": "100.64.1.2:8770"})
     assert (settings.node.advertise, settings.node.advertise_also) == ("192.0.2.1:9000", ("100.64.1.2:8770",))
 
@@ -483,7 +483,7 @@ def test_bind_and_advertise_are_apart() -> None:
         ({"cluster.voters": "n1=127.0.0.1:8770,n2=10.0.0.2:8770"}, "cluster.voters 10.0.0.2:8770"),
     ],
 )
-def test_no_credential_crosses_a_network_in_the_clear_unless_that_is_accepted(
+def test_credentials_need_tls_beyond_loopback_unless_insecure_transport(
     values: dict[str, Any], named: str
 ) -> None:
     given = {"node.node_id": "n1", "auth.secret": "x" * 32, **values}
@@ -496,13 +496,13 @@ def test_no_credential_crosses_a_network_in_the_clear_unless_that_is_accepted(
     assert load({**given, **files}).tls.cert_file == Path("/etc/cert")
 
 
-def test_a_certificate_needs_its_key_and_its_authority() -> None:
+def test_a_certificate_needs_its_key_and_its_ca() -> None:
     said = faults({"tls.cert_file": "n1.pem"})
     assert "tls.key_file and tls.ca_file must be set too" in said
 
 
 def service_variables(service):
-    """What Kubernetes sets in every pod for a Service with a named TCP port and a UDP port."""
+    """Return the variables that Kubernetes sets in every pod for a Service with a named TCP port and a UDP port."""
     name = service.upper().replace("-", "_")
     found = {"SERVICE_HOST": "10.0.0.11", "SERVICE_PORT": "8770", "SERVICE_PORT_HTTP_API": "8770"}
     found["PORT"] = "tcp://10.0.0.11:8770"
@@ -514,7 +514,7 @@ def service_variables(service):
 
 
 @pytest.mark.parametrize("service", ["ringraft", "ringraft-voter", "ringraft-node-0", "p2p", "ringrift-p2p"])
-def test_the_variables_of_a_kubernetes_service_are_no_settings(service):
+def test_kubernetes_service_variables_are_ignored(service):
     settings = load(env=service_variables(service) | {"RINGRAFT_NODE__PRIORITY": "7"})
     assert (settings.node.bind, settings.node.priority, settings.warnings) == ("127.0.0.1:8770", 7, ())
 

@@ -1,4 +1,4 @@
-"""Settings and host lists mean what was typed, whatever YAML 1.1 would make of it."""
+"""Values in settings and host lists keep their spelling, without the implicit conversions of YAML 1.1."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_number_is_decimal_however_it_is_spelled(saved, typed):
 
 
 @pytest.mark.parametrize("typed", ["1:30", "yes", "true", ".inf", ".nan", "2026-01-01"])
-def test_what_is_no_number_is_refused_by_field(saved, typed):
+def test_a_non_number_is_refused_with_its_field(saved, typed):
     with pytest.raises(ConfigError, match="entry a: port must be a number"):
         read_cluster(saved(hosts(f"port: {typed}")))
 
@@ -80,7 +80,7 @@ def test_a_host_may_have_a_name_that_looks_like_something_else(saved, name):
 @pytest.mark.parametrize(
     ("typed", "meant"), [("yes", True), ("On", True), ('"true"', True), ("no", False), ("0", False)]
 )
-def test_a_switch_takes_every_usual_word(saved, typed, meant):
+def test_a_boolean_accepts_the_usual_spellings(saved, typed, meant):
     argument = f"{{type: number, required: {typed}, maximum: 1e3}}"
     text = f"gossip: {{trace: {typed}}}\nworker: {{executors: {{t: {{command: [x], arguments: {{n: {argument}}}}}}}}}"
     settings = settings_of(saved(text))
@@ -88,7 +88,7 @@ def test_a_switch_takes_every_usual_word(saved, typed, meant):
     assert settings.worker.executors["t"]["arguments"]["n"] == {"type": "number", "required": meant, "maximum": 1000}
 
 
-def test_a_workers_labels_are_numbers_only_where_the_spelling_survives(saved):
+def test_labels_become_numbers_only_if_that_keeps_their_spelling(saved):
     text = "worker: {capabilities: {gpus: [{name: 4090, vram_gb: '24'}], labels: {a: no, b: 3.10, c: 2, d: true}}}"
     assert settings_of(saved(text)).worker.capabilities == {
         "gpus": [{"name": "4090", "vram_gb": 24}],
@@ -96,7 +96,7 @@ def test_a_workers_labels_are_numbers_only_where_the_spelling_survives(saved):
     }
 
 
-def test_hosts_get_settings_in_a_spelling_that_any_yaml_reader_takes(saved):
+def test_settings_sent_to_hosts_are_unambiguous_yaml(saved):
     listed = read_cluster(saved(hosts("port: 22") + "queue: {retention_s: 0600}\ngossip: {trace: yes}"))
     written = yaml.safe_load(cluster_file(listed))
     assert (written["queue"], written["gossip"]) == ({"retention_s": 600}, {"trace": True})
@@ -125,6 +125,6 @@ def test_a_file_saved_on_windows_is_read(saved, encoding):
 
 
 @pytest.mark.parametrize(("text", "cause"), [("a:\n\tb: 1", "not tabs"), ("a:\u00a01\nb: 2", "non-breaking spaces")])
-def test_an_invisible_cause_is_named(saved, text, cause):
+def test_errors_name_tabs_and_non_breaking_spaces(saved, text, cause):
     with pytest.raises(ConfigError, match=cause):
         settings_of(saved(text))

@@ -1,4 +1,4 @@
-"""``ringraft config``: what a node here would be told, and limits of the cluster, changed from a terminal."""
+"""``ringraft config``: showing this machine's settings, and setting cluster-wide limits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.node.processes import ROOT
         (["raft.heartbeat_ms=50"], 2, "not a cluster-wide limit"),
     ],
 )
-def test_limits_are_set_all_or_none(
+def test_config_set_sends_limits_only_if_all_are_valid(
     assignments: list[str], code: int, told: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with FakeNode() as node:
@@ -36,7 +36,7 @@ def test_limits_are_set_all_or_none(
 
 
 @pytest.mark.parametrize("more", [[], ["--json"]])
-def test_a_long_list_of_machines_pushes_nothing_out_of_sight(
+def test_config_show_shortens_a_long_host_list_except_in_json(
     more: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     hosts = ROOT / "config" / "distributed_hosts.template.yaml"

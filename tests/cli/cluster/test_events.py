@@ -1,4 +1,4 @@
-"""``ringraft events post``: at a real cluster with a receiver that counts, and through what a cluster may answer."""
+"""``ringraft events post``: against a real cluster and webhook receiver, and against scripted responses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.cli.kit import Command
 
 
 class Receiver(HTTPServer):
-    """Takes ``wants`` events, then no more."""
+    """A webhook receiver that accepts ``wants`` events and then answers 410 Gone."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Taker)
@@ -38,7 +38,7 @@ class Taker(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Nothing to say."""
+        """Silence the server's request log."""
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def receiver() -> Iterator[Receiver]:
         thread.join()
 
 
-def test_events_are_posted_once_each_over_a_restart(live: Command, receiver: Receiver, tmp_path: Path) -> None:
+def test_events_are_posted_once_each_across_a_restart(live: Command, receiver: Receiver, tmp_path: Path) -> None:
     for name in ("a", "b", "c", "d"):
         assert live("work", "add", "t-echo", "--id", f"hook-{name}")[0] == 0
     secret, position = tmp_path / "secret", tmp_path / "position"
@@ -69,7 +69,7 @@ def test_events_are_posted_once_each_over_a_restart(live: Command, receiver: Rec
     assert secret.stat().st_mode & 0o777 == 0o600
 
 
-def test_what_cannot_be_used_is_said_at_once(live: Command, tmp_path: Path) -> None:
+def test_invalid_url_secret_or_position_file_is_a_usage_error(live: Command, tmp_path: Path) -> None:
     bad = tmp_path / "bad"
     bad.write_text("password\n")
     assert live("events", "post", "example.com", "--secret-file", str(bad))[0] == 2
@@ -81,7 +81,7 @@ def test_what_cannot_be_used_is_said_at_once(live: Command, tmp_path: Path) -> N
 
 
 class Cluster:
-    """Answers ``GET /events`` as it is told."""
+    """A fake client that answers ``GET /events`` with scripted responses or errors."""
 
     def __init__(self, *answers: dict[str, Any] | Exception) -> None:
         self.answers = list(answers)
@@ -95,19 +95,19 @@ class Cluster:
         return answer
 
 
-async def test_a_first_start_begins_now_and_an_outage_leaves_nothing_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_first_start_skips_old_events_and_an_outage_skips_none(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "RETRY_S", 0.0)
     one = {"seq": 95, "type": "WORK_ADDED", "data": {}}
     cluster: Any = Cluster(
         {"items": [], "next": 70, "lost": True},
         {"items": [], "next": 70},
-        Unreachable("nobody answers", "not_applied"),
+        Unreachable("no node answers", "not_applied"),
         {"items": [], "next": 70},
         {"items": [one], "next": 95, "lost": True},
         ApiError(403, {"code": "forbidden"}),
     )
     pages = events._pages(cluster, None)
-    assert await anext(pages) == {"items": [], "next": 70}, "to be kept before anything happens"
+    assert await anext(pages) == {"items": [], "next": 70}, "the start position is yielded before any event"
     assert (await anext(pages))["items"] == [{"seq": 70, "type": "lost", "data": {}}, one]
     with pytest.raises(ApiError):
         await anext(pages)

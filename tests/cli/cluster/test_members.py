@@ -1,4 +1,4 @@
-"""``ringraft node members add`` against prepared answers."""
+"""``ringraft node members add`` against a fake node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ringraft.cli.main import _run, ringraft
 from tests.cli.fake_node import FakeNode
 
 
-def test_a_voter_at_another_address_is_not_called_added(
+def test_adding_an_existing_voter_at_another_address_fails(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with FakeNode() as node:

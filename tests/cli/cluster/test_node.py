@@ -1,4 +1,4 @@
-"""``ringraft node`` and ``ringraft-voter``: starting a node, and refusing to."""
+"""``ringraft node`` and ``ringraft-voter``: starting a node, and the errors that prevent a start."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ringraft.cli.main import _run, ringraft
 from tests.cli.kit import end, run
 
 
-def test_the_legacy_command_line_starts_a_cluster_of_one(
+def test_the_legacy_command_line_starts_a_single_node_cluster(
     lone_node: tuple[subprocess.Popen[str], str], tmp_path: Path
 ) -> None:
     process, address = lone_node
@@ -40,7 +40,7 @@ def test_second_node_on_the_same_port_or_directory_is_refused(
     assert "data/p2p" in same.stderr
 
 
-def test_faults_of_settings_are_listed_and_exit_2(
+def test_invalid_settings_are_listed_and_exit_2(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = ["ringraft", "node", "--config", os.devnull, "--set", "raft.hartbeat_ms=1", "--set", "stream.window=0"]

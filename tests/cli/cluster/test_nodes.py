@@ -1,4 +1,4 @@
-"""``ringraft node drain | undrain`` against prepared answers."""
+"""``ringraft node drain | undrain`` against a fake node."""
 
 from __future__ import annotations
 

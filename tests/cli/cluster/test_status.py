@@ -1,4 +1,4 @@
-"""``ringraft status``: fits its screen whatever is in it, and says what is wrong."""
+"""``ringraft status``: the screen has a bounded size for any cluster, and reports problems."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ CROWDED = seen(
 )  # fmt: skip
 
 
-def test_the_most_crowded_cluster_has_a_bounded_screen_and_whole_ids() -> None:
+def test_a_huge_cluster_has_a_bounded_screen_with_untruncated_ids() -> None:
     lines = ANSI.sub("", screen(CROWDED, terminal=True)).splitlines()
     assert sum(len(line) // 81 + 1 for line in lines) <= 55
     voters = [line for line in lines if line.startswith(LONG) and ("leader" in line or "down" in line)]
@@ -52,7 +52,7 @@ def test_the_most_crowded_cluster_has_a_bounded_screen_and_whole_ids() -> None:
     assert any(line.startswith(f"{LONG}1 (paused)") for line in lines)
 
 
-def test_it_tells_of_gpus_that_are_busy_hot_or_broken() -> None:
+def test_gpu_load_temperature_and_errors_are_shown() -> None:
     def peer(node_id: str, state: str = "alive", **gpu: Any) -> dict[str, Any]:
         return {"node_id": node_id, "roles": ["worker"], "state": state, "gpus": [{"name": "H100", **gpu}]}
 
@@ -87,7 +87,7 @@ def test_colour_is_for_terminals_only() -> None:
          "load is failing on n1", ExitCode.OK),
     ],
 )  # fmt: skip
-def test_health_is_a_word_and_why(more: dict[str, Any], word: str, says: str, code: ExitCode) -> None:
+def test_health_has_a_state_a_reason_and_an_exit_code(more: dict[str, Any], word: str, says: str, code: ExitCode) -> None:
     what = seen(**more)
     found, why = health(what)
     assert (found, says in why, exit_code_of(what)) == (word, True, code), why

@@ -1,4 +1,4 @@
-"""The training loop on real processes: in small, with the leader and a worker killed; and its report."""
+"""``ringraft demo --loop``: a small training loop that survives killing the leader and a worker, and its report."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ def test_a_loop_loses_nothing_when_the_leader_and_a_worker_die(tmp_path: Path) -
     assert report.is_intact and report.rated == report.judged >= 40
     text = Path(report.page).read_text("utf-8")
     assert text.count("<svg") == 2 and "models lost" in text
-    assert not re.search(r"(src|href)=", text), "the page asks nobody for anything"
+    assert not re.search(r"(src|href)=", text), "the page loads no external resource"
     model = report.status["history"][0]["model"]
     copies = list(tmp_path.glob(f"*/files/*/{model}"))
     assert len(copies) >= 3
     for path in copies:
         path.unlink()
     trained = {"state": "COMPLETED", "result": {"model": model}, "history": [{"outcome": "completed"}]}
-    assert audit_files(tmp_path, [trained, trained], "model") == FileAudit(1, 1, 1), "it is counted from the disks"
+    assert audit_files(tmp_path, [trained, trained], "model") == FileAudit(1, 1, 1), "the audit reads the files on disk"
 
 
-def test_charts_are_well_formed_and_what_is_written_in_them_is_escaped() -> None:
+def test_charts_are_well_formed_and_escape_their_text() -> None:
     points = [Point(1, 0, 0, 0), Point(2, 120.5, 100, 140), Point(3, 90, 90, 90)]
     svg = chart("<b> & co", "generation", "Elo", points)
     root = ElementTree.fromstring(svg)

@@ -1,4 +1,4 @@
-"""The small parts of ``ringraft dev`` and ``ringraft demo``."""
+"""Unit tests of the helpers of ``ringraft dev`` and ``ringraft demo``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ringraft.cli.demo.verify import audit
 from ringraft.cli.support.exits import CommandFailed
 
 
-def test_gap_is_the_longest_that_touches_the_span() -> None:
+def test_gap_is_the_longest_that_overlaps_the_interval() -> None:
     times = [0.0, 5.0, 5.1, 5.2, 5.9, 6.0, 6.1, 9.0]
     assert longest_gap_s(times, 5.15, 6.05) == pytest.approx(0.7)
     assert longest_gap_s(times, 6.05, 8.0) == pytest.approx(2.9)
@@ -27,7 +27,7 @@ def test_gap_is_the_longest_that_touches_the_span() -> None:
 
 
 @pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
-def test_demo_asks_for_exactly_the_games(games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_items_add_up_to_the_requested_games(games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringraft.cli.demo.selfplay.usable_cpus", lambda: 2)
     work = Plan(3, 2, games, True).work()
     assert [one["config"]["num_games"] for one in work] == sizes
@@ -41,13 +41,13 @@ def test_games_done_counts_running_progress() -> None:
     assert games_done([running, ended, waiting, {**running, "progress": None}]) == 13
 
 
-def test_demo_prints_no_none_for_what_it_could_not_measure(tmp_path: Path) -> None:
+def test_report_shows_a_missing_gap_as_not_measured(tmp_path: Path) -> None:
     report = Report(audit(tmp_path, []), Kill("n1", 7, 1.0, 10), True, None, None, 0, 1.0, "data")
     assert dict(report.rows())["longest time without a write"] == "not measured"
     assert "None" not in str(report.rows())
 
 
-def test_run_directory_takes_away_what_nobody_holds_or_keeps(tmp_path: Path) -> None:
+def test_run_directory_deletes_earlier_ones_unless_locked_or_kept(tmp_path: Path) -> None:
     held = RunDirectory(tmp_path, keep=False)
     kept = tmp_path / "kept"
     gone = tmp_path / "gone"
@@ -74,7 +74,7 @@ def test_taken_ports_are_not_offered() -> None:
     assert len(set(free_ports(5))) == 5
 
 
-def test_dev_cluster_of_an_ended_process_is_none(tmp_path: Path) -> None:
+def test_state_file_of_an_exited_dev_cluster_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "dev.json"
     assert read_running(path) is None
     path.write_text(json.dumps({"pid": os.getpid(), "started_s": 1.0, "directory": "/x", "nodes": {}}))

@@ -13,7 +13,7 @@ from tests.cli.kit import DEADLINE_S, begin, end, run
 from tests.node.processes import free_ports
 
 
-def test_demo_kills_the_leader_and_every_game_is_there_once(tmp_path: Path) -> None:
+def test_demo_kills_the_leader_and_records_every_game_once(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
     before = set(psutil.Process().children(recursive=True))
     played = run(tmp_path, "demo", "--games", "20", "--json")
@@ -28,7 +28,7 @@ def test_demo_kills_the_leader_and_every_game_is_there_once(tmp_path: Path) -> N
     assert set(psutil.Process().children(recursive=True)) <= before
 
 
-def test_dev_lives_through_the_leaders_death(tmp_path: Path) -> None:
+def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     port = str(free_ports(1)[0])
     process = begin(tmp_path, "dev", "--workers", "0", "--port", port, "--restart-after", "0.2")
     try:

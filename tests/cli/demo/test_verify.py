@@ -1,4 +1,4 @@
-"""The demo's table is counted from what lies on disk and in the items' histories."""
+"""The demo's verification of games, from the files on disk and the items' histories."""
 
 from __future__ import annotations
 
@@ -64,13 +64,13 @@ def played(tmp_path: Path) -> Played:
     return Played(tmp_path)
 
 
-def test_every_game_there_once_is_right(played: Played) -> None:
+def test_audit_passes_when_every_game_exists_once(played: Played) -> None:
     found = played.audit()
     assert (found.asked, found.played, found.lost, found.twice, found.files) == (40, 40, 0, 0, 4)
     assert found.is_correct
 
 
-def test_removed_file_is_lost_games(played: Played) -> None:
+def test_removed_file_counts_as_lost_games(played: Played) -> None:
     played.path("w1", "i0").unlink()
     found = played.audit()
     assert (found.played, found.lost, found.twice) == (30, 10, 0)
@@ -78,19 +78,19 @@ def test_removed_file_is_lost_games(played: Played) -> None:
 
 
 @pytest.mark.parametrize("copy", ["w1/output/selfplay/hex8_2p/copy.npz", "w2/output/selfplay/hex8_2p/i0.npz", "i0.npz"])
-def test_copied_file_is_games_counted_twice(played: Played, copy: str) -> None:
+def test_copied_file_counts_as_duplicate_games(played: Played, copy: str) -> None:
     shutil.copy(played.path("w1", "i0"), played.root / copy)
     found = played.audit()
     assert (found.played, found.lost, found.twice) == (40, 0, 10)
     assert not found.is_correct
 
 
-def test_file_with_other_bytes_is_lost_games(played: Played) -> None:
+def test_modified_file_counts_as_lost_games(played: Played) -> None:
     write_games(played.path("w1", "i0"), list(range(GAMES))[::-1])
     assert played.audit().lost == 10
 
 
-def test_torn_file_is_lost_games(played: Played) -> None:
+def test_truncated_file_counts_as_lost_games(played: Played) -> None:
     path = played.path("w1", "i0")
     path.write_bytes(path.read_bytes()[:50])
     assert played.audit().lost == 10
@@ -108,14 +108,14 @@ def test_two_items_with_the_same_games_count_twice(played: Played) -> None:
     assert not found.is_correct
 
 
-def test_item_that_is_not_completed_is_lost_games(played: Played) -> None:
+def test_failed_item_counts_as_lost_games(played: Played) -> None:
     played.items[0] |= {"state": "FAILED", "result": None, "artifacts": None, "history": [ended("w1", "failed")]}
     found = played.audit()
     assert found.lost == 10
     assert found.strangers == 10
 
 
-def test_games_of_an_attempt_that_was_not_heard_are_no_second_count(played: Played) -> None:
+def test_games_of_an_expired_attempt_are_not_duplicates(played: Played) -> None:
     shutil.copy(played.path("w1", "i0"), played.path("w2", "i0"))
     played.items[0]["history"].insert(0, ended("w2", "expired"))
     found = played.audit()
@@ -123,7 +123,7 @@ def test_games_of_an_attempt_that_was_not_heard_are_no_second_count(played: Play
     assert found.is_correct
 
 
-def test_games_of_no_item_are_said(played: Played) -> None:
+def test_games_that_belong_to_no_item_are_reported(played: Played) -> None:
     write_games(played.root / "w1" / "x.npz", [7777])
     found = played.audit()
     assert found.strangers == 1

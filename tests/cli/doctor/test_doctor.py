@@ -22,7 +22,7 @@ TOKEN = "an-administrators-token"
 
 
 def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
-    """One voter that an operator names, and a worker that says itself where it listens."""
+    """Script a cluster of one voter, whose address the user gives, and workers that advertise their own addresses."""
     row = {"node_id": "n1", "url": f"http://{voter.address}", "alive": True}
     voter.answers["GET", "/health"] = (200, {"node_id": "n1", "version": "1", "checks": []})
     voter.answers["GET", "/status"] = (200, {
@@ -52,7 +52,7 @@ def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
         "<html>",
     ],
 )
-async def test_the_doctor_shows_workers_no_credential_and_bears_whatever_they_answer(health: Any) -> None:
+async def test_doctor_sends_workers_no_credential_and_tolerates_bad_responses(health: Any) -> None:
     with FakeNode() as voter, FakeNode() as worker:
         lay_out(voter, worker, health=health)
         async with Client([voter.address], token=TOKEN) as client:
@@ -64,7 +64,7 @@ async def test_the_doctor_shows_workers_no_credential_and_bears_whatever_they_an
     assert ports["http://host/with/a/path?"] == "fail"
 
 
-def test_the_doctor_says_why_items_have_no_control_groups() -> None:
+def test_doctor_says_why_items_have_no_cgroups() -> None:
     found = [
         [(one.level, one.observed) for one in _cgroups({"node_id": "w1", "worker": worker})]
         for worker in (None, {"no_groups": None}, {"no_groups": "no controller for pids"})
@@ -85,7 +85,7 @@ async def test_the_bundle_asks_workers_through_a_voter() -> None:
     assert '"w1"' in parts["nodes/w1/health.txt"]
 
 
-async def test_a_stranger_who_may_read_from_elsewhere_is_a_failure() -> None:
+async def test_unauthenticated_access_beyond_loopback_is_a_failure() -> None:
     with FakeNode() as node:
         node.answers["GET", "/status"] = (200, {})
         async with Client([node.address]) as client:
@@ -109,11 +109,11 @@ async def test_a_stranger_who_may_read_from_elsewhere_is_a_failure() -> None:
         ("my own s3cr3t\\n here", "my own *** here"),
     ],
 )
-def test_what_looks_like_a_secret_is_hidden(text: str, left: str | None) -> None:
+def test_text_that_looks_like_a_secret_is_redacted(text: str, left: str | None) -> None:
     assert redact(text, [None, "s3cr3t\\n"]) == (text if left is None else left)
 
 
-def test_members_with_secret_names_are_hidden_and_fencing_tokens_are_not() -> None:
+def test_secret_fields_are_redacted_and_fencing_tokens_are_not() -> None:
     told = {
         "auth": {"secret": "x", "token": "y"},
         "lease": {"token": 12},
@@ -129,7 +129,7 @@ def test_members_with_secret_names_are_hidden_and_fencing_tokens_are_not() -> No
 
 
 @pytest.mark.parametrize("status", [200, 503])
-async def test_the_port_of_a_node_is_its_own_whatever_the_proxy_variables_say(monkeypatch, status):
+async def test_port_check_ignores_proxy_variables(monkeypatch, status):
     async def health(_):
         return web.json_response({"node_id": "n1"}, status=status)
 

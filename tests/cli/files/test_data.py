@@ -1,4 +1,4 @@
-"""``ringraft data`` against prepared answers."""
+"""``ringraft data`` against a fake node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     return made
 
 
-def test_files_are_listed_found_pinned_and_planned_for(
+def test_data_list_where_pin_plan_and_status(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run(*words: str) -> tuple[int, str]:
@@ -74,5 +74,5 @@ def test_files_are_listed_found_pinned_and_planned_for(
 @pytest.mark.parametrize(
     ("count", "told"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (1 << 50, "1.02e+03 TiB")]
 )
-def test_sizes_are_told_in_their_largest_unit(count: int, told: str) -> None:
+def test_sizes_are_formatted_in_their_largest_unit(count: int, told: str) -> None:
     assert size(count) == told

@@ -1,4 +1,4 @@
-"""What every command has: forms of the answer, ``--watch``, contexts, completion."""
+"""The options that commands share: output formats, ``--watch``, contexts and shell completion."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.integration.cluster import Cluster, clean_environment, eventually
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_an_answer_has_five_forms(on: Command) -> None:
+def test_all_five_output_formats(on: Command) -> None:
     with FakeNode() as node:
         row = item("a1", group="night", config={"note": "x" * 200})
         node.answers["GET", "/work/items"] = (200, {"items": [row], "next_cursor": None})
@@ -42,7 +42,7 @@ def test_an_answer_has_five_forms(on: Command) -> None:
 
 
 @pytest.mark.parametrize("form", ["json", "yaml"])
-def test_a_refusal_is_a_document_too(on: Command, form: str) -> None:
+def test_errors_are_json_or_yaml_too(on: Command, form: str) -> None:
     with FakeNode() as node:
         code, out, err = on(node.address, "work", "show", "nope", "-o", form)
     assert (code, out, yaml.safe_load(err)["code"]) == (4, "", "not_found")
@@ -57,7 +57,7 @@ def commands(group: Any, *before: str) -> Any:
             yield (*before, name), command
 
 
-def test_every_command_that_asks_the_cluster_takes_a_form_and_a_context() -> None:
+def test_every_cluster_command_has_the_output_and_context_options() -> None:
     for words, command in commands(ringraft):
         options = {option for parameter in command.params for option in parameter.opts}
         if "--token-file" in options and "--addr" in options and words[0] != "context":
@@ -74,13 +74,13 @@ def read_until(terminal: int, is_enough: Callable[[bytes], bool]) -> bytes:
         if select.select([terminal], [], [], 0.1)[0]:
             try:
                 said += os.read(terminal, 65536)
-            except OSError:  # nobody holds the other side any more
+            except OSError:  # The other side of the terminal was closed.
                 break
     return said
 
 
-def test_watching_goes_on_through_a_failure_and_stays_in_its_place(tmp_path: Path) -> None:
-    """On a terminal; the node is away at first."""
+def test_watch_continues_after_an_error_and_redraws_in_place(tmp_path: Path) -> None:
+    """The command runs on a terminal, and the first request fails with ``no_leader``."""
     answers = iter([(503, "no_leader"), *[(200, {"items": [item(f"a{i}")], "next_cursor": None}) for i in range(100)]])
     with FakeNode() as node:
         node.answers["GET", "/work/items"] = lambda query, body: next(answers)
@@ -104,10 +104,10 @@ def test_watching_goes_on_through_a_failure_and_stays_in_its_place(tmp_path: Pat
     frames = said.decode().split("\x1b[H")
     assert "no_leader" in frames[1] + frames[2]
     assert any("a1" in frame and "a2" not in frame for frame in frames)
-    assert "\x1b[?1049l" in frames[-1], "the screen from before is back"
+    assert "\x1b[?1049l" in frames[-1], "the previous screen is restored"
 
 
-def test_a_context_says_where_the_cluster_is_and_whom_to_show_what(
+def test_a_context_selects_the_address_and_the_credential(
     on: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with FakeNode() as one, FakeNode() as other:
@@ -126,7 +126,7 @@ def test_a_context_says_where_the_cluster_is_and_whom_to_show_what(
         monkeypatch.setenv("RINGRAFT_TOKEN", "of-the-environment")
         assert ids() == "one"
         assert ids("--context", "other") == "other"
-        assert ids(address=other.address) == "other", "an address goes before the context in use"
+        assert ids(address=other.address) == "other", "an address overrides the current context"
         assert one.credentials == {"Bearer credential-of-one"}
         assert other.credentials == {"Bearer credential-of-other", "Bearer of-the-environment"}
         assert on(None, "context", "use", "other")[0] == 0
@@ -153,7 +153,7 @@ def completed(crew: Cluster, line: str) -> set[str]:
 
 def test_ids_nodes_and_types_are_completed_from_the_cluster(crew: Cluster, live: Command) -> None:
     assert live("work", "add", "t-unheard", "--id", "completed-1")[0] == 0
-    # A busy machine may be too slow for somebody who waits with a finger on the key; then that is pressed again.
+    # Completion has a short timeout that a busy machine can exceed. Retry, as a user would press Tab again.
     assert eventually(lambda: completed(crew, "ringraft work show COMPL")) == {"completed-1"}
     assert eventually(lambda: completed(crew, "ringraft work pause t-unh")) == {"t-unheard"}
     assert eventually(lambda: completed(crew, "ringraft node drain w")) == {"w1"}
@@ -163,12 +163,12 @@ def test_ids_nodes_and_types_are_completed_from_the_cluster(crew: Cluster, live:
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_each_shell_is_told_how(live: Command, shell: str) -> None:
+def test_a_completion_script_is_printed_for_each_shell(live: Command, shell: str) -> None:
     code, out, _ = live("completion", shell)
     assert (code, "_RINGRAFT_COMPLETE" in out) == (0, True)
 
 
-def test_of_a_secret_that_is_being_changed_the_first_line_is_shown(on: Command, tmp_path: Path) -> None:
+def test_the_first_secret_is_sent_during_a_rotation(on: Command, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("in-use\nanother\n")
     with FakeNode() as node:
         node.answers["GET", "/work/items"] = (200, {"items": [], "next_cursor": None})

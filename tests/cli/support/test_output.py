@@ -20,10 +20,10 @@ from ringraft.cli.support.output import format_duration, log_text
         (None, None),
     ],
 )
-def test_spans_are_said_as_people_do(seconds: float | None, said: str | None) -> None:
+def test_durations_are_formatted_in_one_unit(seconds: float | None, said: str | None) -> None:
     assert format_duration(seconds) == said
 
 
-def test_a_log_keeps_its_colours_and_moves_no_cursor_of_a_terminal() -> None:
+def test_program_output_keeps_colours_and_escapes_other_controls() -> None:
     text = "\x1b[31mred\x1b[0m 5%\r9%\n\x1b[2J\x1b]52;c;cm0gLXJm\x07"
     assert log_text(text) == "\x1b[31mred\x1b[0m 5%\r9%\n\\x1b[2J\\x1b]52;c;cm0gLXJm\\x07"

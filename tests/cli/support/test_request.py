@@ -1,4 +1,4 @@
-"""Commands that are one request each, against a real voter and a real worker."""
+"""Commands that send a single request, against a real voter and a real worker."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from tests.integration.cluster import eventually
         (("work", "list", "--history"), ["WORK ID"]),
     ],
 )
-def test_each_shows_what_it_asks_for(live: Command, words: tuple[str, ...], shows: list[str]) -> None:
+def test_read_commands_print_the_expected_fields(live: Command, words: tuple[str, ...], shows: list[str]) -> None:
     code, out, err = live(*words)
     assert (code, err) == (0, "")
     for expected in shows:
         assert expected in out
 
 
-def test_a_write_says_how_it_went_and_refuses_to_guess(live: Command) -> None:
+def test_write_commands_report_their_result_and_shutdown_needs_yes(live: Command) -> None:
     assert re.fullmatch(r"n1 has a snapshot of index \d+: \d+ bytes in [\d.]+ ms\n", live("raft", "snapshot")[2])
     assert live("election", "transfer", "n1")[2] == "n1 is the leader\n"
     assert live("election", "transfer", "n9")[0] == 1
@@ -43,7 +43,7 @@ def test_a_write_says_how_it_went_and_refuses_to_guess(live: Command) -> None:
     assert (code, "--yes" in err) == (2, True)
 
 
-def test_a_model_is_promoted_and_taken_back(live: Command) -> None:
+def test_a_model_is_promoted_and_unset(live: Command) -> None:
     name = "0f" * 32
     assert live("model", "promote", "cli_2p", name) == (0, "", f"cli_2p: the best model is now {name}\n")
     code, out, _ = live("model", "list", "-o", "wide")
@@ -51,7 +51,7 @@ def test_a_model_is_promoted_and_taken_back(live: Command) -> None:
     assert name in live("model", "show", "cli_2p")[1]
     assert live("model", "promote", "cli_2p", "none") == (0, "", "cli_2p: the best model is now none\n")
     assert json.loads(live("model", "show", "cli_2p", "-o", "json")[1])["model"] is None
-    assert live("model", "promote", "cli_2p", "newest")[0] == 1, "a model has no other name"
+    assert live("model", "promote", "cli_2p", "newest")[0] == 1, "a model is named only by its SHA-256"
 
 
 def test_a_plan_is_started_and_followed(live: Command) -> None:
@@ -63,7 +63,7 @@ def test_a_plan_is_started_and_followed(live: Command) -> None:
     live("work", "cancel", out.strip())
 
 
-def test_fields_of_any_request_are_its_body(live: Command) -> None:
+def test_api_command_sends_its_fields_as_the_body(live: Command) -> None:
     code, out, _ = live("api", "/work/add", "work_type=t-api", "n=1")
     work_id = json.loads(out)["work_id"]
     assert (code, json.loads(live("api", f"/work/item/{work_id}")[1])["config"]) == (0, {"n": 1})

@@ -36,7 +36,7 @@ def render(columns, rows, width):
         (46, "ID STATE ERROR", "TYPE, PRIO, NODE"),
     ],
 )
-def test_free_text_shrinks_first_and_then_whole_columns_go(width, headings, hidden):
+def test_free_text_is_shortened_before_columns_are_hidden(width, headings, hidden):
     head, row, *note = render(COLUMNS, [ROW], width)
     assert (" ".join(head.split()), len(row), row[-1]) == (headings, width, "…")
     assert note == ([f"(-o wide also shows {hidden})"] if hidden else [])
@@ -52,7 +52,7 @@ def test_id_and_state_overflow_rather_than_being_cut():
     assert render(COLUMNS, [ROW], 10)[1].split() == [ROW[0], "FAILED"]
 
 
-def test_an_empty_column_goes_first_and_is_not_announced():
+def test_an_empty_column_is_hidden_first_and_without_a_note():
     head, _ = render(COLUMNS, [(*ROW[:-1], None)], 55)
     assert head.split() == ["ID", "TYPE", "STATE", "PRIO", "NODE"]
 
@@ -110,7 +110,7 @@ TOKEN = {
 
 
 def fill(live, tmp_path):
-    """Give the cluster long ids and long texts. Return the commands that need an argument to show a table."""
+    """Fill the cluster with long ids and long texts. Return the table commands that need an argument."""
 
     def run(*words):
         code, out, err = live(*words)

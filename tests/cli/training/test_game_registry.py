@@ -10,7 +10,7 @@ from ringraft.client.runs import check_may_upload_code
 
 
 class MixedCluster:
-    """The answers of a cluster in which n2 and the learner n4 are not upgraded, and n3 has never been started."""
+    """A fake client of a cluster in which the voter n2 and the learner n4 are not upgraded, and n3 never started."""
 
     def __init__(self, role):
         rows = (("n1", "voter", "a", 6), ("n2", "voter", "b", 5), ("n3", "voter", None, 0), ("n4", "learner", "d", 5))

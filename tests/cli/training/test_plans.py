@@ -1,4 +1,4 @@
-"""``ringraft loop start`` against prepared answers: what it says about its arguments and while it waits."""
+"""``ringraft loop start`` against a fake node: its warnings about arguments, and its messages during ``--wait``."""
 
 import pytest
 
@@ -48,18 +48,18 @@ def test_a_wait_reports_that_no_worker_is_left(node, on, looks_without_worker, w
     assert said.count("no running worker can take selfplay items (ringraft work why a)") == warnings
 
 
-def test_a_wait_goes_on_when_the_items_cannot_be_listed(node, on):
+def test_a_wait_continues_when_the_items_cannot_be_listed(node, on):
     code, _, said = on(node.address, *START, "--wait")
     assert (code, said) == (0, "started l, waiting\n")
 
 
-def test_json_whose_quotes_the_shell_has_removed_is_pointed_out(node, on):
+def test_json_whose_quotes_the_shell_removed_gets_a_warning(node, on):
     said = on(node.address, *START, "params={depth:2}", "agents=[a,b]", 'requirements={"cpus": 1}')[2]
     assert [line.split()[1] for line in said.splitlines()] == ["params", "agents"]
     assert node.asked[0][2]["params"] == "{depth:2}"
 
 
-def test_a_cancelled_plan_is_told_without_a_reason(node, on):
+def test_a_cancelled_plan_is_reported_without_a_reason(node, on):
     node.answers["GET", "/loop/status"] = (200, {"state": "cancelled", "error": None, "history": []})
     code, _, said = on(node.address, *START, "--wait")
     assert (code, said.splitlines()[-1]) == (3, "l cancelled")

@@ -1,4 +1,4 @@
-"""``ringraft campaign``, ``schedule`` and ``priorities`` against prepared answers."""
+"""``ringraft campaign``, ``schedule`` and ``priorities`` against a fake node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def node() -> Iterator[FakeNode]:
 
 @pytest.fixture
 def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
-    """Run ``ringraft …``; (exit code, stdout, stderr)."""
+    """Run ``ringraft …`` against the fake node. Returns the exit code, stdout and stderr."""
 
     def call(*words: str) -> tuple[int, str, str]:
         monkeypatch.setattr("sys.argv", ["ringraft", *words])
@@ -33,7 +33,7 @@ def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     return call
 
 
-def test_a_campaign_is_made_of_what_is_said(node: FakeNode, run: Any) -> None:
+def test_campaign_create_builds_its_body_from_the_options(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/campaigns"] = (200, {"status": "created", "campaign_id": "k"})
     assert run("campaign", "create", "selfplay", "board_type=hex8", "--target", "100", "--until-elo", "1800",
                "--sprt", "0,50", "--gpu", "RTX_5090") == (0, "k\n", "")  # fmt: skip
@@ -49,7 +49,7 @@ def test_a_campaign_is_made_of_what_is_said(node: FakeNode, run: Any) -> None:
     assert run("campaign", "create", "selfplay", "--sprt", "5")[0] == 2
 
 
-def test_campaigns_are_shown_and_steered(node: FakeNode, run: Any) -> None:
+def test_campaigns_are_listed_shown_and_changed(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/campaigns"] = (200, {"items": [CAMPAIGN], "next_cursor": None})
     code, out, _ = run("campaign", "list")
     assert (code, out.splitlines()[1].split()[:7]) == (
@@ -67,7 +67,7 @@ def test_campaigns_are_shown_and_steered(node: FakeNode, run: Any) -> None:
     assert run("campaign", "target", "k", "many")[0] == 2
 
 
-def test_schedules_are_made_shown_and_steered(node: FakeNode, run: Any) -> None:
+def test_schedules_are_created_listed_run_and_deleted(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/schedules"] = (200, {"status": "created", "schedule_id": "s"})
     assert run("schedule", "create", "sync", "all=true", "--cron", "0 3 * * *", "--overlap", "queue")[:2] == (0, "s\n")
     assert node.asked[-1][2] == {

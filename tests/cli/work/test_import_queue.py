@@ -1,4 +1,4 @@
-"""Work that waits in the SQLite queue of an earlier installation comes over, in order and once."""
+"""``ringraft import``: unfinished items of a legacy SQLite queue are added once, in dependency order."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def write(path: Path, *rows: dict[str, Any]) -> Path:
     return path
 
 
-def test_only_what_waits_or_runs_is_brought_over_oldest_first(tmp_path: Path) -> None:
+def test_only_unfinished_rows_are_imported_oldest_first(tmp_path: Path) -> None:
     found = read_queue(
         write(
             tmp_path / "q.db",
@@ -83,7 +83,7 @@ def test_only_what_waits_or_runs_is_brought_over_oldest_first(tmp_path: Path) ->
     }
     assert found.skipped == {}
     by_id = {item["work_id"]: item for item in found.items}
-    # Two claims, of which one is under way: one attempt was spent.
+    # The row was claimed twice and the second attempt is still running, so only one attempt counts.
     assert by_id["a"]["max_attempts"] == 2
     assert by_id["b"] == {
         "work_id": "b",
@@ -95,7 +95,7 @@ def test_only_what_waits_or_runs_is_brought_over_oldest_first(tmp_path: Path) ->
     }
 
 
-def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
+def test_dependencies_come_first_and_unrunnable_items_are_skipped() -> None:
     rows = [
         row("late", depends_on=["early", "done"], created_at=1.0),
         row("early", created_at=2.0),
@@ -119,7 +119,7 @@ def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
     }
 
 
-def test_any_letter_case_and_every_state_name_is_taken(tmp_path: Path) -> None:
+def test_status_names_are_accepted_in_any_spelling(tmp_path: Path) -> None:
     live = ["PENDING", "assigned", " Running ", "BLOCKED", "Claimed", "WorkStatus.PENDING", "in progress", b"pending"]
     live += ["InProgress"]
     rows = [row(f"w{number}", status, depends_on=["done"], attempts=2) for number, status in enumerate(live)]
@@ -128,7 +128,7 @@ def test_any_letter_case_and_every_state_name_is_taken(tmp_path: Path) -> None:
     assert (found.skipped, found.ended) == ({}, {"done": "completed", "gone": "canceled"})
 
 
-def test_each_row_left_out_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_skipped_row_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     rows = [row("a"), row("A"), row("odd", "paused"), row("none", None), row("text", priority="high"),
             row("untyped", work_type=None), row("nan", config='{"x": NaN}'), row(None),
             row("over", "FAILED")]  # fmt: skip
@@ -160,13 +160,13 @@ def test_hints_in_the_config_become_fields() -> None:
 
 
 @pytest.mark.parametrize("config", ["{", "[]"])
-def test_what_cannot_be_read_is_named(config: str) -> None:
+def test_a_row_with_an_invalid_config_is_skipped(config: str) -> None:
     found = classify_rows([{**row("a"), "config": config}, row("b")])
     assert [item["work_id"] for item in found.items] == ["b"]
     assert found.skipped["a"].startswith("its config is not ")
 
 
-def test_a_file_that_is_no_queue_is_refused(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_queue_is_refused(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("no database at all, but long enough to be looked at as one")
     with closing(sqlite3.connect(tmp_path / "other.db")) as database:
         database.execute("CREATE TABLE something (x)")
@@ -195,7 +195,7 @@ def one_voter(tmp_path: Path) -> Iterator[Cluster]:
         cluster.close()
 
 
-def test_a_live_cluster_takes_it_once(one_voter: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repeating_an_import_adds_nothing_twice(one_voter: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = write(
         tmp_path / "q.db",
         row("first", priority=90),

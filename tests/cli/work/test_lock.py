@@ -12,7 +12,7 @@ from ringraft.cli.support.exits import ExitCode
 from tests.cli.kit import environment, run
 
 
-def test_locks_are_taken_shown_and_let_go(lone_node: tuple[object, str], tmp_path: Path) -> None:
+def test_locks_are_acquired_shown_and_released(lone_node: tuple[object, str], tmp_path: Path) -> None:
     addr = ("--addr", lone_node[1])
     taken = run(tmp_path, "lock", "acquire", "train", "--holder", "a", "--ttl", "60", *addr)
     assert taken.returncode == 0, taken.stderr
@@ -36,7 +36,7 @@ def test_locks_are_taken_shown_and_let_go(lone_node: tuple[object, str], tmp_pat
     assert run(tmp_path, "lock", "run", "train", *addr, "--", "/nowhere/at/all").returncode == 127
 
 
-def test_a_command_is_ended_when_its_lock_is_lost(lone_node: tuple[object, str], tmp_path: Path) -> None:
+def test_a_command_is_stopped_when_its_lock_is_lost(lone_node: tuple[object, str], tmp_path: Path) -> None:
     addr = ("--addr", lone_node[1])
     command = [sys.executable, "-c", "import time; print('begun', flush=True); time.sleep(60)"]
     words = ["lock", "run", "train", "--ttl", "6", *addr, "--", *command]

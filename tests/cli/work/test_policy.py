@@ -1,4 +1,4 @@
-"""``ringraft work pause | resume | priority`` against prepared answers."""
+"""The scheduling commands of ``ringraft work`` against a fake node: pause, priority, weights, limits and quarantine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def node() -> Iterator[FakeNode]:
 
 @pytest.fixture
 def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
-    """Run ``ringraft work …``; (exit code, stdout, stderr)."""
+    """Run ``ringraft work …`` against the fake node. Returns the exit code, stdout and stderr."""
 
     def call(*words: str) -> tuple[int, str, str]:
         monkeypatch.setattr("sys.argv", ["ringraft", "work", *words])
@@ -32,7 +32,7 @@ def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
 
 @pytest.mark.parametrize(("verb", "status"), [("pause", "paused"), ("resume", "resumed")])
-def test_a_type_is_held_back_and_let_go(node: FakeNode, run: Any, verb: str, status: str) -> None:
+def test_a_work_type_is_paused_and_resumed(node: FakeNode, run: Any, verb: str, status: str) -> None:
     told = {"status": status, "work_type": "sync"}
     node.answers["POST", f"/work/types/sync/{verb}"] = (200, told)
     assert run(verb, "sync") == (0, "", f"sync is {status}\n")
@@ -41,7 +41,7 @@ def test_a_type_is_held_back_and_let_go(node: FakeNode, run: Any, verb: str, sta
     assert run(verb, "sync")[0] == 7
 
 
-def test_a_priority_is_for_items_or_a_group(node: FakeNode, run: Any) -> None:
+def test_priority_takes_either_ids_or_a_group(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1"))
     node.answers["POST", "/work/priority"] = (200, {"status": "set", "count": 1})
     assert run("priority", "90", "a1") == (0, "", "changed the priority of 1 item\n")

@@ -1,4 +1,4 @@
-"""``ringraft work`` against prepared answers: what it asks, what it prints, how it ends."""
+"""``ringraft work`` against a fake node: its requests, output and exit codes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def node() -> Iterator[FakeNode]:
 
 @pytest.fixture
 def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
-    """Run ``ringraft work …``; (exit code, stdout, stderr)."""
+    """Run ``ringraft work …`` against the fake node. Returns the exit code, stdout and stderr."""
 
     def call(*words: str, group: str = "work") -> tuple[int, str, str]:
         argv = ["ringraft", group, *words]
@@ -54,7 +54,7 @@ def test_gpus_is_a_whole_number_or_a_fraction(node: FakeNode, run: Any) -> None:
     assert [run("add", "training", "--gpus", count)[0] for count in ("0", "1.5", "nan", "inf")] == [2] * 4
 
 
-def test_add_can_say_all_that_an_item_has(node: FakeNode, run: Any) -> None:
+def test_add_has_an_option_for_every_scheduling_field(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     assert run(
         "add", "training", "--priority", "0", "--not-before", "2030-01-31T13:00:00+01:00", "--exclude-node", "w1",
@@ -81,7 +81,7 @@ def test_add_can_say_all_that_an_item_has(node: FakeNode, run: Any) -> None:
     }
 
 
-def test_a_delay_is_said_from_now_on(node: FakeNode, run: Any) -> None:
+def test_not_before_accepts_an_offset_from_now(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     assert run("add", "sync", "--not-before", "+2h")[0] == 0
     at = datetime.fromisoformat(node.asked[-1][2]["not_before"])
@@ -90,7 +90,7 @@ def test_a_delay_is_said_from_now_on(node: FakeNode, run: Any) -> None:
         assert run("add", "sync", "--not-before", wrong)[0] == 2
 
 
-def test_an_add_that_a_node_keeps_prints_its_key(node: FakeNode, run: Any) -> None:
+def test_a_buffered_add_prints_its_key(node: FakeNode, run: Any) -> None:
     kept = {
         "status": "queued_locally", "outcome": "unknown", "key": "k1", "node_id": "n3", "state": "queued", "count": 1,
         "taken_at": "2026-01-31T12:00:00Z", "hand_in_by": "2026-01-31T12:30:00Z", "detail": None,
@@ -118,7 +118,7 @@ def test_add_many_goes_in_batches_of_a_thousand(node: FakeNode, run: Any) -> Non
 
 
 @pytest.mark.parametrize(("state", "expected"), [("COMPLETED", 0), ("FAILED", 3), ("CANCELLED", 3)])
-def test_waiting_ends_as_the_item_did(node: FakeNode, run: Any, state: str, expected: int) -> None:
+def test_exit_code_of_a_wait_follows_the_final_state(node: FakeNode, run: Any, state: str, expected: int) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     node.answers["GET", "/work/item/a1"] = (200, item("a1", state))
     assert run("add", "selfplay", "--wait")[0] == expected
@@ -126,7 +126,7 @@ def test_waiting_ends_as_the_item_did(node: FakeNode, run: Any, state: str, expe
     assert run("watch", "a1")[0] == expected
 
 
-def test_waiting_too_long_is_unknown(node: FakeNode, run: Any) -> None:
+def test_a_wait_that_times_out_exits_6(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1", "RUNNING"))
     code, _, err = run("watch", "a1", "--wait-s", "0.2")
     assert code == 6
@@ -145,7 +145,7 @@ def test_waiting_too_long_is_unknown(node: FakeNode, run: Any) -> None:
         (409, "wrong_state", 1),
     ],
 )
-def test_refusals_have_their_exit_codes(node: FakeNode, run: Any, status: int, problem: str, expected: int) -> None:
+def test_api_errors_map_to_exit_codes(node: FakeNode, run: Any, status: int, problem: str, expected: int) -> None:
     node.answers["POST", "/work/add"] = (status, problem)
     code, out, err = run("add", "selfplay")
     assert (code, out) == (expected, "")
@@ -153,14 +153,14 @@ def test_refusals_have_their_exit_codes(node: FakeNode, run: Any, status: int, p
     assert ("The request may have been applied" in err) == (expected == 6)
 
 
-def test_nobody_there_is_unhealthy(run: Any) -> None:
+def test_an_unreachable_cluster_exits_5(run: Any) -> None:
     assert run("list", "--addr", "127.0.0.1:1", "--timeout", "0.3")[0] == 5
 
 
 @pytest.mark.parametrize(
     "words", [["add"], ["wait"], ["wait", "a", "--group", "g"], ["add", "selfplay", "x"], ["nope"]]
 )
-def test_misuse_is_2(run: Any, words: list[str]) -> None:
+def test_wrong_usage_exits_2(run: Any, words: list[str]) -> None:
     assert run(*words)[0] == 2
 
 
@@ -181,7 +181,7 @@ def test_list_follows_pages_and_prints_plain_rows(node: FakeNode, run: Any) -> N
     assert [one["work_id"] for one in json.loads(run("list", "--json")[1])["items"]] == ["a1", "a2", "a3"]
 
 
-def test_show_is_plain_and_cuts_only_what_is_long(node: FakeNode, run: Any) -> None:
+def test_show_shortens_only_long_values(node: FakeNode, run: Any) -> None:
     done = {
         "attempt": 1,
         "node_id": "w1",
@@ -215,7 +215,7 @@ def test_shortened_id_finds_its_item(node: FakeNode, run: Any) -> None:
     ("state", "reasons", "expected"),
     [("PENDING", ["Ready"], 0), ("PENDING", ["NoMatchingWorker"], 1), ("RUNNING", [], 0), ("PENDING", [], 255)],
 )
-def test_why_says_whether_something_stands_in_the_way(
+def test_exit_code_of_why_says_whether_the_item_is_blocked(
     node: FakeNode, run: Any, state: str, reasons: list[str], expected: int
 ) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1", state))
@@ -225,7 +225,7 @@ def test_why_says_whether_something_stands_in_the_way(
     assert run("why", "a1")[0] == expected
 
 
-def test_group_is_cancelled_only_when_meant(node: FakeNode, run: Any) -> None:
+def test_cancelling_a_group_needs_confirmation(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/cancel"] = (200, {"status": "cancelled", "count": 7})
     code, _, err = run("cancel", "--group", "g")
     assert code == 2
@@ -235,7 +235,7 @@ def test_group_is_cancelled_only_when_meant(node: FakeNode, run: Any) -> None:
     assert node.asked[-1][2] == {"group": "g"}
 
 
-def test_retry_names_the_whole_id(node: FakeNode, run: Any) -> None:
+def test_retry_expands_an_id_prefix(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/items"] = (200, {"items": [item("abc1", "FAILED")], "next_cursor": None})
     node.answers["POST", "/work/retry"] = (200, {"status": "retried", "count": 1})
     assert run("retry", "abc")[0] == 0
@@ -249,7 +249,7 @@ def test_logs_are_printed_as_they_are(node: FakeNode, run: Any) -> None:
 
 
 def served(node: FakeNode, **more: Any) -> dict[str, Any]:
-    """A cluster of one voter, n1, that this node answers for."""
+    """Script ``node`` to answer the status requests as the only voter, n1."""
     what = seen(**more)
     what["status"] |= {"url": f"http://{node.address}", "voters": [voter("n1", url=f"http://{node.address}")]}
     node.answers["GET", "/status"] = (200, what["status"])
@@ -263,7 +263,7 @@ WORKER = {"node_id": "w1", "roles": ["worker"], "state": "alive", "last_seen_s":
 
 
 @pytest.mark.parametrize(("leader_id", "expected"), [("n1", 0), (None, 5)])
-def test_status_asks_for_all_it_shows(node: FakeNode, run: Any, leader_id: str | None, expected: int) -> None:
+def test_status_shows_workers_queues_and_events(node: FakeNode, run: Any, leader_id: str | None, expected: int) -> None:
     event = {"seq": 1, "index": 1, "type": "WORK_ADDED", "at": "2026-01-01T00:00:00.000Z", "data": {"work_id": "a"}}
     work = {"queues": {"selfplay": queue(ready=2, oldest_age_s=12)}}
     served(node, status={"leader_id": leader_id}, work=work, peers=[WORKER], events=[event])
@@ -275,8 +275,8 @@ def test_status_asks_for_all_it_shows(node: FakeNode, run: Any, leader_id: str |
     assert json.loads(out)["status"]["node_id"] == "n1"
 
 
-def test_the_workers_are_those_that_the_leader_knows(node: FakeNode, run: Any) -> None:
-    """The node asked may have started only now."""
+def test_status_takes_the_workers_from_the_leader(node: FakeNode, run: Any) -> None:
+    """The node that is asked first may have just started, and may not know every worker yet."""
     with FakeNode() as leader:
         what = served(leader, peers=[WORKER])
         served(node)
@@ -286,7 +286,7 @@ def test_the_workers_are_those_that_the_leader_knows(node: FakeNode, run: Any) -
     assert "w1" in out
 
 
-def test_what_workers_said_is_shown_as_text(node: FakeNode, run: Any) -> None:
+def test_markup_and_control_characters_in_errors_are_shown_as_text(node: FakeNode, run: Any) -> None:
     error = "no [/data/x] but [red]this[/red] \x1b[2J\x1b]0;title\x07 :smile: \x9b2J\x08all is well"
     shown = r"no [/data/x] but [red]this[/red] \x1b[2J\x1b]0;title\x07 :smile: \x9b2J\x08all is well"
     failed = item("a1", "FAILED", error=error, history=[
