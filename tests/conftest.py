@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from tests import breadth, forking
 
-MARK_IT = "This test starts a process from a background task or thread: mark it with @pytest.mark.process."
+MARK_HINT = "This test starts a process from a background task or thread: mark it with @pytest.mark.process."
 """The hint for a test that failed under ``--quick`` because the skip was raised outside the test's own task."""
 
 
@@ -71,7 +71,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
 
     def skip(*_arguments: object, **_options: object) -> None:
-        item.add_report_section("call", "--quick", MARK_IT)
+        item.add_report_section("call", "--quick", MARK_HINT)
         pytest.skip("starts a process: not with --quick")
 
     with pytest.MonkeyPatch.context() as patch:
@@ -89,12 +89,12 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
-KEPT = pytest.StashKey[int]()
+FROZEN_BASELINE = pytest.StashKey[int]()
 """How many objects survived the last full collection."""
 
 
 @pytest.fixture(autouse=True, scope="module")
-def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
+def free_stopped_nodes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Free the in-process nodes of a test file when it ends. A pytest process creates thousands of them.
 
     Two things keep them alive: aiohttp caches the middlewares of its last 1024 applications, and a starting node calls
@@ -104,17 +104,17 @@ def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
     full scan takes most of a second, so it is done only when the number of frozen objects has doubled.
     """
     gc.freeze()
-    kept = request.config.stash.setdefault(KEPT, gc.get_freeze_count())
+    baseline = request.config.stash.setdefault(FROZEN_BASELINE, gc.get_freeze_count())
     yield
     web_app._cached_build_middleware.cache_clear()
-    if gc.get_freeze_count() > 2 * kept:
+    if gc.get_freeze_count() > 2 * baseline:
         gc.unfreeze()
-        del request.config.stash[KEPT]
+        del request.config.stash[FROZEN_BASELINE]
     gc.collect()
 
 
 @pytest.fixture(autouse=True)
-def logging_is_as_before() -> Iterator[None]:
+def restore_logging() -> Iterator[None]:
     """Restore the logging setup after each test. Commands and ``/admin/loglevel`` change it for the whole process."""
     root = logging.getLogger()
     names = [name for name in root.manager.loggerDict if name.partition(".")[0] == "ringraft"]

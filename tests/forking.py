@@ -31,9 +31,9 @@ ROOT = Path(__file__).parents[1]
 MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "bench.member")
 """The modules that can be started by forking."""
 IMPORTED = ("ringraft.cli.main", "ringraft.cli.cluster.node", "ringraft.node.run")
-READ_LATE = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
+MAY_DIFFER = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
 """Prefixes of the environment variables that may differ from the fork server's, because no import reads them."""
-ORDER_BYTES_MAX = 200_000
+REQUEST_BYTES_MAX = 200_000
 
 is_enabled = True
 """Set by ``conftest.py``."""
@@ -53,13 +53,13 @@ class Forked:
     """The part of ``subprocess.Popen`` that tests use, for a child of the fork server."""
 
     def __init__(self, command: Sequence[str], stderr: IO[str], cwd: Path, environment: Mapping[str, str]) -> None:
-        orders = server()
+        requests = server()
         self.args = list(command)
         self.returncode: int | None = None
         self._reading = threading.Lock()
         (out, out_end), (self._status, status_end) = os.pipe(), os.pipe()
-        order = json.dumps([self.args, str(cwd), dict(environment)]).encode()
-        socket.send_fds(orders, [order], [out_end, stderr.fileno(), status_end])
+        request = json.dumps([self.args, str(cwd), dict(environment)]).encode()
+        socket.send_fds(requests, [request], [out_end, stderr.fileno(), status_end])
         os.close(out_end)
         os.close(status_end)
         self.stdout = open(out)
@@ -118,7 +118,7 @@ def _may_fork(module: str, cwd: Path, environment: Mapping[str, str]) -> bool:
         return cwd == ROOT and not changed
     if environment.get("PYTHONPATH") == str(ROOT) and not (cwd / "ringraft").exists():
         cwd, changed = ROOT, changed - {"PYTHONPATH"}
-    return module in MODULES and cwd == ROOT and all(name.startswith(READ_LATE) for name in changed)
+    return module in MODULES and cwd == ROOT and all(name.startswith(MAY_DIFFER) for name in changed)
 
 
 def run(
@@ -163,22 +163,22 @@ def _serve() -> list[str]:
 
     Returns only in a child, with the command to run.
     """
-    orders = socket.socket(fileno=0)
-    wakes, woken = os.pipe()
-    os.set_blocking(woken, False)
-    signal.set_wakeup_fd(woken)
+    requests = socket.socket(fileno=0)
+    wakeup_read, wakeup_write = os.pipe()
+    os.set_blocking(wakeup_write, False)
+    signal.set_wakeup_fd(wakeup_write)
     signal.signal(signal.SIGCHLD, lambda *_: None)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     statuses: dict[int, int] = {}
     while True:
-        if wakes in select.select([orders, wakes], [], [])[0]:
-            os.read(wakes, 4096)
+        if wakeup_read in select.select([requests, wakeup_read], [], [])[0]:
+            os.read(wakeup_read, 4096)
             while statuses and (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 _write_number(statuses[ended[0]], os.waitstatus_to_exitcode(ended[1]))
                 os.close(statuses.pop(ended[0]))
             continue
-        order, descriptors, _, _ = socket.recv_fds(orders, ORDER_BYTES_MAX, 3)
-        if not order:
+        request, descriptors, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
+        if not request:
             for pid in statuses:
                 os.kill(pid, signal.SIGKILL)
             sys.exit()
@@ -192,13 +192,13 @@ def _serve() -> list[str]:
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        orders.detach()
+        requests.detach()
         null = os.open(os.devnull, os.O_RDONLY)
         for source, target in ((null, 0), (out, 1), (errors, 2)):
             os.dup2(source, target)
-        for descriptor in (null, wakes, woken, *descriptors, *statuses.values()):
+        for descriptor in (null, wakeup_read, wakeup_write, *descriptors, *statuses.values()):
             os.close(descriptor)
-        command, cwd, environment = json.loads(order)
+        command, cwd, environment = json.loads(request)
         os.chdir(cwd)
         os.environ.clear()
         os.environ.update(environment)

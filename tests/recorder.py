@@ -11,7 +11,7 @@ from ringraft.telemetry.trace import Attributes, Kind, Span, Tracer
 
 
 @dataclass(slots=True)
-class Told:
+class FinishedSpan:
     """One finished span. ``within`` is its parent's trace context, and ``place`` is its own."""
 
     name: str
@@ -25,20 +25,21 @@ class Recorder(Tracer):
     """A tracer that appends each finished span to a list."""
 
     def __init__(self) -> None:
-        self.told: list[Told] = []
+        self.spans: list[FinishedSpan] = []
         self.numbers = itertools.count(1)
 
-    def chain(self, context: str) -> list[Told]:
+    def chain(self, context: str) -> list[FinishedSpan]:
         """Return the chain of spans under the trace context ``context``: its child, that span's child, and so on."""
-        found = [one for one in self.told if one.within == context]
+        found = [one for one in self.spans if one.within == context]
         assert len(found) <= 2
         # A follower first tries its own log, which gives a second child without descendants. Skip that one.
-        found.sort(key=lambda one: any(other.within == one.context for other in self.told))
+        found.sort(key=lambda one: any(other.within == one.context for other in self.spans))
         return [found[-1], *self.chain(found[-1].context)] if found else []
 
     def begin(self, name: str, kind: Kind, attributes: Attributes, *, within: str, context: str) -> Span:
-        return Recorded(
-            self, Told(name, within, f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01", {**attributes}, False)
+        return RecordingSpan(
+            self,
+            FinishedSpan(name, within, f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01", {**attributes}, False),
         )
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
@@ -47,17 +48,17 @@ class Recorder(Tracer):
             future.add_done_callback(lambda done: span.end({}))
 
 
-class Recorded(Span):
-    __slots__ = ("_left", "_recorder")
+class RecordingSpan(Span):
+    __slots__ = ("_recorder", "_unfinished")
 
-    def __init__(self, recorder: Recorder, told: Told) -> None:
-        super().__init__(told.context)
+    def __init__(self, recorder: Recorder, span: FinishedSpan) -> None:
+        super().__init__(span.context)
         self._recorder = recorder
-        self._left = [told]
+        self._unfinished = [span]
 
     def end(self, attributes: Attributes, *, has_failed: bool = False) -> None:
-        while self._left:
-            told = self._left.pop()
-            told.attributes |= attributes
-            told.has_failed = has_failed
-            self._recorder.told.append(told)
+        while self._unfinished:
+            span = self._unfinished.pop()
+            span.attributes |= attributes
+            span.has_failed = has_failed
+            self._recorder.spans.append(span)

@@ -35,7 +35,7 @@ BANNED_CALLS = {
 }  # fmt: skip
 
 
-def part_of(name: str) -> str:
+def package_of(name: str) -> str:
     """Return a module's top-level package: ``state`` for ``ringraft/state/model.py`` or ``ringraft.state.model``."""
     pieces = name.removesuffix(".py").replace("/", ".").split(".")
     return pieces[1] if len(pieces) > 1 else ""
@@ -69,7 +69,7 @@ def test_state_is_pure() -> None:
     wrong = [
         f"{path}:{line} imports {module}"
         for path, tree in TREES.items()
-        if part_of(path) == "state"
+        if package_of(path) == "state"
         for module, line in imports(tree)
         if module not in PURE_MODULES
         and module not in ("msgpack", "msgspec")
@@ -79,13 +79,13 @@ def test_state_is_pure() -> None:
 
 
 def test_state_uses_no_clock_and_no_randomness() -> None:
-    asked = ("now", "utcnow", "today", "time", "monotonic", "random", "urandom", "uuid4", "getpid", "open")
+    impure = ("now", "utcnow", "today", "time", "monotonic", "random", "urandom", "uuid4", "getpid", "open")
     wrong = [
         f"{path}:{call.lineno} calls {dotted(call.func)}"
         for path, tree in TREES.items()
-        if part_of(path) == "state"
+        if package_of(path) == "state"
         for call in calls(tree)
-        if dotted(call.func).rpartition(".")[2] in asked
+        if dotted(call.func).rpartition(".")[2] in impure
     ]
     assert wrong == []
 
@@ -96,7 +96,7 @@ def test_every_request_to_another_node_verifies_the_peer() -> None:
     wrong = [
         f"{path}:{call.lineno}"
         for path, tree in TREES.items()
-        if part_of(path) in ("api", "membership")
+        if package_of(path) in ("api", "membership")
         for call in calls(tree)
         if dotted(call.func).endswith(verbs)
         and not any(isinstance(k.value, ast.Call) and dotted(k.value.func).endswith(".towards") for k in call.keywords)
@@ -111,7 +111,7 @@ def test_only_the_composition_root_picks_a_mode() -> None:
     wrong = [
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
-        if path not in COMPOSITION_ROOT and part_of(path) != "settings"
+        if path not in COMPOSITION_ROOT and package_of(path) != "settings"
         for node in ast.walk(tree)
         if isinstance(node, ast.If | ast.IfExp | ast.Match)
         for part in ast.walk(node.test if not isinstance(node, ast.Match) else node.subject)
@@ -158,13 +158,13 @@ def test_only_config_reads_the_environment() -> None:
     assert wrong == []
 
 
-def broad(handler: ast.ExceptHandler) -> bool:
+def catches_everything(handler: ast.ExceptHandler) -> bool:
     """Whether the handler catches everything: a bare ``except``, ``Exception`` or ``BaseException``."""
     named = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
     return any(name is None or dotted(name) in ("Exception", "BaseException") for name in named)
 
 
-def stops(handler: ast.ExceptHandler) -> bool:
+def reports_failure(handler: ast.ExceptHandler) -> bool:
     """Whether the handler raises, logs the error, or passes it to a waiting caller."""
     for node in ast.walk(handler):
         if isinstance(node, ast.Raise):
@@ -181,7 +181,7 @@ def test_no_failure_is_swallowed() -> None:
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
         for node in ast.walk(tree)
-        if isinstance(node, ast.ExceptHandler) and broad(node) and not stops(node)
+        if isinstance(node, ast.ExceptHandler) and catches_everything(node) and not reports_failure(node)
     ]
     assert wrong == []
 

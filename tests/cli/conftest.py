@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from ringraft.cli.main import _run, ringraft
-from tests.cli.kit import Command, Said, begin, end
+from tests.cli.kit import Command, CommandResult, start_process, stop_process
 from tests.integration.cluster import Cluster
 from tests.node.processes import free_ports
 
-TALKS = """
+VERBOSE_PROGRAM = """
 import time
 for i in range(30):
     for j in range(1000):
@@ -25,14 +25,14 @@ for i in range(30):
 """A program that prints 1.4 MiB, which is more than the cluster stores of an attempt's output."""
 
 EXECUTORS = {
-    "t-talks": {"command": [sys.executable, "-uc", TALKS]},
+    "t-verbose": {"command": [sys.executable, "-uc", VERBOSE_PROGRAM]},
     "t-echo": {"command": [sys.executable, "-c", "print('done')"]},
 }
 
 
 @pytest.fixture(scope="module")
-def crew(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("crew"), voters=1)
+def live_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"), voters=1)
     try:
         cluster.start()
         cluster.worker("w1", "--set", f"worker.executors={json.dumps(EXECUTORS)}")
@@ -42,10 +42,10 @@ def crew(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Command:
-    """Run ``ringraft`` in this process: ``on(address, "work", "list")`` returns the exit code, stdout and stderr."""
+def run_at(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Command:
+    """Run ``ringraft`` in this process: ``run_at(address, "work", "list")`` returns exit code, stdout and stderr."""
 
-    def call(address: str | None, *words: str) -> Said:
+    def call(address: str | None, *words: str) -> CommandResult:
         if address is not None:
             monkeypatch.setenv("RINGRAFT_ADDR", address.removeprefix("http://"))
         monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "home"))
@@ -58,17 +58,17 @@ def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_
 
 
 @pytest.fixture
-def live(crew: Cluster, on: Command) -> Command:
+def live(live_cluster: Cluster, run_at: Command) -> Command:
     """Run ``ringraft`` in this process against the test file's cluster. Returns the exit code, stdout and stderr."""
-    return lambda *words: on(crew.nodes["n1"].url, *words)
+    return lambda *words: run_at(live_cluster.nodes["n1"].url, *words)
 
 
 @pytest.fixture
-def lone_node(tmp_path: Path) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    process = begin(tmp_path, "node", "--node-id", "my-node", "--port", str(free_ports(1)[0]), "--voter")
+def single_node(tmp_path: Path) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    process = start_process(tmp_path, "node", "--node-id", "my-node", "--port", str(free_ports(1)[0]), "--voter")
     assert process.stdout is not None
     ready = json.loads(process.stdout.readline())
     assert ready["event"] == "ready"
     assert ready["pid"] == process.pid
     yield process, ready["url"].removeprefix("http://")
-    end(process)
+    stop_process(process)

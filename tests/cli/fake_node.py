@@ -18,7 +18,7 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.answers: dict[tuple[str, str], Answer | Callable[[dict[str, str], Any], Answer]] = {}
-        self.asked: list[tuple[str, str, Any]] = []
+        self.requests: list[tuple[str, str, Any]] = []
         self.credentials: set[str | None] = set()
         """The ``Authorization`` headers received; None for a request without one."""
         self.address = ""
@@ -56,7 +56,7 @@ class FakeNode:
         self.credentials.add(request.headers.get("Authorization"))
         text = await request.text()
         body = json.loads(text) if text else None
-        self.asked.append((request.method, request.path, body if body is not None else dict(request.query)))
+        self.requests.append((request.method, request.path, body if body is not None else dict(request.query)))
         found = self.answers.get((request.method, request.path))
         if found is None:
             return problem(404, "not_found", f"nothing at {request.path}")
@@ -106,7 +106,7 @@ def queue(**more: Any) -> dict[str, Any]:
     return {"ready": 0, "leased": 0, "delayed": 0, "blocked": 0, "failed": 0, "oldest_age_s": None, **more}
 
 
-def seen(**more: Any) -> dict[str, Any]:
+def status_data(**more: Any) -> dict[str, Any]:
     rows = [voter("n1"), voter("n2"), voter("n3")]
     cluster = {
         "node_id": "n1", "cluster_id": "c-1", "leader_id": "n1", "term": 7, "mode": {"consensus": "raft"},

@@ -37,26 +37,26 @@ def run(tmp_path: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return forking.run("ringraft", *words, cwd=tmp_path, environment=environment(tmp_path), timeout_s=DEADLINE_S)
 
 
-def begin(tmp_path: Path, *words: str) -> subprocess.Popen[str]:
+def start_process(tmp_path: Path, *words: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "ringraft", *words]
-    log = (tmp_path / "begun.log").open("w")
+    log = (tmp_path / "started.log").open("w")
     with log:
         return subprocess.Popen(
             command, env=environment(tmp_path), cwd=tmp_path, text=True, stdout=subprocess.PIPE, stderr=log
         )
 
 
-def end(process: subprocess.Popen[str]) -> int:
+def stop_process(process: subprocess.Popen[str]) -> int:
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)
     process.communicate(timeout=DEADLINE_S)
     return process.returncode
 
 
-Said = tuple[int, str, str]
+CommandResult = tuple[int, str, str]
 
 
-Command = Callable[..., Said]
+Command = Callable[..., CommandResult]
 
 
 def all_commands(command, *words):

@@ -111,6 +111,6 @@ def test_defaults_that_help_repeats_match_their_source():
     assert manifest.FILE_NAME in game.TEMPLATE_FILES
 
 
-def test_a_mistyped_command_gets_a_suggestion(on):
-    code, _, err = on(None, "wrok")
+def test_a_mistyped_command_gets_a_suggestion(run_at):
+    code, _, err = run_at(None, "wrok")
     assert (code, "Did you mean 'work'?" in err) == (2, True)

@@ -11,7 +11,7 @@ from tests.cli.kit import Command
 
 
 def test_followed_output_has_each_line_once_beyond_the_stored_size(live: Command) -> None:
-    work_id = live("work", "add", "t-talks")[1].strip()
+    work_id = live("work", "add", "t-verbose")[1].strip()
     code, out, err = live("work", "logs", "-f", work_id)
     assert (code, err) == (0, "")
     numbers = [int(line.split()[0]) for line in out.splitlines()[1:]]  # The first line may be incomplete.
@@ -19,11 +19,11 @@ def test_followed_output_has_each_line_once_beyond_the_stored_size(live: Command
 
 
 @pytest.mark.parametrize(("text", "expected"), [("node: {port: 9000}", 0), ("node: {prot: 9000}", 1), (None, 255)])
-def test_config_validate_exits_0_1_or_255(on: Command, tmp_path: Path, text: str | None, expected: int) -> None:
+def test_config_validate_exits_0_1_or_255(run_at: Command, tmp_path: Path, text: str | None, expected: int) -> None:
     path = tmp_path / "my.yaml"
     if text is not None:
         path.write_text(text)
-    code, out, err = on("127.0.0.1:1", "config", "validate", str(path))
+    code, out, err = run_at("127.0.0.1:1", "config", "validate", str(path))
     assert (code, out) == (expected, "")
     assert ("node.prot" in err) == (expected == 1)
 
@@ -58,5 +58,5 @@ def test_a_model_that_was_never_uploaded_gets_a_warning(live: Command, tmp_path:
         ("work", "add", "evaluation", *players, "--not-before", "+1d"),
         ("tournament", "start", f'agents=["{stored}", "{missing}"]', 'requirements={"labels": {"on": "no node"}}'),
     ):
-        code, _, said = live(*words, "board_type=hex5")
-        assert code == 0 and f"no running node has the model {missing};" in said and stored not in said
+        code, _, stderr = live(*words, "board_type=hex5")
+        assert code == 0 and f"no running node has the model {missing};" in stderr and stored not in stderr

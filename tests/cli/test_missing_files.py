@@ -27,17 +27,17 @@ LINES = [
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_a_missing_file_is_reported_as_missing(on, tmp_path, monkeypatch, line):
+def test_a_missing_file_is_reported_as_missing(run_at, tmp_path, monkeypatch, line):
     if line.startswith("fleet"):
         pytest.importorskip("asyncssh")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("signal.signal", lambda *_: None)
     (tmp_path / "hosts.yaml").write_text("hosts:\n  n1: {ssh_host: 127.0.0.1, ssh_port: 1}\np2p_voters: [n1]\n")
     with FakeNode() as node:
-        code, out, err = on(node.address, *shlex.split(line))
+        code, out, err = run_at(node.address, *shlex.split(line))
     assert re.search(r"nope\S* is missing", out + err), out + err
     assert code != 0 or line.startswith("context add")
-    assert node.asked == [] or line.startswith("doctor")
+    assert node.requests == [] or line.startswith("doctor")
 
 
 def test_every_command_with_a_file_argument_is_covered():

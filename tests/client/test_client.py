@@ -105,13 +105,13 @@ async def test_outcome_stays_unknown_when_an_earlier_try_was_unknown() -> None:
 
 
 async def test_a_refused_connection_has_the_outcome_not_applied(free_address: str) -> None:
-    class Patient(random.Random):
+    class LongestBackoff(random.Random):
         """Always picks the longest backoff, so that the last try has more than half of the deadline left."""
 
         def random(self) -> float:
             return 1.0
 
-    async with Client([free_address], rng=Patient()) as client:
+    async with Client([free_address], rng=LongestBackoff()) as client:
         with pytest.raises(Unreachable) as caught:
             await client.post("/work/add", {}, deadline_s=1.49)
     assert caught.value.outcome == "not_applied"
@@ -313,8 +313,8 @@ def test_an_api_error_lists_each_field_error_once() -> None:
     assert (
         str(ApiError(422, {"code": "c", "detail": "/address is none", "errors": [fault]})) == "422 c: /address is none"
     )
-    told = str(ApiError(422, {"code": "c", "detail": "/address is none (and 1 more)", "errors": [fault, other]}))
-    assert told == "422 c: /address is none (and 1 more) (/wait_s: is 61)"
+    message = str(ApiError(422, {"code": "c", "detail": "/address is none (and 1 more)", "errors": [fault, other]}))
+    assert message == "422 c: /address is none (and 1 more) (/wait_s: is 61)"
 
 
 async def test_an_unresponsive_address_is_skipped_while_another_answers(free_address: str) -> None:

@@ -27,7 +27,7 @@ async def client(node: FakeNode) -> AsyncIterator[Client]:
         yield found
 
 
-def held(node: FakeNode) -> tuple[str, int] | None:
+def holder_and_token(node: FakeNode) -> tuple[str, int] | None:
     found = node.replica.machine.lock("l")
     return None if found is None else (found.holder, found.token)
 
@@ -35,13 +35,13 @@ def held(node: FakeNode) -> tuple[str, int] | None:
 async def test_lock_is_held_only_inside_the_block(node: FakeNode, client: Client) -> None:
     before_s = time.monotonic()
     async with Lock(client, "l", holder="a", ttl_s=20) as lock:
-        assert held(node) == ("a", lock.token)
+        assert holder_and_token(node) == ("a", lock.token)
         left_s = lock.left_s
         assert 20 - (time.monotonic() - before_s) <= left_s <= 20
         with pytest.raises(ApiError, match="lease_held"):
             await Lock(client, "l", holder="b").acquire()
         first = lock.token
-    assert held(node) is None
+    assert holder_and_token(node) is None
     async with Lock(client, "l", holder="b") as lock:
         assert lock.token > first
 
@@ -72,7 +72,7 @@ async def test_lock_is_lost_when_another_holder_acquires_it(node: FakeNode, clie
         assert lock.left_s == 0
         with pytest.raises(LockLost):
             await lock.renew()
-    assert held(node) is not None, "leaving the block must not release the new holder's lock"
+    assert holder_and_token(node) is not None, "leaving the block must not release the new holder's lock"
 
 
 async def test_lock_is_lost_after_its_ttl_if_renewals_fail(node: FakeNode, client: Client) -> None:

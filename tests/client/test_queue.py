@@ -33,7 +33,7 @@ async def queue(url: str) -> AsyncIterator[Queue]:
         yield Queue(client)
 
 
-async def held(queue: Queue, lease_s: float = 30.0, **fields: int) -> Work:
+async def claimed(queue: Queue, lease_s: float = 30.0, **fields: int) -> Work:
     """Add an item of a new, unique work type and claim it."""
     work_type = fresh()
     await queue.add(work_type, {"n": 2}, **fields)  # type: ignore[arg-type]
@@ -43,7 +43,7 @@ async def held(queue: Queue, lease_s: float = 30.0, **fields: int) -> Work:
 
 
 async def test_leaving_the_block_completes_the_item_with_its_result(queue: Queue) -> None:
-    work = await held(queue)
+    work = await claimed(queue)
     assert (await queue.item(work.item.work_id)).state == "ASSIGNED"
     async with work:
         assert (await queue.item(work.item.work_id)).state == "RUNNING"
@@ -53,7 +53,7 @@ async def test_leaving_the_block_completes_the_item_with_its_result(queue: Queue
 
 
 async def test_a_block_that_raises_fails_the_attempt(queue: Queue) -> None:
-    work = await held(queue, max_attempts=1)
+    work = await claimed(queue, max_attempts=1)
     with pytest.raises(ZeroDivisionError):
         async with work:
             work.result = 1 / 0
@@ -62,7 +62,7 @@ async def test_a_block_that_raises_fails_the_attempt(queue: Queue) -> None:
 
 
 async def test_a_cancelled_block_releases_the_item(queue: Queue) -> None:
-    work = await held(queue)
+    work = await claimed(queue)
     begun = asyncio.Event()
 
     async def run() -> None:
@@ -79,7 +79,7 @@ async def test_a_cancelled_block_releases_the_item(queue: Queue) -> None:
 
 
 async def test_a_lease_is_renewed_as_long_as_the_block_lasts(queue: Queue) -> None:
-    work = await held(queue, lease_s=0.6)
+    work = await claimed(queue, lease_s=0.6)
     async with work:
         work.progress = {"half": True}
         await asyncio.sleep(1.5)
@@ -94,17 +94,17 @@ async def test_invalid_progress_does_not_cost_the_lease(queue: Queue) -> None:
         nested = [nested]
 
     async def state_with(progress: object) -> str:
-        async with await held(queue, lease_s=1.5) as work:
+        async with await claimed(queue, lease_s=1.5) as work:
             work.progress = progress
             await asyncio.sleep(2.5)
             return (await queue.item(work.item.work_id)).state
 
-    untold = ({"loss": math.nan}, {"loss": object()}, "x" * 100_000, nested)
-    assert await asyncio.gather(*map(state_with, untold)) == ["RUNNING"] * 4
+    invalid = ({"loss": math.nan}, {"loss": object()}, "x" * 100_000, nested)
+    assert await asyncio.gather(*map(state_with, invalid)) == ["RUNNING"] * 4
 
 
 async def test_cancelling_an_item_raises_lease_gone_in_its_worker(queue: Queue) -> None:
-    work = await held(queue, lease_s=0.6)
+    work = await claimed(queue, lease_s=0.6)
     with pytest.raises(LeaseGone):
         async with work:
             assert not work.is_gone
@@ -139,19 +139,19 @@ async def test_a_failing_task_does_not_affect_other_tasks(queue: Queue) -> None:
 
 
 async def test_handlers_get_each_event_once_despite_a_failing_handler(queue: Queue) -> None:
-    heard: list[str] = []
-    told = asyncio.Event()
+    received: list[str] = []
+    all_received = asyncio.Event()
     router = Router(queue.client)
 
     async def note(event: Event) -> None:
-        heard.append(event.data["work_id"])
+        received.append(event.data["work_id"])
 
     def refuse(event: Event) -> None:
         raise RuntimeError("no")
 
     async def enough(event: Event) -> None:
-        if len(heard) == 3:
-            told.set()
+        if len(received) == 3:
+            all_received.set()
 
     for handler in (refuse, note, enough):
         router.subscribe("WORK_ADDED", handler)
@@ -162,10 +162,10 @@ async def test_handlers_get_each_event_once_despite_a_failing_handler(queue: Que
     listening = asyncio.create_task(router.run(since=event.seq))
     added = [(await queue.add(fresh())).work_id for _ in range(3)]
     async with asyncio.timeout(10):
-        await told.wait()
+        await all_received.wait()
     listening.cancel()
     await asyncio.wait({listening})
-    assert heard == added
+    assert received == added
 
 
 async def test_events_start_from_now_by_default(queue: Queue) -> None:

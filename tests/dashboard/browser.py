@@ -52,20 +52,22 @@ class Page:
     async def listen(self) -> None:
         """Dispatch responses to their callers and record console and network events, until the socket closes."""
         async for message in self._socket:
-            told = json.loads(message.data)
-            if "id" in told:
-                self._waiting.pop(told["id"]).set_result(told)
+            reply = json.loads(message.data)
+            if "id" in reply:
+                self._waiting.pop(reply["id"]).set_result(reply)
                 continue
-            said = told["params"]
-            match told["method"]:
+            event = reply["params"]
+            match reply["method"]:
                 case "Runtime.consoleAPICalled":
-                    self.console.append(f"{said['type']}: {[one.get('value') for one in said['args']]}")
+                    self.console.append(f"{event['type']}: {[one.get('value') for one in event['args']]}")
                 case "Runtime.exceptionThrown":
-                    self.console.append(f"exception: {said['exceptionDetails']}")
+                    self.console.append(f"exception: {event['exceptionDetails']}")
                 case "Log.entryAdded":
-                    self.console.append(f"{said['entry']['level']}: {said['entry']['text']} {said['entry'].get('url')}")
+                    self.console.append(
+                        f"{event['entry']['level']}: {event['entry']['text']} {event['entry'].get('url')}"
+                    )
                 case "Network.requestWillBeSent":
-                    self.requests.append(said["request"]["url"])
+                    self.requests.append(event["request"]["url"])
 
     async def send(self, method: str, **params: Any) -> dict[str, Any]:
         """Send one DevTools command and return its result."""
@@ -74,9 +76,9 @@ class Page:
         session = {} if self._session is None else {"sessionId": self._session}
         await self._socket.send_json({"id": number, "method": method, "params": params, **session})
         async with asyncio.timeout(ANSWER_S):
-            told = await answer
-        assert "error" not in told, (method, told)
-        return dict(told["result"])
+            reply = await answer
+        assert "error" not in reply, (method, reply)
+        return dict(reply["result"])
 
     async def open(self, url: str) -> None:
         if self._session is None:
@@ -85,14 +87,14 @@ class Page:
             self._session = attached["sessionId"]
             for domain in ("Page", "Runtime", "Log", "Network", "Accessibility"):
                 await self.send(f"{domain}.enable")
-        told = await self.send("Page.navigate", url=url)
-        assert "errorText" not in told, (url, told)
+        reply = await self.send("Page.navigate", url=url)
+        assert "errorText" not in reply, (url, reply)
         # The navigation is acknowledged before the page has loaded.
         await self.until(
             f"location.href.startsWith({json.dumps(url)}) && document.readyState === 'complete'", deadline_s=START_S
         )
 
-    async def look(self, expression: str) -> Any:
+    async def evaluate(self, expression: str) -> Any:
         """Evaluate a JavaScript expression in the page and return its value."""
         found = await self.send("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in found, (expression, found)
@@ -100,13 +102,13 @@ class Page:
 
     async def text(self, selector: str) -> str:
         """Return the visible text of the first element that matches, or an empty string."""
-        return str(await self.look(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
+        return str(await self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
     async def until(self, expression: str, *, deadline_s: float = 40.0) -> Any:
         """Wait until ``expression`` is truthy and return its value. On a timeout, fail with the page's text."""
         try:
             async with asyncio.timeout(deadline_s):
-                while not (found := await self.look(expression)):  # noqa: ASYNC110  # most conditions have no event
+                while not (found := await self.evaluate(expression)):  # noqa: ASYNC110  # most conditions have no event
                     await asyncio.sleep(0.05)
         except TimeoutError:
             shown = await self.text("body")
@@ -119,14 +121,16 @@ class Page:
 
     async def column(self, selector: str) -> list[str]:
         """The text of each element that matches."""
-        return list(await self.look(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.innerText)"))
+        return list(
+            await self.evaluate(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.innerText)")
+        )
 
     async def loaded(self) -> None:
         """Wait until the dashboard shows the page of the current address."""
         await self.until("document.querySelector('main')?.ariaBusy === 'false'")
 
     async def go(self, fragment: str) -> None:
-        await self.look(
+        await self.evaluate(
             f"location.hash === {json.dumps(fragment)} || new Promise(resolve => {{"
             " addEventListener('hashchange', () => resolve(), {once: true});"
             f" location.hash = {json.dumps(fragment)} }})"
@@ -134,7 +138,7 @@ class Page:
         await self.loaded()
 
     async def reload(self) -> None:
-        await self.look("window.isOld = true")
+        await self.evaluate("window.isOld = true")
         await self.send("Page.reload")
         await self.until("!window.isOld && document.querySelector('main')?.ariaBusy === 'false'")
 
@@ -142,7 +146,7 @@ class Page:
         """Click the centre of the first element that matches, with real mouse events."""
         found = json.dumps(selector)
         await self.until(f"document.querySelector({found}) !== null")
-        box = await self.look(
+        box = await self.evaluate(
             f"(() => {{ const node = document.querySelector({found}); node.scrollIntoView({{block: 'center'}});"
             " const box = node.getBoundingClientRect();"
             " return {x: box.x + box.width / 2, y: box.y + box.height / 2} })()"
@@ -152,7 +156,7 @@ class Page:
 
     async def type(self, selector: str, text: str) -> None:
         """Replace the content of an input field with ``text``."""
-        await self.look(
+        await self.evaluate(
             f"(node => {{ node.focus(); node.value = '' }})(document.querySelector({json.dumps(selector)}))"
         )
         await self.send("Input.insertText", text=text)
@@ -173,7 +177,7 @@ class Page:
         """Emulate the system's colour scheme: ``light`` or ``dark``."""
         await self.send("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": name}])
 
-    async def nameless(self) -> list[str]:
+    async def unlabelled_controls(self) -> list[str]:
         """Return the roles of the controls that have no accessible name for a screen reader."""
         tree = await self.send("Accessibility.getFullAXTree")
         controls = {"button", "textbox", "searchbox", "combobox", "checkbox", "link", "dialog", "region", "meter"}
@@ -183,7 +187,7 @@ class Page:
             if not node["ignored"] and node["role"]["value"] in controls and not node.get("name", {}).get("value")
         ]
 
-    async def picture(self, path: Path) -> None:
+    async def screenshot(self, path: Path) -> None:
         """Save a screenshot of the whole page."""
         shot = await self.send("Page.captureScreenshot", captureBeyondViewport=True)
         await asyncio.to_thread(path.write_bytes, base64.b64decode(shot["data"]))

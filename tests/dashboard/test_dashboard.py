@@ -15,9 +15,9 @@ from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.breadth import by_tier
-from tests.dashboard import scene
+from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
-from tests.dashboard.scene import HOSTILE, MODELS, SECRET, WEIGHTS
+from tests.dashboard.sample_cluster import HOSTILE, MODELS, SECRET, WEIGHTS
 from tests.integration.cluster import eventually
 
 pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
@@ -31,9 +31,9 @@ ROW_NAMES = "#items td.name > a"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    cluster = scene.start_voters(tmp_path_factory.mktemp("cluster"))
+    cluster = sample_cluster.start_voters(tmp_path_factory.mktemp("cluster"))
     try:
-        scene.fill(cluster.start())
+        sample_cluster.fill(cluster.start())
         yield cluster
     finally:
         cluster.close()
@@ -54,7 +54,7 @@ async def page(tab):
     tab.console.clear()
     tab.requests.clear()
     yield tab
-    was_hit = await tab.look("window.hit")
+    was_hit = await tab.evaluate("window.hit")
     await tab.open("about:blank")
     assert was_hit is None
     assert [line for line in tab.console if "Failed to load resource" not in line] == []
@@ -63,8 +63,8 @@ async def page(tab):
 async def sign_in(page, url, fragment, token=SECRET):
     await page.open(f"{url}/{fragment}")
     await page.loaded()
-    if await page.look("document.querySelector('#sign-out') !== null"):
-        if await page.look("sessionStorage.getItem('ringraft.token')") == token:
+    if await page.evaluate("document.querySelector('#sign-out') !== null"):
+        if await page.evaluate("sessionStorage.getItem('ringraft.token')") == token:
             return
         await page.click("#sign-out")
     await page.until("document.activeElement.id === 'token'")
@@ -103,7 +103,7 @@ async def test_overview_shows_strength_gpus_and_failures_and_links_to_output(pag
     assert await page.column("#failed .count") == ["3", "1"]
     assert "CUDA out of memory" in await page.text("#failed li") and "onerror" in await page.text("#failed")
     assert "1 render item cannot run" in await page.text("#attention")
-    assert await page.look("document.querySelector('.answers').getBoundingClientRect().bottom") < 720
+    assert await page.evaluate("document.querySelector('.answers').getBoundingClientRect().bottom") < 720
 
     await page.click("#failed li a")
     await page.shows("item-output", "loading 100%\ntorch.OutOfMemoryError")
@@ -131,11 +131,11 @@ async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, c
             await page.scheme(scheme)
             await page.until(f"document.documentElement.dataset.theme === '{scheme}'")
             await page.until(f"document.documentElement.scrollWidth <= {width}")
-            assert await page.look(TOO_WIDE) == [], (path, width)
-            backgrounds.add(await page.look("getComputedStyle(document.body).backgroundColor"))
+            assert await page.evaluate(TOO_WIDE) == [], (path, width)
+            backgrounds.add(await page.evaluate("getComputedStyle(document.body).backgroundColor"))
             if by_tier(False, long=True):
-                await page.picture(tmp_path / f"{number}-{scheme}.png")
-        assert await page.nameless() == [], path
+                await page.screenshot(tmp_path / f"{number}-{scheme}.png")
+        assert await page.unlabelled_controls() == [], path
         assert not {"undefined", "NaN", "[object"} & set((await page.text("main")).split()), path
     assert len(backgrounds) == 2
 
@@ -147,10 +147,10 @@ async def test_filters_are_in_the_url_and_survive_a_reload(page, cluster):
     await rows_become(page, ["sweep"])
     await page.click(ROW_NAMES)
     await rows_become(page, ["sweep-2", "sweep-3", "sweep-4"])
-    assert await page.look("location.hash") == "#/work?q=out+of+MEMORY&group=sweep"
+    assert await page.evaluate("location.hash") == "#/work?q=out+of+MEMORY&group=sweep"
     await page.reload()
     await rows_become(page, ["sweep-2", "sweep-3", "sweep-4"])
-    assert await page.look("document.querySelector('input[type=search]').value") == "out of MEMORY"
+    assert await page.evaluate("document.querySelector('input[type=search]').value") == "out of MEMORY"
     for fragment, advice in [
         ("#/work?q=nothing", "Clear the filters"), ("#/work?state=NOPE", "Clear the filters"),
         ("#/work?page=99", "Go to the first page"), ("#/item/nope", "There is no item nope"),
@@ -167,7 +167,7 @@ async def test_an_item_shows_live_output_metrics_and_artifacts(page, cluster, tm
     await page.shows("item-output", "the gate is open")
     await page.go("#/item/sweep-0")
     await page.until("document.querySelectorAll('#metrics canvas').length === 2")
-    await page.look("document.querySelector('data-chart').focus()")
+    await page.evaluate("document.querySelector('data-chart').focus()")
     await page.press("ArrowLeft")
     await page.shows(".tooltip", "Step 20\nloss 0.1")
     assert await downloaded(page, "#artifacts button", tmp_path / "weights.bin") == bytes(range(256)) * 1000
@@ -179,7 +179,7 @@ async def test_training_shows_lineage_losses_and_the_sequential_test(page, clust
     assert await page.column("#models tbody td:nth-child(3)") == parents
     assert await page.column("#models .badge") == ["Best", *["Ancestor"] * 4]
     assert await page.column(".loss h2") == ["Policy loss", "Value loss"]
-    test = await page.look("document.querySelector('.gauntlet data-chart').ariaLabel")
+    test = await page.evaluate("document.querySelector('.gauntlet data-chart').ariaLabel")
     assert test.startswith("Sequential test") and "30 / 0 / 10" in await page.text(".gauntlet")
     await page.until("document.querySelectorAll('canvas').length === 5")
     assert await downloaded(page, "#summary button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
@@ -232,7 +232,7 @@ async def test_a_reader_is_told_which_token_an_action_needs(page, cluster):
     await page.click("[data-verb=cancel]")
     await page.shows("#toast", "ringraft token create submitter")
     assert cluster.item("stuck")["state"] == "PENDING"
-    assert await page.look("[sessionStorage.length, localStorage.length, document.cookie]") == [1, 0, ""]
+    assert await page.evaluate("[sessionStorage.length, localStorage.length, document.cookie]") == [1, 0, ""]
     assert not any(made["token"] in request for request in page.requests)
     await page.click("#sign-out")
     await page.until("document.activeElement.id === 'token'")
@@ -250,7 +250,7 @@ async def test_dashboard_transfers_leadership_and_survives_losing_its_node(page,
     try:
         await page.shows("#failure", "This node does not answer")
         assert await page.text("#health") == "Disconnected" and "Voters" in await page.text(".page")
-        links = await page.look("[...document.querySelectorAll('#failure a')].map(a => a.href)")
+        links = await page.evaluate("[...document.querySelectorAll('#failure a')].map(a => a.href)")
         assert f"{cluster.nodes[other].url}/#/cluster" in links
     finally:
         await asyncio.to_thread(cluster.nodes[here].start().wait_ready)
@@ -309,4 +309,4 @@ async def test_a_model_counts_as_stronger_only_beyond_the_intervals(page, cluste
     progress = {"models": models, "best": f"m{best}", "promoted_at": None, "games": {"total": 0}}
     await page.open(cluster.nodes["n1"].url + "/livez")
     verdict = f"import('/web/strength.js').then(module => module.strengthVerdict({json.dumps(progress)}).answer)"
-    assert await page.look(verdict) == answer
+    assert await page.evaluate(verdict) == answer

@@ -66,8 +66,8 @@ async def test_whoami_says_the_role(node: FakeNode) -> None:
     async with ApiClient(node, None) as asker:
         assert (await asker.get("/whoami"))[0] == 401
     async with ApiClient(node, "reader-token") as asker:
-        _, said, _ = await asker.get("/whoami")
-        assert said == {"name": "reader", "role": "reader", "node_id": None, "includes": ["reader"]}
+        _, identity, _ = await asker.get("/whoami")
+        assert identity == {"name": "reader", "role": "reader", "node_id": None, "includes": ["reader"]}
     async with ApiClient(node) as asker:
         assert {"admin", "submitter", "worker"} <= set((await asker.get("/whoami"))[1]["includes"])
 

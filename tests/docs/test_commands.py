@@ -16,10 +16,10 @@ from tests.integration.cluster import ROOT, call, clean_environment, eventually
 from tests.node.processes import free_ports
 
 README, NODES = "README.md", "docs/nodes.md"
-ALONE = commands(code(README, "bash")[-1])
+SINGLE_NODE_COMMANDS = commands(code(README, "bash")[-1])
 """The README's commands that start a single voter and a worker. Its other commands run against these nodes."""
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
-ELSEWHERE = {
+TESTED_ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/running-jobs.md": "tests/run/test_dev.py",
@@ -34,7 +34,7 @@ ELSEWHERE = {
     "prometheus --config.file=config/prometheus/prometheus.yaml": "tests/ops/test_prometheus.py",
 }
 """Pages and commands that other tests run, because they need other machines or take long."""
-NOT_HERE = {
+NOT_RUN = {
     "bin/test": "this test is part of it",
     "ssh HOST systemctl status ringraft-node": "needs another machine, with systemd",
 }
@@ -55,10 +55,10 @@ UNTIL_CTRL_C = {
 READY_S = 60.0
 
 
-def own(page: str) -> list[str]:
+def commands_to_run(page: str) -> list[str]:
     """Return the commands of a page that no other test and no earlier page runs. A ``bin/`` prefix is ignored."""
-    pages = [*(name for name in ELSEWHERE if name in PAGES), *ORDER[: ORDER.index(page)]]
-    typed = {*ELSEWHERE, *NOT_HERE, *(line for other in pages for line in listed(other))}
+    pages = [*(name for name in TESTED_ELSEWHERE if name in PAGES), *ORDER[: ORDER.index(page)]]
+    typed = {*TESTED_ELSEWHERE, *NOT_RUN, *(line for other in pages for line in listed(other))}
     names = {line.removeprefix("bin/") for line in typed}
     return [line for line in listed(page) if line.removeprefix("bin/") not in names]
 
@@ -108,27 +108,27 @@ class Terminal:
             here = re.sub(rf"\b{name}\b", value, here)
         if here.startswith("curl "):
             here = here.replace("curl", "curl --fail-with-body", 1)
-        for pattern, well in UNTIL_CTRL_C.items():
+        for pattern, ready_text in UNTIL_CTRL_C.items():
             if re.match(pattern, line.removeprefix("bin/")):
-                return self._begin(here, well)
-        code, said = self._ask(f"{{ {here}\n}} >said 2>&1 </dev/null; echo $?"), self._said("said")
+                return self._start_in_background(here, ready_text)
+        code, output = self._evaluate(f"{{ {here}\n}} >output 2>&1 </dev/null; echo $?"), self._read_output("output")
         refusal = next((text for pattern, text in REFUSED.items() if re.match(pattern, line.removeprefix("bin/"))), "")
-        assert (code, refusal in said) == ("1" if refusal else "0", True), f"{line}\nended with {code}:\n{said}"
-        return said
+        assert (code, refusal in output) == ("1" if refusal else "0", True), f"{line}\nended with {code}:\n{output}"
+        return output
 
-    def _begin(self, line: str, well: str) -> str:
+    def _start_in_background(self, line: str, ready_text: str) -> str:
         port = re.search(r" --(?:port|bind \S+:)\s*(\d+)", line)
         name = port[1] if port else f"command{len(self._pids)}"
         if name in self._pids:  # Stop the earlier command that uses this port.
-            self._ask(f"kill {self._pids[name]}; wait {self._pids[name]}; echo $?")
-        self._pids[name] = self._ask(f"{line} >{name} 2>&1 </dev/null & echo $!")
-        eventually(lambda: well in self._said(name), READY_S)
-        return self._said(name)
+            self._evaluate(f"kill {self._pids[name]}; wait {self._pids[name]}; echo $?")
+        self._pids[name] = self._evaluate(f"{line} >{name} 2>&1 </dev/null & echo $!")
+        eventually(lambda: ready_text in self._read_output(name), READY_S)
+        return self._read_output(name)
 
-    def _said(self, name: str) -> str:
+    def _read_output(self, name: str) -> str:
         return (self.directory / name).read_text("utf-8")
 
-    def _ask(self, script: str) -> str:
+    def _evaluate(self, script: str) -> str:
         assert self._bash.stdin is not None and self._bash.stdout is not None
         self._bash.stdin.write(f"{script}\n")
         self._bash.stdin.flush()
@@ -138,7 +138,7 @@ class Terminal:
         self._bash.communicate(f"kill -9 {' '.join(self._pids.values())} 2>/dev/null; wait", 20)
 
 
-def on_each(line: str) -> list[str]:
+def for_each_peer(line: str) -> list[str]:
     """Expand a voter's command into one command for each of its ``--peers``."""
     peers = re.search(r"--peers (\S+)", line)
     if peers is None or "ringraft-voter" not in line:
@@ -151,28 +151,28 @@ def on_each(line: str) -> list[str]:
 
 def test_excluded_commands_are_still_documented_and_their_tests_exist() -> None:
     lines = {line for page in PAGES for line in listed(page)}
-    assert {*ELSEWHERE, *NOT_HERE} <= lines | set(PAGES)
-    assert [path for path in ELSEWHERE.values() if not (ROOT / path).exists()] == []
+    assert {*TESTED_ELSEWHERE, *NOT_RUN} <= lines | set(PAGES)
+    assert [path for path in TESTED_ELSEWHERE.values() if not (ROOT / path).exists()] == []
 
 
-def some_ports() -> dict[str, str]:
+def port_map() -> dict[str, str]:
     """Map each port that the docs mention to a free one."""
     named = sorted({port for page in PAGES for line in listed(page) for port in re.findall(r"\b[89]77\d\b", line)})
     return dict(zip(named, map(str, free_ports(len(named))), strict=True))
 
 
-def type_all(terminal: Terminal, lines: list[str]) -> None:
+def run_all(terminal: Terminal, lines: list[str]) -> None:
     for line in lines:
-        said = terminal.type(line)
-        if found := re.search(r"--confirm (\S+)", said):
+        output = terminal.type(line)
+        if found := re.search(r"--confirm (\S+)", output):
             terminal.names["CLUSTER_ID"] = found[1]
 
 
 def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
-    terminal = Terminal(tmp_path, some_ports(), {})
+    terminal = Terminal(tmp_path, port_map(), {})
     try:
-        type_all(terminal, ALONE)
-        type_all(terminal, [line for line in own(README) if line not in ALONE])
+        run_all(terminal, SINGLE_NODE_COMMANDS)
+        run_all(terminal, [line for line in commands_to_run(README) if line not in SINGLE_NODE_COMMANDS])
     finally:
         terminal.close()
 
@@ -180,9 +180,9 @@ def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
     """The cluster that docs/nodes.md starts, with one completed item to fill the placeholders ``ID`` and ``SHA256``."""
-    terminal = Terminal(tmp_path_factory.mktemp("nodes"), some_ports(), {})
+    terminal = Terminal(tmp_path_factory.mktemp("nodes"), port_map(), {})
     try:
-        type_all(terminal, [each for line in listed(NODES) for each in on_each(line)])
+        run_all(terminal, [each for line in listed(NODES) for each in for_each_peer(line)])
         terminal.type("ringraft work add selfplay board_type=hex5 num_players=2 num_games=1 --id first --wait")
         item = call(f"http://127.0.0.1:{terminal.ports['8770']}", "GET", "/work/item/first").ok()
         terminal.names |= {"ID": "first", "SHA256": item["artifacts"][0]["sha256"]}
@@ -193,12 +193,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", [page for page in ORDER if page not in (README, NODES) and own(page)])
+@pytest.mark.parametrize("page", [page for page in ORDER if page not in (README, NODES) and commands_to_run(page)])
 def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: Path) -> None:
     terminal = Terminal(tmp_path, cluster.ports, dict(cluster.names))
     for text in code(page, "yaml"):
         (tmp_path / "mine.yaml").write_text(text)
     try:
-        type_all(terminal, own(page))
+        run_all(terminal, commands_to_run(page))
     finally:
         terminal.close()

@@ -11,11 +11,11 @@ from pathlib import Path
 from tests.integration.cluster import ROOT, Cluster, clean_environment, eventually
 
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.MULTILINE | re.DOTALL)
-SAID = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "at work on cat.png"]
+EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "at work on cat.png"]
 """The expected output of the programs that exit by themselves."""
 
 
-def begin(program: str, cluster: Cluster, output: Path) -> subprocess.Popen[bytes]:
+def start_program(program: str, cluster: Cluster, output: Path) -> subprocess.Popen[bytes]:
     text = program.replace("127.0.0.1:8770", cluster.nodes["n1"].url)
     environment = clean_environment() | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
     with output.open("wb") as file:
@@ -28,14 +28,16 @@ def test_every_program_of_the_page_does_what_the_page_says(tmp_path: Path) -> No
     try:
         cluster.start()
         for number, program in enumerate(one for one in PROGRAMS if "until Ctrl-C" in one):
-            lasting.append(begin(program, cluster, tmp_path / f"lasting{number}"))
+            lasting.append(start_program(program, cluster, tmp_path / f"lasting{number}"))
         ending = [program for program in PROGRAMS if "until Ctrl-C" not in program]
-        for program, said in zip(ending, SAID, strict=True):
-            process = begin(program, cluster, tmp_path / "said")
-            code, text = process.wait(60), (tmp_path / "said").read_text()
-            assert (code, said in text) == (0, True), text
-        heard = tmp_path / "lasting1"
-        eventually(lambda: heard.read_text().count("completed") == 5 and "n1 leads since" in heard.read_text())
+        for program, expected in zip(ending, EXPECTED_OUTPUTS, strict=True):
+            process = start_program(program, cluster, tmp_path / "output")
+            code, text = process.wait(60), (tmp_path / "output").read_text()
+            assert (code, expected in text) == (0, True), text
+        events_output = tmp_path / "lasting1"
+        eventually(
+            lambda: events_output.read_text().count("completed") == 5 and "n1 leads since" in events_output.read_text()
+        )
         for process in lasting:
             process.send_signal(signal.SIGINT)
             process.wait(20)

@@ -25,7 +25,7 @@ ARGUMENTS = [sys.executable, "-c", "import json, sys; print(json.dumps({'argv': 
 GANG_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE")
 
 
-class Secured(Cluster):
+class SecuredCluster(Cluster):
     def __init__(self, directory):
         super().__init__(directory, "--set", f"auth.secret_file={private(directory / 'secret', SECRET)}", voters=1)
         self.headers = {"Authorization": f"Bearer {SECRET}"}
@@ -36,7 +36,7 @@ class Secured(Cluster):
             self.tokens[role] = self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
         return self.tokens[role]
 
-    def hire(self, name, **settings):
+    def start_worker(self, name, **settings):
         token = private(self.directory / f"{name}.token", self.token("worker", node_id=name))
         (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": {"slots": 2, "lease_s": 6, **settings}}))
         self.worker(name, "--token-file", str(token), "--config", f"{self.directory / name}.yaml")
@@ -51,7 +51,7 @@ class Secured(Cluster):
         assert done.returncode == code, (done.stdout, done.stderr)
         return done
 
-    def ask(self, role, path, body, node="n1"):
+    def post_as(self, role, path, body, node="n1"):
         return self.post(node, path, body, headers={"Authorization": f"Bearer {self.token(role)}"})
 
     def final(self, work_id):
@@ -72,17 +72,17 @@ def print_gang_variables(marker):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    found = Secured(tmp_path_factory.mktemp("run"))
+    found = SecuredCluster(tmp_path_factory.mktemp("run"))
     try:
         found.start()
         key = private(found.directory / "key", f"\ufeff{API_KEY}\r\n")
         variables = {"command": print_gang_variables(found.directory / "declared")}
-        found.hire(
+        found.start_worker(
             "keyed", allow_code=True, secrets={"API_KEY": str(key), "LOST": "/no/such"}, executors={"g": variables}
         )
-        found.hire("code", allow_code=True)
+        found.start_worker("code", allow_code=True)
         forward = ["sh", "-c", 'cat > "$RINGRAFT_RESULT_FILE"']
-        found.hire("stock", executors={"run": {"command": forward}, "g": variables})
+        found.start_worker("stock", executors={"run": {"command": forward}, "g": variables})
         eventually(lambda: len([one for one in found.get("n1", "/peers").ok() if "worker" in one["roles"]]) == 3)
         yield found
     finally:
@@ -323,9 +323,9 @@ ROUTES = {
 @pytest.mark.parametrize("route", ROUTES)
 def test_only_a_developer_or_admin_adds_a_command_by_any_route_and_node(cluster, route, node):
     before = cluster.get("n1", "/work/status").ok()["total_items"]
-    assert "role developer" in cluster.ask("submitter", *ROUTES[route], node).refused(403, "forbidden")["detail"]
+    assert "role developer" in cluster.post_as("submitter", *ROUTES[route], node).refused(403, "forbidden")["detail"]
     assert cluster.get("n1", "/work/status").ok()["total_items"] == before
-    cluster.ask("developer", *ROUTES[route], node).ok()
+    cluster.post_as("developer", *ROUTES[route], node).ok()
 
 
 @pytest.mark.parametrize("node", ["n1", "stock"])
@@ -340,25 +340,27 @@ async def test_a_submitter_adds_no_command_over_the_stream(cluster, node):
 def test_a_worker_spawns_no_command(cluster):
     cluster.token("worker", node_id="rest")
     work_id = cluster.add(work_type="parent")
-    lease = cluster.ask("worker", "/work/claim", {"node_id": "rest", "work_types": ["parent"]}).ok()["work"]["lease"]
+    lease = cluster.post_as("worker", "/work/claim", {"node_id": "rest", "work_types": ["parent"]}).ok()["work"][
+        "lease"
+    ]
     for follow_up in ({"spawn": [COMMAND]}, {"then": COMMAND}):
         body = {"work_id": work_id, "token": lease["token"], **follow_up}
-        cluster.ask("worker", "/work/complete", body).refused(403, "forbidden")
-        cluster.ask("worker", "/work/complete_batch", {"items": [body]}).refused(403, "forbidden")
+        cluster.post_as("worker", "/work/complete", body).refused(403, "forbidden")
+        cluster.post_as("worker", "/work/complete_batch", {"items": [body]}).refused(403, "forbidden")
         # The executor of this type writes its config to the result file.
         forwarded = cluster.final(
-            cluster.ask("submitter", "/work/add", {"work_type": "run", "config": follow_up}).ok()["work_id"]
+            cluster.post_as("submitter", "/work/add", {"work_type": "run", "config": follow_up}).ok()["work_id"]
         )
         assert forwarded["state"] == "FAILED" and "may not spawn" in forwarded["error"]
 
 
 def test_a_submitter_cannot_forge_change_or_import_a_command(cluster, queue, tmp_path):
-    cluster.ask("submitter", "/work/add", {"work_type": "t", "requirements": {"code": True}}).refused(
+    cluster.post_as("submitter", "/work/add", {"work_type": "t", "requirements": {"code": True}}).refused(
         422, "unknown_field"
     )
     [work_id] = queue.run(["true"], target_node="absent").work_ids
     queue.cancel(work_id)
-    cluster.ask("submitter", "/work/retry", {"work_id": work_id, "config": {"command": ["id"]}}).refused(
+    cluster.post_as("submitter", "/work/retry", {"work_id": work_id, "config": {"command": ["id"]}}).refused(
         422, "unknown_field"
     )
     assert "role developer" in cluster.cli("run", "--", "true", role="submitter", code=7).stderr
@@ -375,15 +377,17 @@ def test_a_submitter_cannot_forge_change_or_import_a_command(cluster, queue, tmp
 
 
 def test_a_work_type_named_run_is_still_the_users_own(cluster):
-    added = cluster.ask("submitter", "/work/add", {"work_type": "run", "config": {"result": {"command": ["id"]}}}).ok()
+    added = cluster.post_as(
+        "submitter", "/work/add", {"work_type": "run", "config": {"result": {"command": ["id"]}}}
+    ).ok()
     assert cluster.final(added["work_id"])["result"] == {"command": ["id"]}
 
 
 def test_a_campaign_and_a_schedule_run_their_command(cluster, queue):
     item = {"work_type": RUN_TYPE, "config": {"command": [*ARGUMENTS, "x"]}}
-    cluster.ask("developer", "/campaigns", item | {"campaign_id": "twice", "target": 2}).ok()
-    cluster.ask("developer", "/schedules", {"schedule_id": "nightly", "every_s": 86400, "item": item}).ok()
-    cluster.ask("submitter", "/schedules/nightly/run", {}).ok()
+    cluster.post_as("developer", "/campaigns", item | {"campaign_id": "twice", "target": 2}).ok()
+    cluster.post_as("developer", "/schedules", {"schedule_id": "nightly", "every_s": 86400, "item": item}).ok()
+    cluster.post_as("submitter", "/schedules/nightly/run", {}).ok()
 
     def results():
         found = [

@@ -83,28 +83,32 @@ def test_higher_precedence_source_wins_and_is_the_origin(tmp_path: Path) -> None
 
 def test_all_errors_are_reported_at_once_with_suggestions(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "raft: {hartbeat_ms: 41}\nqueu: {}\nlease: 3")
-    said = faults({"queue.items_max": "0"}, {"RINGRAFT_RAFT__HEARTBEAT": "1", "RINGRAFT_HTTP__WAITERS_MAX": "x"}, file)
-    assert "unknown setting raft.hartbeat_ms" in said
-    assert "did you mean raft.heartbeat_ms?" in said
-    assert "unknown section queu (did you mean queue?)" in said
-    assert "lease must be a map of settings" in said
-    assert "did you mean RINGRAFT_RAFT__HEARTBEAT_MS?" in said
-    assert "queue.items_max must be between 1 and 100,000,000, not 0 (command line)" in said
-    assert "http.waiters_max must be a number, not 'x' (RINGRAFT_HTTP__WAITERS_MAX)" in said
+    message = faults(
+        {"queue.items_max": "0"}, {"RINGRAFT_RAFT__HEARTBEAT": "1", "RINGRAFT_HTTP__WAITERS_MAX": "x"}, file
+    )
+    assert "unknown setting raft.hartbeat_ms" in message
+    assert "did you mean raft.heartbeat_ms?" in message
+    assert "unknown section queu (did you mean queue?)" in message
+    assert "lease must be a map of settings" in message
+    assert "did you mean RINGRAFT_RAFT__HEARTBEAT_MS?" in message
+    assert "queue.items_max must be between 1 and 100,000,000, not 0 (command line)" in message
+    assert "http.waiters_max must be a number, not 'x' (RINGRAFT_HTTP__WAITERS_MAX)" in message
 
 
 def test_rule_violations_are_reported_together_with_parse_errors(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "stream: {window: 1.5}\nraft: {election_max_ms: 299}\nqueu: {items_max: 0}")
     given = {"auth.secret": "a", "auth.secret_file": "/nowhere", "lease.lock_min_s": "2", "lease.lock_max_s": "1"}
-    said = faults(given | {"node.bind": "0.0.0.0:1", "node.log_level": "loud"}, {"RINGRIFT_RAFT_ENABLED": "off"}, file)
-    assert "stream.window must be a whole number" in said
-    assert "unknown section queu" in said
-    assert "node.log_level must be one of" in said
-    assert "both set" in said
-    assert "auth.secret_file /nowhere is missing" in said
-    assert "raft.election_max_ms (299) must exceed raft.election_min_ms (300)" in said
-    assert "lease.lock_min_s (2) must not exceed" in said
-    assert "set consensus.mode to bully" in said
+    message = faults(
+        given | {"node.bind": "0.0.0.0:1", "node.log_level": "loud"}, {"RINGRIFT_RAFT_ENABLED": "off"}, file
+    )
+    assert "stream.window must be a whole number" in message
+    assert "unknown section queu" in message
+    assert "node.log_level must be one of" in message
+    assert "both set" in message
+    assert "auth.secret_file /nowhere is missing" in message
+    assert "raft.election_max_ms (299) must exceed raft.election_min_ms (300)" in message
+    assert "lease.lock_min_s (2) must not exceed" in message
+    assert "set consensus.mode to bully" in message
 
 
 @pytest.mark.parametrize(
@@ -243,8 +247,8 @@ def test_swim_switch() -> None:
     assert load({}, {"RINGRIFT_SWIM_ENABLED": "true"}).membership.mode == "swim"
     assert load({}, {"RINGRIFT_SWIM_ENABLED": "1", "RINGRIFT_MEMBERSHIP_MODE": "hybrid"}).membership.mode == "hybrid"
     assert load({}, {"RINGRIFT_SWIM_ENABLED": "false"}).membership.mode == "http"
-    said = faults({"membership.mode": "hybrid"}, {"RINGRIFT_SWIM_ENABLED": "false"})
-    assert "membership.mode hybrid (command line) needs it" in said
+    message = faults({"membership.mode": "hybrid"}, {"RINGRIFT_SWIM_ENABLED": "false"})
+    assert "membership.mode hybrid (command line) needs it" in message
 
 
 def test_membership_timeouts_scale_with_the_heartbeat() -> None:
@@ -259,9 +263,9 @@ def test_membership_timeouts_scale_with_the_heartbeat() -> None:
 
 def test_election_timeouts_scale_with_the_raft_heartbeat() -> None:
     for profile in ("lan", "wan"):
-        said = load({"membership.profile": profile}).raft
-        settings = load({"membership.profile": profile, "raft.heartbeat_ms": str(said.heartbeat_ms)})
-        assert settings.raft == said, "the profile's timeouts equal the derived ones"
+        raft = load({"membership.profile": profile}).raft
+        settings = load({"membership.profile": profile, "raft.heartbeat_ms": str(raft.heartbeat_ms)})
+        assert settings.raft == raft, "the profile's timeouts equal the derived ones"
     settings = load({"raft.heartbeat_ms": "20"})
     assert (settings.raft.election_min_ms, settings.raft.election_max_ms) == (80, 133)
     assert settings.origin("raft.election_min_ms") == "raft.heartbeat_ms"
@@ -311,9 +315,9 @@ def test_node_id_defaults_to_the_host_name() -> None:
 @pytest.mark.parametrize("roles", ["", "voter", "worker"])
 def test_configured_voter_list_always_wins(roles: str) -> None:
     voters = "n1=127.0.0.1:1001,n2=127.0.0.1:1002,n3=127.0.0.1:1003"
-    said = {"cluster.voters": voters} | ({"node.roles": roles} if roles else {})
-    assert load(said | {"node.node_id": "n2"}).node.is_voter
-    other = load(said | {"node.node_id": "w1", "node.port": "0"})
+    given = {"cluster.voters": voters} | ({"node.roles": roles} if roles else {})
+    assert load(given | {"node.node_id": "n2"}).node.is_voter
+    other = load(given | {"node.node_id": "w1", "node.port": "0"})
     assert other.node.roles == (NodeRole.WORKER,)
     assert other.cluster.join == ("127.0.0.1:1001", "127.0.0.1:1002", "127.0.0.1:1003")
     assert any("not in cluster.voters" in warning for warning in other.warnings) == (roles == "voter")
@@ -371,9 +375,9 @@ hosts:
 
 
 def test_mistyped_field_of_a_node_is_named(tmp_path: Path) -> None:
-    said = faults({}, {}, written(tmp_path / "h.yaml", "nodes: {a: {hots: x}, b: {host: y, port: z}}"))
-    assert "nodes entry a has an unknown field hots (did you mean host?)" in said
-    assert "nodes entry b: port must be a number" in said
+    message = faults({}, {}, written(tmp_path / "h.yaml", "nodes: {a: {hots: x}, b: {host: y, port: z}}"))
+    assert "nodes entry a has an unknown field hots (did you mean host?)" in message
+    assert "nodes entry b: port must be a number" in message
 
 
 def test_hosts_template_loads_without_errors() -> None:
@@ -483,22 +487,20 @@ def test_bind_and_advertise_are_independent() -> None:
         ({"cluster.voters": "n1=127.0.0.1:8770,n2=10.0.0.2:8770"}, "cluster.voters 10.0.0.2:8770"),
     ],
 )
-def test_credentials_need_tls_beyond_loopback_unless_insecure_transport(
-    values: dict[str, Any], named: str
-) -> None:
+def test_credentials_need_tls_beyond_loopback_unless_insecure_transport(values: dict[str, Any], named: str) -> None:
     given = {"node.node_id": "n1", "auth.secret": "x" * 32, **values}
-    said = faults(given)
-    assert named in said
-    assert "ringraft tls cert n1 --host" in said
-    assert "--insecure-transport" in said
+    message = faults(given)
+    assert named in message
+    assert "ringraft tls cert n1 --host" in message
+    assert "--insecure-transport" in message
     assert load({**given, "auth.insecure_transport": "true"}).auth.insecure_transport
     files = {f"tls.{name}_file": f"/etc/{name}" for name in ("cert", "key", "ca")}
     assert load({**given, **files}).tls.cert_file == Path("/etc/cert")
 
 
 def test_a_certificate_needs_its_key_and_its_ca() -> None:
-    said = faults({"tls.cert_file": "n1.pem"})
-    assert "tls.key_file and tls.ca_file must be set too" in said
+    message = faults({"tls.cert_file": "n1.pem"})
+    assert "tls.key_file and tls.ca_file must be set too" in message
 
 
 def service_variables(service):
@@ -520,7 +522,7 @@ def test_kubernetes_service_variables_are_ignored(service):
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "said"),
+    ("name", "value", "message"),
     [
         ("RINGRAFT_PORT", "8771", "unknown setting RINGRAFT_PORT"),
         ("RINGRAFT_VERSION", "1", "RINGRAFT_VERSION in the environment; unset it"),
@@ -529,5 +531,5 @@ def test_kubernetes_service_variables_are_ignored(service):
         ("RINGRAFT_NODE__PORT", "tcp://10.0.0.11:8770", "node.port must be a number"),
     ],
 )
-def test_a_typo_is_reported_beside_a_kubernetes_service(name, value, said):
-    assert said in faults(env=service_variables("ringraft") | {name: value})
+def test_a_typo_is_reported_beside_a_kubernetes_service(name, value, message):
+    assert message in faults(env=service_variables("ringraft") | {name: value})

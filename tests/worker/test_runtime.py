@@ -51,8 +51,8 @@ async def test_each_attempt_has_a_span_with_its_outcome_in_the_items_trace(
     await make(Config(WORKLOADS, slots=3)).start()
     await until(lambda: "gone" in cluster.progress)
     cluster.cancel("gone")
-    await until(lambda: len(recorder.told) == 3)
-    spans = {one.attributes["ringraft.work_id"]: one for one in recorder.told}
+    await until(lambda: len(recorder.spans) == 3)
+    spans = {one.attributes["ringraft.work_id"]: one for one in recorder.spans}
     assert (spans["good"].within, spans["bad"].within) == (place, "")
     assert spans["good"].attributes == {
         "ringraft.work_id": "good",

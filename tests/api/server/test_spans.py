@@ -46,7 +46,7 @@ async def test_unauthenticated_and_routine_requests_start_no_trace(cluster: Fake
         for path in ("/health", "/metrics", "/status"):
             await api.get(path)
         await api.post("/work/claim", {"node_id": "w1"})
-        assert recorder.told == []
+        assert recorder.spans == []
         await api.post("/work/claim", {"node_id": "w1"}, headers=TRACED)
         assert [one.name for one in recorder.chain(CALLER)] == ["POST /work/claim", "propose"]
         assert (await api.post("/work/add", {"wrok_type": "x"}))[0] == 422
@@ -57,9 +57,9 @@ async def test_the_span_of_a_stream_ends_when_its_response_starts(cluster: FakeC
     async with ApiClient(cluster.nodes["n1"]) as api:
         headers = {**api.headers, "Accept": "text/event-stream"}
         async with api.session.get(cluster.nodes["n1"].url + "/events", headers=headers) as answer:
-            assert [one.name for one in recorder.told] == ["GET /events"]
+            assert [one.name for one in recorder.spans] == ["GET /events"]
             assert not answer.content.at_eof()
-    assert len(recorder.told) == 1
+    assert len(recorder.spans) == 1
 
 
 async def test_a_stream_call_gets_a_span_only_within_a_trace(cluster: FakeCluster, recorder: Recorder) -> None:
@@ -72,4 +72,4 @@ async def test_a_stream_call_gets_a_span_only_within_a_trace(cluster: FakeCluste
                 await socket.send_bytes(msgpack.packb([[1, "add", body]]))
                 ((_, status, _),) = msgpack.unpackb(await socket.receive_bytes(timeout=10))
                 assert (status, [one.name for one in recorder.chain(CALLER)]) == (200, expected)
-    assert len(recorder.told) == 4
+    assert len(recorder.spans) == 4

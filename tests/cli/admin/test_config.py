@@ -13,7 +13,7 @@ from tests.node.processes import ROOT
 
 
 @pytest.mark.parametrize(
-    ("assignments", "code", "told"),
+    ("assignments", "code", "expected"),
     [
         (["queue.retention_s=7200", "queue.items_max=5"], 0, "queue.retention_s is 7200"),
         (["queue.retention_s"], 2, "KEY=VALUE"),
@@ -22,7 +22,11 @@ from tests.node.processes import ROOT
     ],
 )
 def test_config_set_sends_limits_only_if_all_are_valid(
-    assignments: list[str], code: int, told: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    assignments: list[str],
+    code: int,
+    expected: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     with FakeNode() as node:
         node.answers["POST", "/admin/config"] = lambda _query, body: (200, {"status": "set", **body})
@@ -30,8 +34,8 @@ def test_config_set_sends_limits_only_if_all_are_valid(
         with pytest.raises(SystemExit) as ended:
             main.main()
         assert ended.value.code == code
-        assert told in "".join(capsys.readouterr())
-        bodies: list[Any] = [body for _, _, body in node.asked]
+        assert expected in "".join(capsys.readouterr())
+        bodies: list[Any] = [body for _, _, body in node.requests]
         assert bodies == ([{"queue.retention_s": 7200.0, "queue.items_max": 5}] if code == 0 else [])
 
 
@@ -44,8 +48,8 @@ def test_config_show_shortens_a_long_host_list_except_in_json(
     with pytest.raises(SystemExit) as ended:
         main.main()
     assert ended.value.code == 0
-    said = capsys.readouterr().out
+    output = capsys.readouterr().out
     if more:
-        assert json.loads(said)["cluster.nodes"]["value"]["vast-5090-1"]["gpu"] == "RTX_5090"
+        assert json.loads(output)["cluster.nodes"]["value"]["vast-5090-1"]["gpu"] == "RTX_5090"
     else:
-        assert max(map(len, said.splitlines())) < 200
+        assert max(map(len, output.splitlines())) < 200

@@ -20,12 +20,12 @@ class Receiver(HTTPServer):
     """A webhook receiver that accepts ``wants`` events and then answers 410 Gone."""
 
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Taker)
+        super().__init__(("127.0.0.1", 0), ReceiverHandler)
         self.wants = 0
-        self.taken: list[dict[str, Any]] = []
+        self.accepted: list[dict[str, Any]] = []
 
 
-class Taker(BaseHTTPRequestHandler):
+class ReceiverHandler(BaseHTTPRequestHandler):
     server: Receiver
 
     def do_POST(self) -> None:
@@ -33,7 +33,7 @@ class Taker(BaseHTTPRequestHandler):
         is_wanted = self.server.wants > 0
         self.server.wants -= 1
         if is_wanted:
-            self.server.taken.append(event)
+            self.server.accepted.append(event)
         self.send_response(204 if is_wanted else 410)
         self.end_headers()
 
@@ -61,10 +61,10 @@ def test_events_are_posted_once_each_across_a_restart(live: Command, receiver: R
     for receiver.wants in (1, 2):
         code, _, err = live("events", "post", url, *options)
         assert (code, "410 Gone, so no more events" in err) == (0, True)
-    seqs = [event["seq"] for event in receiver.taken]
+    seqs = [event["seq"] for event in receiver.accepted]
     assert len(seqs) == 3
     assert seqs == sorted(set(seqs))
-    assert {event["type"] for event in receiver.taken} == {"WORK_ADDED"}
+    assert {event["type"] for event in receiver.accepted} == {"WORK_ADDED"}
     assert secret.read_text().startswith("whsec_")
     assert secret.stat().st_mode & 0o777 == 0o600
 
@@ -80,15 +80,15 @@ def test_invalid_url_secret_or_position_file_is_a_usage_error(live: Command, tmp
     assert (code, "delete it" in err) == (2, True)
 
 
-class Cluster:
+class ScriptedClient:
     """A fake client that answers ``GET /events`` with scripted responses or errors."""
 
     def __init__(self, *answers: dict[str, Any] | Exception) -> None:
         self.answers = list(answers)
-        self.asked: list[str] = []
+        self.cursors: list[str] = []
 
     async def get(self, path: str, *, params: dict[str, str], wait_s: float) -> dict[str, Any]:
-        self.asked.append(params["since"])
+        self.cursors.append(params["since"])
         answer = self.answers.pop(0)
         if isinstance(answer, Exception):
             raise answer
@@ -98,7 +98,7 @@ class Cluster:
 async def test_first_start_skips_old_events_and_an_outage_skips_none(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "RETRY_S", 0.0)
     one = {"seq": 95, "type": "WORK_ADDED", "data": {}}
-    cluster: Any = Cluster(
+    client: Any = ScriptedClient(
         {"items": [], "next": 70, "lost": True},
         {"items": [], "next": 70},
         Unreachable("no node answers", "not_applied"),
@@ -106,9 +106,9 @@ async def test_first_start_skips_old_events_and_an_outage_skips_none(monkeypatch
         {"items": [one], "next": 95, "lost": True},
         ApiError(403, {"code": "forbidden"}),
     )
-    pages = events._pages(cluster, None)
+    pages = events._pages(client, None)
     assert await anext(pages) == {"items": [], "next": 70}, "the start position is yielded before any event"
     assert (await anext(pages))["items"] == [{"seq": 70, "type": "lost", "data": {}}, one]
     with pytest.raises(ApiError):
         await anext(pages)
-    assert cluster.asked == ["0", "70", "70", "70", "70", "95"]
+    assert client.cursors == ["0", "70", "70", "70", "70", "95"]

@@ -11,26 +11,26 @@ import pytest
 
 from ringraft.cli.cluster.node import voter
 from ringraft.cli.main import _run, ringraft
-from tests.cli.kit import end, run
+from tests.cli.kit import run, stop_process
 
 
 def test_the_legacy_command_line_starts_a_single_node_cluster(
-    lone_node: tuple[subprocess.Popen[str], str], tmp_path: Path
+    single_node: tuple[subprocess.Popen[str], str], tmp_path: Path
 ) -> None:
-    process, address = lone_node
+    process, address = single_node
     added = run(tmp_path, "work", "add", "selfplay", "board_type=hex8", "num_games=10", "--addr", address)
     assert added.returncode == 0, added.stderr
     listed = run(tmp_path, "work", "list", "-q", "--addr", address)
     assert listed.stdout == added.stdout
     seen = run(tmp_path, "status", "--json", "--addr", address)
     assert (seen.returncode, json.loads(seen.stdout)["status"]["leader_id"]) == (0, "my-node")
-    assert end(process) == 0
+    assert stop_process(process) == 0
 
 
 def test_second_node_on_the_same_port_or_directory_is_refused(
-    lone_node: tuple[subprocess.Popen[str], str], tmp_path: Path
+    single_node: tuple[subprocess.Popen[str], str], tmp_path: Path
 ) -> None:
-    _, address = lone_node
+    _, address = single_node
     port = address.rpartition(":")[2]
     taken = run(tmp_path, "node", "--node-id", "other", "--port", port, "--data-dir", str(tmp_path / "other"))
     assert (taken.returncode, taken.stdout) == (2, "")
@@ -46,9 +46,9 @@ def test_invalid_settings_are_listed_and_exit_2(
     words = ["ringraft", "node", "--config", os.devnull, "--set", "raft.hartbeat_ms=1", "--set", "stream.window=0"]
     monkeypatch.setattr("sys.argv", words)
     assert _run(ringraft, "ringraft") == 2
-    said = capsys.readouterr().err
-    assert "2 settings are wrong" in said
-    assert "did you mean raft.heartbeat_ms?" in said
+    stderr = capsys.readouterr().err
+    assert "2 settings are wrong" in stderr
+    assert "did you mean raft.heartbeat_ms?" in stderr
 
 
 def test_voter_outside_its_peers_is_refused(

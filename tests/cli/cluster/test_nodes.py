@@ -22,7 +22,7 @@ def test_a_node_is_drained_and_undrained(
             monkeypatch.setattr("sys.argv", ["ringraft", "node", verb, *words])
             assert int(_run(ringraft, "ringraft")) == code
             assert capsys.readouterr() == (out, "" if out else f"w1 is {status}\n")
-            assert node.asked[-1][2] == {"node_id": "w1"}
+            assert node.requests[-1][2] == {"node_id": "w1"}
         node.answers["POST", f"/admin/{verb}"] = (404, "not_found")
         monkeypatch.setattr("sys.argv", ["ringraft", "node", verb, "w9"])
         assert int(_run(ringraft, "ringraft")) == 4

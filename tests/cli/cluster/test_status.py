@@ -11,19 +11,19 @@ from rich.console import Console
 
 from ringraft.cli.cluster.status_view import exit_code_of, health, view
 from ringraft.cli.support.exits import ExitCode
-from tests.cli.fake_node import queue, seen, voter
+from tests.cli.fake_node import queue, status_data, voter
 
 ANSI = re.compile(r"\x1b\[[0-9;]*m")
 LONG = "a-name-of-forty-eight-characters-is-the-longest-1"[:48]
 
 
-def screen(what: dict[str, Any], *, terminal: bool) -> str:
+def screen(data: dict[str, Any], *, terminal: bool) -> str:
     console = Console(file=io.StringIO(), width=80, soft_wrap=True, force_terminal=terminal, highlight=False)
-    console.print(view(what))
+    console.print(view(data))
     return console.file.getvalue()  # type: ignore[attr-defined, no-any-return]
 
 
-CROWDED = seen(
+HUGE_CLUSTER = status_data(
     status={
         "node_id": LONG, "cluster_id": LONG, "leader_id": LONG, "term": 123_456,
         "voters": [voter(LONG), voter(LONG + "2", alive=False)],
@@ -45,7 +45,7 @@ CROWDED = seen(
 
 
 def test_a_huge_cluster_has_a_bounded_screen_with_untruncated_ids() -> None:
-    lines = ANSI.sub("", screen(CROWDED, terminal=True)).splitlines()
+    lines = ANSI.sub("", screen(HUGE_CLUSTER, terminal=True)).splitlines()
     assert sum(len(line) // 81 + 1 for line in lines) <= 55
     voters = [line for line in lines if line.startswith(LONG) and ("leader" in line or "down" in line)]
     assert [(line.split()[0], len(line) <= 80) for line in voters] == [(LONG, True), (LONG + "2", True)]
@@ -56,22 +56,22 @@ def test_gpu_load_temperature_and_errors_are_shown() -> None:
     def peer(node_id: str, state: str = "alive", **gpu: Any) -> dict[str, Any]:
         return {"node_id": node_id, "roles": ["worker"], "state": state, "gpus": [{"name": "H100", **gpu}]}
 
-    told = screen(
-        seen(peers=[peer("w1", percent=90, celsius=71, errors=0), peer("w2", percent=50, celsius=84, errors=2),
+    output = screen(
+        status_data(peers=[peer("w1", percent=90, celsius=71, errors=0), peer("w2", percent=50, celsius=84, errors=2),
                     peer("w3", percent=None, celsius=None, errors=None), peer("w4", "dead", celsius=99, errors=9)]),
         terminal=False,
     )  # fmt: skip
-    assert "GPUs: 70 % busy, hottest 84 °C on w2, memory errors on w2 (reset the GPU)" in told
-    assert "GPUs:" not in screen(seen(peers=[peer("w1")]), terminal=False)
+    assert "GPUs: 70 % busy, hottest 84 °C on w2, memory errors on w2 (reset the GPU)" in output
+    assert "GPUs:" not in screen(status_data(peers=[peer("w1")]), terminal=False)
 
 
 def test_colour_is_for_terminals_only() -> None:
-    assert not ANSI.search(screen(seen(), terminal=False))
-    assert ANSI.search(screen(seen(), terminal=True))
+    assert not ANSI.search(screen(status_data(), terminal=False))
+    assert ANSI.search(screen(status_data(), terminal=True))
 
 
 @pytest.mark.parametrize(
-    ("more", "word", "says", "code"),
+    ("more", "state", "reason", "code"),
     [
         ({}, "ok", "3 voters", ExitCode.OK),
         ({"status": {"voters": [voter("n1"), voter("n2"), voter("n3", alive=False)]}}, "degraded",
@@ -87,7 +87,9 @@ def test_colour_is_for_terminals_only() -> None:
          "load is failing on n1", ExitCode.OK),
     ],
 )  # fmt: skip
-def test_health_has_a_state_a_reason_and_an_exit_code(more: dict[str, Any], word: str, says: str, code: ExitCode) -> None:
-    what = seen(**more)
-    found, why = health(what)
-    assert (found, says in why, exit_code_of(what)) == (word, True, code), why
+def test_health_has_a_state_a_reason_and_an_exit_code(
+    more: dict[str, Any], state: str, reason: str, code: ExitCode
+) -> None:
+    data = status_data(**more)
+    found, why = health(data)
+    assert (found, reason in why, exit_code_of(data)) == (state, True, code), why

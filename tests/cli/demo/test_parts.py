@@ -27,7 +27,9 @@ def test_gap_is_the_longest_that_overlaps_the_interval() -> None:
 
 
 @pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
-def test_demo_items_add_up_to_the_requested_games(games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_items_add_up_to_the_requested_games(
+    games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("ringraft.cli.demo.selfplay.usable_cpus", lambda: 2)
     work = Plan(3, 2, games, True).work()
     assert [one["config"]["num_games"] for one in work] == sizes

@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.cli.kit import DEADLINE_S, begin, end, run
+from tests.cli.kit import DEADLINE_S, run, start_process, stop_process
 from tests.node.processes import free_ports
 
 
@@ -30,7 +30,7 @@ def test_demo_kills_the_leader_and_records_every_game_once(tmp_path: Path) -> No
 
 def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     port = str(free_ports(1)[0])
-    process = begin(tmp_path, "dev", "--workers", "0", "--port", port, "--restart-after", "0.2")
+    process = start_process(tmp_path, "dev", "--workers", "0", "--port", port, "--restart-after", "0.2")
     try:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("http://127.0.0.1:")
@@ -45,12 +45,12 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
             assert time.monotonic() < until_s, f"{victim} did not come back"
         assert run(tmp_path, "dev", "stop").returncode == 0
     finally:
-        assert end(process) == 0
+        assert stop_process(process) == 0
     assert run(tmp_path, "dev", "status").returncode == 4
 
 
 def test_killed_demo_leaves_nothing_running(tmp_path: Path) -> None:
-    process = begin(tmp_path, "dev", "--workers", "1", "--port", str(free_ports(1)[0]))
+    process = start_process(tmp_path, "dev", "--workers", "1", "--port", str(free_ports(1)[0]))
     assert process.stdout is not None
     process.stdout.readline()
     children = psutil.Process(process.pid).children()

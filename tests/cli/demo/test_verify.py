@@ -26,7 +26,7 @@ def write_games(path: Path, seeds: list[int]) -> str:
     return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
-def ended(node_id: str, outcome: str) -> dict[str, Any]:
+def history_entry(node_id: str, outcome: str) -> dict[str, Any]:
     return {"attempt": 1, "node_id": node_id, "token": 4096, "outcome": outcome, "reason": None, "at": "x"}
 
 
@@ -48,7 +48,7 @@ class Played:
                     "config": {"num_games": GAMES},
                     "result": {"seeds": seeds},
                     "artifacts": [{"path": str(path), "sha256": sha256}],
-                    "history": [ended(node_id, "completed")],
+                    "history": [history_entry(node_id, "completed")],
                 }
             )
 
@@ -97,7 +97,7 @@ def test_truncated_file_counts_as_lost_games(played: Played) -> None:
 
 
 def test_item_completed_twice_counts_twice(played: Played) -> None:
-    played.items[0]["history"].append(ended("w2", "completed"))
+    played.items[0]["history"].append(history_entry("w2", "completed"))
     assert played.audit().twice == 10
 
 
@@ -109,7 +109,12 @@ def test_two_items_with_the_same_games_count_twice(played: Played) -> None:
 
 
 def test_failed_item_counts_as_lost_games(played: Played) -> None:
-    played.items[0] |= {"state": "FAILED", "result": None, "artifacts": None, "history": [ended("w1", "failed")]}
+    played.items[0] |= {
+        "state": "FAILED",
+        "result": None,
+        "artifacts": None,
+        "history": [history_entry("w1", "failed")],
+    }
     found = played.audit()
     assert found.lost == 10
     assert found.strangers == 10
@@ -117,7 +122,7 @@ def test_failed_item_counts_as_lost_games(played: Played) -> None:
 
 def test_games_of_an_expired_attempt_are_not_duplicates(played: Played) -> None:
     shutil.copy(played.path("w1", "i0"), played.path("w2", "i0"))
-    played.items[0]["history"].insert(0, ended("w2", "expired"))
+    played.items[0]["history"].insert(0, history_entry("w2", "expired"))
     found = played.audit()
     assert (found.played, found.twice, found.repeated) == (40, 0, 10)
     assert found.is_correct

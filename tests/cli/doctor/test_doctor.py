@@ -21,7 +21,7 @@ from tests.node.processes import free_ports
 TOKEN = "an-administrators-token"
 
 
-def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
+def script_cluster(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
     """Script a cluster of one voter, whose address the user gives, and workers that advertise their own addresses."""
     row = {"node_id": "n1", "url": f"http://{voter.address}", "alive": True}
     voter.answers["GET", "/health"] = (200, {"node_id": "n1", "version": "1", "checks": []})
@@ -31,11 +31,11 @@ def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
     voter.answers["GET", "/work/status"] = (200, {"demands": []})
     voter.answers["GET", "/raft/status"] = (200, {"node_id": "n1"})
     voter.answers["GET", "/raft/digest"] = (200, {"index": 1, "sha256": "a"})
-    told = {"state": "alive", "roles": ["worker"]}
+    fields = {"state": "alive", "roles": ["worker"]}
     voter.answers["GET", "/peers"] = (200, [
         {"node_id": "n1", "addresses": [voter.address], "state": "alive", "roles": ["voter"]},
-        {"node_id": "w1", "addresses": [worker.address], **told},
-        {"node_id": "w2", "addresses": ["host/with/a/path?"], **told},
+        {"node_id": "w1", "addresses": [worker.address], **fields},
+        {"node_id": "w2", "addresses": ["host/with/a/path?"], **fields},
     ])  # fmt: skip
     voter.answers["GET", "/relay/to/w1/health"] = (200, {"node_id": "w1"})
     worker.answers["GET", "/health"] = (200, health)
@@ -54,7 +54,7 @@ def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
 )
 async def test_doctor_sends_workers_no_credential_and_tolerates_bad_responses(health: Any) -> None:
     with FakeNode() as voter, FakeNode() as worker:
-        lay_out(voter, worker, health=health)
+        script_cluster(voter, worker, health=health)
         async with Client([voter.address], token=TOKEN) as client:
             found = await cluster_findings(client)
         assert worker.credentials == {None}
@@ -78,10 +78,10 @@ def test_doctor_says_why_items_have_no_cgroups() -> None:
 
 async def test_the_bundle_asks_workers_through_a_voter() -> None:
     with FakeNode() as voter, FakeNode() as worker:
-        lay_out(voter, worker, health={"node_id": "w1"})
+        script_cluster(voter, worker, health={"node_id": "w1"})
         async with Client([voter.address], token=TOKEN) as client:
             parts = await nodes(client)
-        assert not worker.asked
+        assert not worker.requests
     assert '"w1"' in parts["nodes/w1/health.txt"]
 
 
@@ -114,13 +114,13 @@ def test_text_that_looks_like_a_secret_is_redacted(text: str, left: str | None) 
 
 
 def test_secret_fields_are_redacted_and_fencing_tokens_are_not() -> None:
-    told = {
+    fields = {
         "auth": {"secret": "x", "token": "y"},
         "lease": {"token": 12},
         "secret_file": "/etc/s",
         "items": [{"a": 1}],
     }
-    assert _without_secrets(told) == {
+    assert _without_secrets(fields) == {
         "auth": {"secret": "***", "token": "***"},
         "lease": {"token": 12},
         "secret_file": "***",
@@ -144,7 +144,7 @@ async def test_port_check_ignores_proxy_variables(monkeypatch, status):
 
 
 @pytest.mark.parametrize(("words", "probed"), [((), []), (("--set", "node.port=9123"), ["127.0.0.1:9123"])])
-def test_with_an_address_only_a_configured_port_is_probed(on, monkeypatch, tmp_path, words, probed):
+def test_with_an_address_only_a_configured_port_is_probed(run_at, monkeypatch, tmp_path, words, probed):
     seen = []
 
     def record(settings):
@@ -154,5 +154,5 @@ def test_with_an_address_only_a_configured_port_is_probed(on, monkeypatch, tmp_p
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("ringraft.cli.doctor.node_checks.port_finding", record)
     with FakeNode() as node:
-        _, out, _ = on(None, "doctor", "--addr", node.address, *words)
+        _, out, _ = run_at(None, "doctor", "--addr", node.address, *words)
     assert (seen, "8770" in out, "limits open files" in out) == (probed, False, True)

@@ -56,23 +56,23 @@ def test_data_list_where_pin_plan_and_status(
         assert NAME in run("list")[1]
         assert run("where", NAME) == (0, "n1\nw1\n5 B, pinned\n")
         assert run("pin", NAME, "--note", "the best of May") == (0, f"{NAME} is pinned\n")
-        assert node.asked[-1][2] == {"sha256": NAME, "note": "the best of May"}
-        code, told = run("plan")
+        assert node.requests[-1][2] == {"sha256": NAME, "note": "the best of May"}
+        code, output = run("plan")
         assert (
             code == 0
-            and "n1 → n2" in told
-            and "expired" in told
-            and "3 files have too few copies, 2 of them cannot be copied now" in told
+            and "n1 → n2" in output
+            and "expired" in output
+            and "3 files have too few copies, 2 of them cannot be copied now" in output
         )
-        assert [asked[0] for asked in node.asked[-1:]] == ["GET"]
+        assert [request[0] for request in node.requests[-1:]] == ["GET"]
         run("plan", "--now")
-        assert [asked[0] for asked in node.asked[-1:]] == ["POST"]
-        _, told = run("status")
-        assert "low on space" in told and "down" in told and "1 with fewer than" in told
+        assert [request[0] for request in node.requests[-1:]] == ["POST"]
+        _, output = run("status")
+        assert "low on space" in output and "down" in output and "1 with fewer than" in output
 
 
 @pytest.mark.parametrize(
-    ("count", "told"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (1 << 50, "1.02e+03 TiB")]
+    ("count", "output"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (1 << 50, "1.02e+03 TiB")]
 )
-def test_sizes_are_formatted_in_their_largest_unit(count: int, told: str) -> None:
-    assert size(count) == told
+def test_sizes_are_formatted_in_their_largest_unit(count: int, output: str) -> None:
+    assert size(count) == output

@@ -8,7 +8,7 @@ from ringraft.cli.support.output import format_duration, log_text
 
 
 @pytest.mark.parametrize(
-    ("seconds", "said"),
+    ("seconds", "expected"),
     [
         (0.34, "340 ms"),
         (1.0, "1 s"),
@@ -20,8 +20,8 @@ from ringraft.cli.support.output import format_duration, log_text
         (None, None),
     ],
 )
-def test_durations_are_formatted_in_one_unit(seconds: float | None, said: str | None) -> None:
-    assert format_duration(seconds) == said
+def test_durations_are_formatted_in_one_unit(seconds: float | None, expected: str | None) -> None:
+    assert format_duration(seconds) == expected
 
 
 def test_program_output_keeps_colours_and_escapes_other_controls() -> None:

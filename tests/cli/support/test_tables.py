@@ -147,7 +147,7 @@ def fill(live, tmp_path):
     ]  # fmt: skip
 
 
-def test_every_table_at_80_columns_on_a_terminal(crew, live, tmp_path):
+def test_every_table_at_80_columns_on_a_terminal(live_cluster, live, tmp_path):
     """Commands that have ``--watch`` and need no argument are found automatically."""
     commands = fill(live, tmp_path) + [
         list(words)
@@ -155,7 +155,7 @@ def test_every_table_at_80_columns_on_a_terminal(crew, live, tmp_path):
         if any("--watch" in one.opts for one in command.params)
         and not any(isinstance(one, click.Argument) for one in command.params)
     ]
-    variables = {"RINGRAFT_ADDR": crew.nodes["n1"].url, "XDG_CONFIG_HOME": str(tmp_path / "home")}
+    variables = {"RINGRAFT_ADDR": live_cluster.nodes["n1"].url, "XDG_CONFIG_HOME": str(tmp_path / "home")}
     with FakeNode() as secured:  # The shared cluster has no secret, and therefore no tokens.
         secured.answers["GET", "/admin/tokens"] = (200, {"items": [TOKEN], "next_cursor": None})
         arguments = ["-c", DRIVER, json.dumps([*commands, ["token", "list", "--addr", secured.address]])]

@@ -9,8 +9,8 @@ from ringraft.cli.support.exits import ExitCode
 from tests.cli.kit import run
 
 
-def test_games_are_entered_rated_and_listed(lone_node: tuple[object, str], tmp_path: Path) -> None:
-    addr, model = ("--addr", lone_node[1]), "ab" * 32
+def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp_path: Path) -> None:
+    addr, model = ("--addr", single_node[1]), "ab" * 32
     words = ("elo", "result", "hex8", model, "random", "--wins", "9", "--losses", "1", "--id", "m1", *addr)
     entered = run(tmp_path, *words)
     assert entered.returncode == 0, entered.stderr

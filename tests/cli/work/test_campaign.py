@@ -37,7 +37,7 @@ def test_campaign_create_builds_its_body_from_the_options(node: FakeNode, run: A
     node.answers["POST", "/campaigns"] = (200, {"status": "created", "campaign_id": "k"})
     assert run("campaign", "create", "selfplay", "board_type=hex8", "--target", "100", "--until-elo", "1800",
                "--sprt", "0,50", "--gpu", "RTX_5090") == (0, "k\n", "")  # fmt: skip
-    assert node.asked[-1][2] == {
+    assert node.requests[-1][2] == {
         "work_type": "selfplay", "config": {"board_type": "hex8"}, "target": 100,
         "requirements": {"gpu": "RTX_5090"}, "stop": {"elo": 1800, "sprt": {"elo0": 0.0, "elo1": 50.0}},
     }  # fmt: skip
@@ -45,7 +45,7 @@ def test_campaign_create_builds_its_body_from_the_options(node: FakeNode, run: A
     node.answers["POST", "/campaigns"] = (200, warned)
     made = run("campaign", "create", "training", "board_type=hex8", "--min-games", "50", "--id", "t")
     assert made == (0, "t\n", "warning: no worker is registered yet\n")
-    assert node.asked[-1][2]["training"] == {"min_games": 50}
+    assert node.requests[-1][2]["training"] == {"min_games": 50}
     assert run("campaign", "create", "selfplay", "--sprt", "5")[0] == 2
 
 
@@ -63,14 +63,14 @@ def test_campaigns_are_listed_shown_and_changed(node: FakeNode, run: Any) -> Non
         assert run("campaign", verb, "k") == (0, "", f"k is {status}\n")
     node.answers["POST", "/campaigns/k/target"] = (200, {"status": "set", "campaign_id": "k"})
     assert run("campaign", "target", "k", "none")[0] == 0
-    assert node.asked[-1][2] == {"target": None}
+    assert node.requests[-1][2] == {"target": None}
     assert run("campaign", "target", "k", "many")[0] == 2
 
 
 def test_schedules_are_created_listed_run_and_deleted(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/schedules"] = (200, {"status": "created", "schedule_id": "s"})
     assert run("schedule", "create", "sync", "all=true", "--cron", "0 3 * * *", "--overlap", "queue")[:2] == (0, "s\n")
-    assert node.asked[-1][2] == {
+    assert node.requests[-1][2] == {
         "cron": "0 3 * * *", "overlap": "queue", "item": {"work_type": "sync", "config": {"all": True}}
     }  # fmt: skip
     assert run("schedule", "create", "sync")[0] == 2
@@ -86,15 +86,15 @@ def test_priorities_show_each_factors_points(node: FakeNode, run: Any) -> None:
     row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "total": 690,
            "points": {"curriculum": 150, "velocity": 90, "freshness": 250, "gpu": 200}}  # fmt: skip
     most = {"curriculum": 300, "velocity": 200, "freshness": 300, "gpu": 200}
-    told = {"items": [row], "types": {}, "curriculum": {}, "most": most, "default": 10}
-    node.answers["GET", "/priorities"] = (200, told)
+    response = {"items": [row], "types": {}, "curriculum": {}, "most": most, "default": 10}
+    node.answers["GET", "/priorities"] = (200, response)
     code, out, _ = run("priorities")
     assert code == 0 and out.splitlines()[1].split() == [
         "hex8_2p", "29", *"150 of 300 90 of 200 250 of 300 200 of 200 690".split()
     ]  # fmt: skip
     node.answers["POST", "/priorities"] = (200, {"status": "set", "count": 1})
     assert run("priorities", "hex8_2p=0.9", "hex8_3p=none")[0] == 0
-    assert node.asked[-2][2] == {"curriculum": {"hex8_2p": 0.9, "hex8_3p": None}}
+    assert node.requests[-2][2] == {"curriculum": {"hex8_2p": 0.9, "hex8_3p": None}}
     assert run("priorities", "hex8_2p")[0] == 2
 
 

@@ -134,7 +134,7 @@ def test_each_skipped_row_is_reported(tmp_path: Path, capsys: pytest.CaptureFixt
             row("over", "FAILED")]  # fmt: skip
     path = write(tmp_path / "q.db", *rows)
     assert import_queue.main([str(path), "--dry-run"], standalone_mode=False) == ExitCode.ERROR
-    said = " ".join(capsys.readouterr().err.split())
+    stderr = " ".join(capsys.readouterr().err.split())
     for words in (
         "row 1 is not imported: it has no work_id",
         "a (row 3) is not imported: A has the same id",
@@ -146,7 +146,7 @@ def test_each_skipped_row_is_reported(tmp_path: Path, capsys: pytest.CaptureFixt
         "already failed: over",
         "1 item would be added; 7 skipped, 1 already finished",
     ):
-        assert words in said
+        assert words in stderr
 
 
 def test_hints_in_the_config_become_fields() -> None:
@@ -195,7 +195,9 @@ def one_voter(tmp_path: Path) -> Iterator[Cluster]:
         cluster.close()
 
 
-def test_repeating_an_import_adds_nothing_twice(one_voter: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repeating_an_import_adds_nothing_twice(
+    one_voter: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = write(
         tmp_path / "q.db",
         row("first", priority=90),
@@ -206,19 +208,19 @@ def test_repeating_an_import_adds_nothing_twice(one_voter: Cluster, tmp_path: Pa
     )
     before = path.read_bytes()
 
-    def bring(*more: str) -> tuple[int, dict[str, Any]]:
+    def run_import(*more: str) -> tuple[int, dict[str, Any]]:
         words = [str(path), "--addr", one_voter.nodes["n1"].url, "--json", *more]
         code = import_queue.main(words, prog_name="import", standalone_mode=False)
         return code, json.loads(capsys.readouterr().out)
 
-    code, told = bring("--dry-run")
-    assert (told["to_add"], told["added"]) == (4, 0)
-    code, told = bring()
-    assert (code, told["added"], told["existing"]) == (ExitCode.ERROR, 2, 0)
-    assert set(told["skipped"]) == {"bad id!", "needs-bad"}
+    code, summary = run_import("--dry-run")
+    assert (summary["to_add"], summary["added"]) == (4, 0)
+    code, summary = run_import()
+    assert (code, summary["added"], summary["existing"]) == (ExitCode.ERROR, 2, 0)
+    assert set(summary["skipped"]) == {"bad id!", "needs-bad"}
     assert one_voter.item("first")["state"] == "PENDING"
     assert one_voter.item("first")["priority"] == 90
     assert one_voter.item("second")["state"] == "BLOCKED"
-    code, told = bring()
-    assert (told["added"], told["existing"]) == (0, 2)
+    code, summary = run_import()
+    assert (summary["added"], summary["existing"]) == (0, 2)
     assert path.read_bytes() == before

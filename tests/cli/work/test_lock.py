@@ -12,8 +12,8 @@ from ringraft.cli.support.exits import ExitCode
 from tests.cli.kit import environment, run
 
 
-def test_locks_are_acquired_shown_and_released(lone_node: tuple[object, str], tmp_path: Path) -> None:
-    addr = ("--addr", lone_node[1])
+def test_locks_are_acquired_shown_and_released(single_node: tuple[object, str], tmp_path: Path) -> None:
+    addr = ("--addr", single_node[1])
     taken = run(tmp_path, "lock", "acquire", "train", "--holder", "a", "--ttl", "60", *addr)
     assert taken.returncode == 0, taken.stderr
     token = taken.stdout.strip()
@@ -36,8 +36,8 @@ def test_locks_are_acquired_shown_and_released(lone_node: tuple[object, str], tm
     assert run(tmp_path, "lock", "run", "train", *addr, "--", "/nowhere/at/all").returncode == 127
 
 
-def test_a_command_is_stopped_when_its_lock_is_lost(lone_node: tuple[object, str], tmp_path: Path) -> None:
-    addr = ("--addr", lone_node[1])
+def test_a_command_is_stopped_when_its_lock_is_lost(single_node: tuple[object, str], tmp_path: Path) -> None:
+    addr = ("--addr", single_node[1])
     command = [sys.executable, "-c", "import time; print('begun', flush=True); time.sleep(60)"]
     words = ["lock", "run", "train", "--ttl", "6", *addr, "--", *command]
     process = subprocess.Popen(
@@ -49,9 +49,9 @@ def test_a_command_is_stopped_when_its_lock_is_lost(lone_node: tuple[object, str
         assert process.stdout.readline() == "begun\n"
         shown = json.loads(run(tmp_path, "lock", "show", "train", "--json", *addr).stdout)
         assert run(tmp_path, "lock", "release", "train", str(shown["token"]), *addr).returncode == 0
-        _, said = process.communicate(timeout=30)
+        _, stderr = process.communicate(timeout=30)
         assert process.returncode == ExitCode.ERROR
-        assert "the lock train was lost" in said
+        assert "the lock train was lost" in stderr
     finally:
         if process.poll() is None:
             os.killpg(process.pid, 9)

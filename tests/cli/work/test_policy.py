@@ -33,8 +33,8 @@ def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
 @pytest.mark.parametrize(("verb", "status"), [("pause", "paused"), ("resume", "resumed")])
 def test_a_work_type_is_paused_and_resumed(node: FakeNode, run: Any, verb: str, status: str) -> None:
-    told = {"status": status, "work_type": "sync"}
-    node.answers["POST", f"/work/types/sync/{verb}"] = (200, told)
+    body = {"status": status, "work_type": "sync"}
+    node.answers["POST", f"/work/types/sync/{verb}"] = (200, body)
     assert run(verb, "sync") == (0, "", f"sync is {status}\n")
     assert run(verb, "sync", "--json")[:2] == (0, f'{{"status": "{status}", "work_type": "sync"}}\n')
     node.answers["POST", f"/work/types/sync/{verb}"] = (403, "forbidden")
@@ -45,9 +45,9 @@ def test_priority_takes_either_ids_or_a_group(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1"))
     node.answers["POST", "/work/priority"] = (200, {"status": "set", "count": 1})
     assert run("priority", "90", "a1") == (0, "", "changed the priority of 1 item\n")
-    assert node.asked[-1][2] == {"work_id": "a1", "priority": 90}
+    assert node.requests[-1][2] == {"work_id": "a1", "priority": 90}
     assert run("priority", "0", "--group", "g")[0] == 0
-    assert node.asked[-1][2] == {"group": "g", "priority": 0}
+    assert node.requests[-1][2] == {"group": "g", "priority": 0}
     assert run("priority", "101", "a1")[0] == run("priority", "90")[0] == run("priority", "90", "a", "--group", "g")[0]
     assert run("priority", "90")[0] == 2
 
@@ -58,7 +58,7 @@ def test_weights_are_shown_and_changed(node: FakeNode, run: Any) -> None:
     code, out, _ = run("weights")
     assert (code, out.splitlines()[1].split()) == (0, ["types", "training", "40"])
     assert run("weights", "--type", "training=40", "--config", "hex8_2p=5")[0] == 0
-    assert ("POST", "/work/weights", {"types": {"training": 40}, "configs": {"hex8_2p": 5}}) in node.asked
+    assert ("POST", "/work/weights", {"types": {"training": 40}, "configs": {"hex8_2p": 5}}) in node.requests
     assert run("weights", "--type", "training")[0] == 2
 
 
@@ -69,8 +69,8 @@ def test_limits_of_nodes_are_shown_and_changed(node: FakeNode, run: Any) -> None
     code, out, _ = run("limits")
     assert (code, out.splitlines()[1].split()) == (0, ["every", "node", "selfplay", "4", "w1", "2"])
     assert run("limits", "--set", "sync=1", "--set", "training=none", "--node", "w1")[0] == 0
-    said = [{"node_id": "w1", "work_type": name, "limit": limit} for name, limit in (("sync", 1), ("training", None))]
-    assert ("POST", "/work/limits", {"limits": said}) in node.asked
+    sent = [{"node_id": "w1", "work_type": name, "limit": limit} for name, limit in (("sync", 1), ("training", None))]
+    assert ("POST", "/work/limits", {"limits": sent}) in node.requests
     assert run("limits", "--set", "sync=few")[0] == 2
 
 
@@ -82,8 +82,8 @@ def test_shares_of_submitters_are_shown_and_changed(node: FakeNode, run: Any) ->
     code, out, _ = run("shares")
     assert (code, out.splitlines()[1].split()) == (0, ["submitter:alice", "10", "7", "none", "2", "40"])
     assert run("shares", "--set", "submitter:alice", "--leases", "40", "--weight", "none")[0] == 0
-    said = {"submitter": "submitter:alice", "weight": None, "leases": 40}
-    assert ("POST", "/work/shares", {"shares": [said]}) in node.asked
+    sent = {"submitter": "submitter:alice", "weight": None, "leases": 40}
+    assert ("POST", "/work/shares", {"shares": [sent]}) in node.requests
     assert run("shares", "--set", "submitter:alice", "--items", "few")[0] == 2
     assert run("shares", "--set", "submitter:alice")[0] == 2
 
@@ -96,8 +96,8 @@ def test_a_quarantine_is_listed_and_lifted(node: FakeNode, run: Any) -> None:
     code, out, _ = run("quarantine")
     assert code == 0
     assert out.splitlines()[1].split()[:3] == ["selfplay", "hex8_2p", "held"]
-    told = {"work_type": "selfplay", "config": "hex8_2p"}
-    node.answers["POST", "/work/quarantine/lift"] = (200, {"status": "lifted", **told})
+    body = {"work_type": "selfplay", "config": "hex8_2p"}
+    node.answers["POST", "/work/quarantine/lift"] = (200, {"status": "lifted", **body})
     for name in ("unquarantine", "lift"):
         assert run(name, "selfplay", "hex8_2p") == (0, "", "selfplay/hex8_2p is no longer in quarantine\n")
-    assert ("POST", "/work/quarantine/lift", told) in node.asked
+    assert ("POST", "/work/quarantine/lift", body) in node.requests

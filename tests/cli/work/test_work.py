@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ringraft.cli.main import _run, ringraft
-from tests.cli.fake_node import FakeNode, item, queue, seen, voter
+from tests.cli.fake_node import FakeNode, item, queue, status_data, voter
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def test_add_sends_config_and_prints_only_the_id(node: FakeNode, run: Any) -> No
     code, out, err = run("add", "selfplay", "board_type=hex8", "num_games=10", "--priority", "80", "--gpu", "H100")
     assert (code, out) == (0, "a1\n")
     assert "warning: w" in err
-    assert node.asked[-1][2] == {
+    assert node.requests[-1][2] == {
         "work_type": "selfplay",
         "config": {"board_type": "hex8", "num_games": 10},
         "priority": 80,
@@ -50,7 +50,7 @@ def test_add_sends_config_and_prints_only_the_id(node: FakeNode, run: Any) -> No
 def test_gpus_is_a_whole_number_or_a_fraction(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     assert run("add", "training", "--gpus", "0.25")[0] == 0
-    assert node.asked[-1][2]["requirements"] == {"gpu": {"count": 0.25}}
+    assert node.requests[-1][2]["requirements"] == {"gpu": {"count": 0.25}}
     assert [run("add", "training", "--gpus", count)[0] for count in ("0", "1.5", "nan", "inf")] == [2] * 4
 
 
@@ -62,7 +62,7 @@ def test_add_has_an_option_for_every_scheduling_field(node: FakeNode, run: Any) 
         "--gang-timeout-s", "60", "--strict", "--gpu", "H100", "--gpus", "8", "--min-vram-gb", "79", "--cpus", "16",
         "--memory-gb", "64", "--label", "zone=a", "--label", "disk=fast",
     )[0] == 0  # fmt: skip
-    assert node.asked[-1][2] == {
+    assert node.requests[-1][2] == {
         "work_type": "training",
         "config": {},
         "priority": 0,
@@ -84,23 +84,23 @@ def test_add_has_an_option_for_every_scheduling_field(node: FakeNode, run: Any) 
 def test_not_before_accepts_an_offset_from_now(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     assert run("add", "sync", "--not-before", "+2h")[0] == 0
-    at = datetime.fromisoformat(node.asked[-1][2]["not_before"])
+    at = datetime.fromisoformat(node.requests[-1][2]["not_before"])
     assert timedelta(hours=1, minutes=59) < at - datetime.now(UTC) <= timedelta(hours=2)
     for wrong in ("soon", "2030-01-31T12:00:00"):
         assert run("add", "sync", "--not-before", wrong)[0] == 2
 
 
 def test_a_buffered_add_prints_its_key(node: FakeNode, run: Any) -> None:
-    kept = {
+    buffered = {
         "status": "queued_locally", "outcome": "unknown", "key": "k1", "node_id": "n3", "state": "queued", "count": 1,
         "taken_at": "2026-01-31T12:00:00Z", "hand_in_by": "2026-01-31T12:30:00Z", "detail": None,
     }  # fmt: skip
-    node.answers["POST", "/work/add"] = lambda query, body: (202, kept) if query == {"local": "1"} else (500, None)
+    node.answers["POST", "/work/add"] = lambda query, body: (202, buffered) if query == {"local": "1"} else (500, None)
     code, out, err = run("add", "selfplay", "--local")
     assert (code, out) == (0, "k1\n")
     assert "n3 has buffered the item" in err
     assert run("add", "selfplay", "--local", "--wait")[0] == 2
-    node.answers["GET", "/work/local"] = (200, {"items": [kept], "next_cursor": None})
+    node.answers["GET", "/work/local"] = (200, {"items": [buffered], "next_cursor": None})
     code, out, _ = run("local")
     assert (code, out.splitlines()[1].split()[:3]) == (0, ["k1", "queued", "1"])
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1", "warnings": []})
@@ -114,7 +114,7 @@ def test_add_many_goes_in_batches_of_a_thousand(node: FakeNode, run: Any) -> Non
     node.answers["POST", "/work/add_batch"] = answer
     code, out, _ = run("add", "sync", "--count", "1500")
     assert (code, len(out.split())) == (0, 1500)
-    assert [len(body["items"]) for _, _, body in node.asked] == [1000, 500]
+    assert [len(body["items"]) for _, _, body in node.requests] == [1000, 500]
 
 
 @pytest.mark.parametrize(("state", "expected"), [("COMPLETED", 0), ("FAILED", 3), ("CANCELLED", 3)])
@@ -176,7 +176,7 @@ def test_list_follows_pages_and_prints_plain_rows(node: FakeNode, run: Any) -> N
     assert code == 0
     assert [line.split()[0] for line in out.splitlines()] == ["WORK", "a1", "a2", "a3"]
     assert "\x1b" not in out
-    assert node.asked[0][2]["state"] == "PENDING"
+    assert node.requests[0][2]["state"] == "PENDING"
     assert run("list", "-q")[1].split() == ["a1", "a2", "a3"]
     assert [one["work_id"] for one in json.loads(run("list", "--json")[1])["items"]] == ["a1", "a2", "a3"]
 
@@ -199,7 +199,7 @@ def test_show_shortens_only_long_values(node: FakeNode, run: Any) -> None:
 
 
 def test_shortened_id_finds_its_item(node: FakeNode, run: Any) -> None:
-    for names, expected, says in (
+    for names, expected, message in (
         (["abd2"], 0, ""),
         (["abc1", "abd2"], 2, "ab matches abc1, abd2; give more of the id"),
         ([f"ab{n}" for n in range(6)], 2, "ab matches ab0, ab1, ab2, ab3, ab4 and more; give more of the id"),
@@ -207,7 +207,7 @@ def test_shortened_id_finds_its_item(node: FakeNode, run: Any) -> None:
     ):
         node.answers["GET", "/work/items"] = (200, {"items": list(map(item, names)), "next_cursor": None})
         code, out, err = run("show", "ab", "--json")
-        assert (code, says in err) == (expected, True), err
+        assert (code, message in err) == (expected, True), err
         assert code or json.loads(out)["work_id"] == "abd2"
 
 
@@ -219,8 +219,15 @@ def test_exit_code_of_why_says_whether_the_item_is_blocked(
     node: FakeNode, run: Any, state: str, reasons: list[str], expected: int
 ) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1", state))
-    said = [{"code": code, "detail": "because"} for code in reasons]
-    answer = {"work_id": "a1", "state": state, "reasons": said, "rejections": {}, "position": None, "estimate_s": None}
+    listed = [{"code": code, "detail": "because"} for code in reasons]
+    answer = {
+        "work_id": "a1",
+        "state": state,
+        "reasons": listed,
+        "rejections": {},
+        "position": None,
+        "estimate_s": None,
+    }
     node.answers["GET", "/work/why/a1"] = (200, answer)
     assert run("why", "a1")[0] == expected
 
@@ -232,14 +239,14 @@ def test_cancelling_a_group_needs_confirmation(node: FakeNode, run: Any) -> None
     assert "--yes" in err
     code, _, err = run("cancel", "--group", "g", "--yes")
     assert (code, err) == (0, "cancelled 7 items\n")
-    assert node.asked[-1][2] == {"group": "g"}
+    assert node.requests[-1][2] == {"group": "g"}
 
 
 def test_retry_expands_an_id_prefix(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/items"] = (200, {"items": [item("abc1", "FAILED")], "next_cursor": None})
     node.answers["POST", "/work/retry"] = (200, {"status": "retried", "count": 1})
     assert run("retry", "abc")[0] == 0
-    assert node.asked[-1][2] == {"work_id": "abc1"}
+    assert node.requests[-1][2] == {"work_id": "abc1"}
 
 
 def test_logs_are_printed_as_they_are(node: FakeNode, run: Any) -> None:
@@ -248,15 +255,15 @@ def test_logs_are_printed_as_they_are(node: FakeNode, run: Any) -> None:
     assert run("logs", "a1", "-f")[:2] == (0, "one\ntwo\n")
 
 
-def served(node: FakeNode, **more: Any) -> dict[str, Any]:
+def serve_status(node: FakeNode, **more: Any) -> dict[str, Any]:
     """Script ``node`` to answer the status requests as the only voter, n1."""
-    what = seen(**more)
-    what["status"] |= {"url": f"http://{node.address}", "voters": [voter("n1", url=f"http://{node.address}")]}
-    node.answers["GET", "/status"] = (200, what["status"])
-    node.answers["GET", "/work/status"] = (200, what["work"])
-    node.answers["GET", "/peers"] = (200, {"items": what["peers"]})
-    node.answers["GET", "/events"] = (200, {"items": what["events"], "next": 2})
-    return what
+    data = status_data(**more)
+    data["status"] |= {"url": f"http://{node.address}", "voters": [voter("n1", url=f"http://{node.address}")]}
+    node.answers["GET", "/status"] = (200, data["status"])
+    node.answers["GET", "/work/status"] = (200, data["work"])
+    node.answers["GET", "/peers"] = (200, {"items": data["peers"]})
+    node.answers["GET", "/events"] = (200, {"items": data["events"], "next": 2})
+    return data
 
 
 WORKER = {"node_id": "w1", "roles": ["worker"], "state": "alive", "last_seen_s": 0.5, "gpus": [{"name": "H100"}]}
@@ -266,7 +273,7 @@ WORKER = {"node_id": "w1", "roles": ["worker"], "state": "alive", "last_seen_s":
 def test_status_shows_workers_queues_and_events(node: FakeNode, run: Any, leader_id: str | None, expected: int) -> None:
     event = {"seq": 1, "index": 1, "type": "WORK_ADDED", "at": "2026-01-01T00:00:00.000Z", "data": {"work_id": "a"}}
     work = {"queues": {"selfplay": queue(ready=2, oldest_age_s=12)}}
-    served(node, status={"leader_id": leader_id}, work=work, peers=[WORKER], events=[event])
+    serve_status(node, status={"leader_id": leader_id}, work=work, peers=[WORKER], events=[event])
     code, out, _ = run(group="status")
     assert code == expected
     for expectation in ("w1", "H100", "selfplay", "12 s", "WORK_ADDED"):
@@ -278,9 +285,9 @@ def test_status_shows_workers_queues_and_events(node: FakeNode, run: Any, leader
 def test_status_takes_the_workers_from_the_leader(node: FakeNode, run: Any) -> None:
     """The node that is asked first may have just started, and may not know every worker yet."""
     with FakeNode() as leader:
-        what = served(leader, peers=[WORKER])
-        served(node)
-        node.answers["GET", "/status"] = (200, {**what["status"], "node_id": "n2", "url": f"http://{node.address}"})
+        data = serve_status(leader, peers=[WORKER])
+        serve_status(node)
+        node.answers["GET", "/status"] = (200, {**data["status"], "node_id": "n2", "url": f"http://{node.address}"})
         code, out, _ = run(group="status")
     assert code == 0
     assert "w1" in out
@@ -318,7 +325,7 @@ def test_waiting_shows_the_whole_error_of_one_item_and_a_result_for_each_of_many
     assert run("wait", "a1", "a2")[1].splitlines()[2].endswith('{"wins": 3}')
 
 
-def ended(attempt: int, outcome: str, node_id: str = "w1") -> dict[str, Any]:
+def history_entry(attempt: int, outcome: str, node_id: str = "w1") -> dict[str, Any]:
     return {"attempt": attempt, "node_id": node_id, "token": 9, "outcome": outcome, "at": "2026-01-01T00:00:00Z"}
 
 
@@ -326,14 +333,24 @@ def ended(attempt: int, outcome: str, node_id: str = "w1") -> dict[str, Any]:
     ("state", "fields", "attempts", "node_id"),
     [
         ("PENDING", {}, "0/3", "-"),
-        ("PENDING", {"attempt": 1, "history": [ended(1, "failed")]}, "1/3", "-"),
-        ("RUNNING", {"attempt": 1, "lease": {"node_id": "w2"}, "history": [ended(1, "failed")]}, "2/3", "w2"),
-        ("COMPLETED", {"history": [ended(1, "completed")]}, "1/3", "w1"),
-        ("COMPLETED", {"attempt": 1, "history": [ended(1, "failed"), ended(2, "completed", "w2")]}, "2/3", "w2"),
-        ("COMPLETED", {"attempt": 1, "history": [ended(1, "expired"), ended(1, "completed")]}, "1/3", "w1"),
-        ("FAILED", {"attempt": 3, "history": [ended(3, "failed")]}, "3/3", "w1"),
+        ("PENDING", {"attempt": 1, "history": [history_entry(1, "failed")]}, "1/3", "-"),
+        ("RUNNING", {"attempt": 1, "lease": {"node_id": "w2"}, "history": [history_entry(1, "failed")]}, "2/3", "w2"),
+        ("COMPLETED", {"history": [history_entry(1, "completed")]}, "1/3", "w1"),
+        (
+            "COMPLETED",
+            {"attempt": 1, "history": [history_entry(1, "failed"), history_entry(2, "completed", "w2")]},
+            "2/3",
+            "w2",
+        ),
+        (
+            "COMPLETED",
+            {"attempt": 1, "history": [history_entry(1, "expired"), history_entry(1, "completed")]},
+            "1/3",
+            "w1",
+        ),
+        ("FAILED", {"attempt": 3, "history": [history_entry(3, "failed")]}, "3/3", "w1"),
         ("CANCELLED", {}, "0/3", "-"),
-        ("CANCELLED", {"history": [ended(1, "cancelled")]}, "1/3", "w1"),
+        ("CANCELLED", {"history": [history_entry(1, "cancelled")]}, "1/3", "w1"),
     ],
 )
 def test_list_and_show_agree_on_attempts_and_node(

@@ -58,8 +58,8 @@ def fill(cluster: Cluster) -> None:
     train(cluster)
     play_gauntlet(cluster)
     cluster.post("n1", "/tournament/start", {**GAME, "agents": ["random", "mcts-16"]}).ok()
-    order = {"work_type": "selfplay", "config": GAME, "campaign_id": "hex5-games", "target": 100_000}
-    cluster.post("n1", "/campaigns", order).ok()
+    campaign = {"work_type": "selfplay", "config": GAME, "campaign_id": "hex5-games", "target": 100_000}
+    cluster.post("n1", "/campaigns", campaign).ok()
     cluster.add(work_type="render", work_id="stuck", group=HOSTILE, config={"note": HOSTILE})
     cluster.add(work_type="render", work_id="report", depends_on=["stuck", "sweep-0"])
     eventually(lambda: cluster.get("n1", "/work/failures").ok()["failed"] == 4)
