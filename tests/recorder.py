@@ -12,7 +12,7 @@ from ringraft.telemetry.trace import Attributes, Kind, Span, Tracer
 
 @dataclass(slots=True)
 class FinishedSpan:
-    """One finished span. ``within`` is its parent's trace context, and ``place`` is its own."""
+    """One finished span. ``within`` is its parent's trace context, and ``context`` is its own."""
 
     name: str
     within: str
@@ -29,7 +29,7 @@ class Recorder(Tracer):
         self.numbers = itertools.count(1)
 
     def chain(self, context: str) -> list[FinishedSpan]:
-        """Return the chain of spans under the trace context ``context``: its child, that span's child, and so on."""
+        """Return the chain of spans under the span with this ``context``: its child, that span's child, and so on."""
         found = [one for one in self.spans if one.within == context]
         assert len(found) <= 2
         # A follower first tries its own log, which gives a second child without descendants. Skip that one.
@@ -37,10 +37,8 @@ class Recorder(Tracer):
         return [found[-1], *self.chain(found[-1].context)] if found else []
 
     def begin(self, name: str, kind: Kind, attributes: Attributes, *, within: str, context: str) -> Span:
-        return RecordingSpan(
-            self,
-            FinishedSpan(name, within, f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01", {**attributes}, False),
-        )
+        own_context = f"{within[:32] or 'f' * 32}-{next(self.numbers):016x}-01"
+        return RecordingSpan(self, FinishedSpan(name, within, own_context, {**attributes}, False))
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
         if within:

@@ -59,7 +59,7 @@ class Artifact:
     size_bytes: int
     path: Path
     unpack_to: _Paths | None = None
-    """Where to unpack this artifact.
+    """The destination for unpacking this artifact.
 
     Set only for the tar archive of the files that exceeded the item's artifact limit.
     """

@@ -83,7 +83,7 @@ class Client:
         timeout_s: float = TIMEOUT_S,
         rng: random.Random | None = None,
     ) -> None:
-        """Raises OSError when ``ca_file`` cannot be read.
+        """Create a client; it connects at its first request. Raises OSError when ``ca_file`` cannot be read.
 
         ``ca_file`` is the cluster's certificate authority. With it, ``host:port`` means https and only certificates
         from that authority are accepted. ``tls`` supplies an SSL context instead. ``cluster_id`` and ``founding_id``

@@ -30,7 +30,7 @@ FRAME_BYTES_MAX: Final = 16 << 20
 STREAM_PING_S: Final = 2.0
 """The ping interval. A connection without a pong for half of it is dropped and reopened at another address."""
 SWEEP_S: Final = 0.25
-"""How often a stream checks for calls past their deadline."""
+"""The interval at which a stream checks for calls past their deadline."""
 KEYED_VERBS: Final = frozenset({"add", "add_batch", "claim", "cancel"})
 """The operations that need an idempotency key to be retried. The others are idempotent by fencing token."""
 

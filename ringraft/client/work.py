@@ -28,7 +28,7 @@ Resending it or rerunning the item would not help.
 ERROR_CHARS_SURE: Final = 64
 """The lowest allowed ``queue.error_chars_max``, so every cluster accepts an error of this length."""
 COMPLETE_S: Final = 600.0
-"""How long a completion is retried while the cluster is unavailable."""
+"""The time limit for retrying ``/work/complete`` while the cluster is unavailable."""
 
 
 class LeaseGone(Exception):

@@ -13,7 +13,7 @@ class NodeRole(StrEnum):
 
 
 class ConsensusMode(StrEnum):
-    """How the leader is chosen.
+    """The policy for choosing the leader.
 
     ``raft``: by Raft's election. ``bully``: the voter with the highest priority acquires a leader lease. ``hybrid``: by
     Raft's election, followed by a leadership transfer to the voter with the highest priority.
@@ -33,7 +33,7 @@ class MembershipMode(StrEnum):
 
 
 class RelayMode(StrEnum):
-    """When a worker keeps a relay connection to a voter. ``auto``: if no voter can connect to the worker."""
+    """Whether a worker keeps a relay connection to a voter. ``auto``: only if no voter can connect to the worker."""
 
     AUTO = "auto"
     ALWAYS = "always"

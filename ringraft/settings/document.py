@@ -61,7 +61,7 @@ def _unreadable(path: Path, why: str) -> Document:
 
 
 def settings_document(content: Any) -> Document:
-    """Like ``read_document``, for content that is already parsed."""
+    """Extract the settings and host lists from parsed YAML. Invalid content gives errors in the result."""
     document = Document()
     if content is None:
         return document

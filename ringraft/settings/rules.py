@@ -199,7 +199,7 @@ def _broken_advertising(settings: Settings) -> Iterator[str]:
         why = None if is_loopback(node.bind) else unreachable_reason(address)
         if why is not None:
             yield (
-                f"node.bind {node.bind} serves other machines, and they are told to reach this node at {address} "
+                f"node.bind {node.bind} serves other machines, but this node advertises the address {address} "
                 f"({origin}): {why}; set node.advertise to an address of this machine, or bind to 127.0.0.1"
             )
         elif address in elsewhere:

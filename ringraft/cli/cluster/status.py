@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 LEADER_S = 2.0
-"""How long to wait for the leader before showing the view of the node that answered."""
+"""The timeout of the status request to the leader. After it, the status of the first node that answered is shown."""
 VOTER_S = 1.0
 """The timeout of the status request to each voter.
 

@@ -17,9 +17,9 @@ from typing import Any
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 
 READY_S = 30.0
-"""How long a node may take to print its ready line, the JSON line that says that it is listening."""
+"""The time limit for a node to print its ready line: the JSON line that says that it is listening."""
 STOP_S = 15.0
-"""How long a node may take after SIGTERM to drain, transfer leadership and sync."""
+"""The time limit for a node to drain, transfer leadership and sync its log after SIGTERM."""
 START_TRIES = 3
 """Attempts to start the cluster. Another process may take a free port between the check and the node's bind."""
 READY_LINE_BYTES_MAX = 65_536

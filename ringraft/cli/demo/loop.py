@@ -29,7 +29,7 @@ SAMPLE_S = 5.0
 GENERATION_S = 600.0
 """The time limit per generation. It is far above what two slow cores need."""
 RATED_S = 30.0
-"""How long to wait for the ratings to include the last games."""
+"""The time limit for the ratings to include the last evaluation games."""
 AGENTS_MAX = 1000
 REPORT_FILE = "loop.html"
 

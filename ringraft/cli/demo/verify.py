@@ -20,7 +20,7 @@ Item = Mapping[str, Any]
 
 
 class FileKind(Enum):
-    """How a file on disk relates to the item whose games it contains."""
+    """The relation of a file of games on disk to the item that played those games."""
 
     COUNTED = "the file of the accepted result"
     CHANGED = "the path of the accepted result, with different content"

@@ -38,11 +38,11 @@ PAGE_MAX = 1000
 MATCHES_SHOWN = 5
 """The most ids that the error for an ambiguous id prefix lists."""
 LONG_POLL_S = 20.0
-"""How long a node may hold a request that waits for an item to finish."""
+"""The duration of one long poll that waits for an item to finish."""
 POLL_S = 0.5
 """The polling interval of ``work watch``. A long poll returns only when an item finishes."""
 EXPLAIN_AFTER_S = 10.0
-"""How long a command waits for an item before it says why the item has not started."""
+"""The delay after which a waiting command prints why its item has not started."""
 
 
 class Reader(Protocol):

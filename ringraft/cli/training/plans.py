@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 POLL_S = 1.0
 OUTAGE_S = 120.0
-"""How long ``--wait`` keeps retrying while no node answers. The plan itself survives elections and restarts."""
+"""``--wait`` retries for this long while no node answers. The plan itself survives elections and restarts."""
 CANCEL_ROUNDS_MAX = 5
 """Attempts to cancel a plan.
 

@@ -111,7 +111,7 @@ function votersCard({ voters }) {
         ["Role", role],
         ["Applied", (voter) => count(voter.applied_index), "number wide"],
         ["Behind", (voter) => count(voter.behind), "number wide"],
-        ["Last heard", (voter) => duration(voter.last_contact_s), "number wide"],
+        ["Last seen", (voter) => duration(voter.last_contact_s), "number wide"],
         ["Priority", (voter) => count(voter.priority), "number wide"],
         ["", transfer, "number"],
       ],

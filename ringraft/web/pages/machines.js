@@ -31,7 +31,7 @@ const PAGE_SIZE = 20;
 const ITEMS_SHOWN = 3;
 const STATES = {
   alive: ["Up", "green"],
-  suspect: ["Not heard", "amber"],
+  suspect: ["Not responding", "amber"],
   dead: ["Down", "red"],
   left: ["Left", "gray"],
 };
@@ -149,7 +149,7 @@ function machineCard(machine) {
         stat("RAM", percent(machine.memory_percent)),
         stat("Disk", percent(machine.disk_percent)),
       ]
-    : stat("Last heard", machine.last_seen_s === null ? "never" : `${duration(machine.last_seen_s)} ago`);
+    : stat("Last seen", machine.last_seen_s === null ? "never" : `${duration(machine.last_seen_s)} ago`);
   const cost = machine.cost_per_hour !== null && [
     stat("Per hour", money(machine.cost_per_hour)),
     stat("Spent", money(usage.spend)),
