@@ -21,7 +21,7 @@ def address(cluster: Cluster, name: str) -> str:
 
 
 class Load:
-    """Adds items, claims and completes some of them, until told to stop; knows what was acknowledged."""
+    """A background load that adds items and completes every third one. It records the acknowledged work ids."""
 
     def __init__(self, cluster: Cluster, work_type: str) -> None:
         self.added: list[str] = []

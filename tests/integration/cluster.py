@@ -1,4 +1,4 @@
-"""Real processes on loopback, and a caller that sends exactly what it is told and keeps all that comes back."""
+"""Runs real node processes on loopback, and sends them raw HTTP requests without retries or redirects."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from tests.node.processes import ROOT, free_ports, with_timers
 T = TypeVar("T")
 
 FAST = ("--set", "raft.heartbeat_ms=50", "--set", "raft.election_min_ms=200", "--set", "raft.election_max_ms=400")
-"""For a test that waits for many election time-outs. A busy machine may elect with these at any moment."""
+"""Short Raft timers, for tests that wait for many election timeouts. They can cause elections on a busy machine."""
 END_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer, whole."""
+    """One complete HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -47,12 +47,12 @@ class Answer:
         return self.headers["x-ringraft-node"]
 
     def ok(self, status: int = 200) -> Any:
-        """The body, when the status is the one expected."""
+        """Assert the status and return the JSON body."""
         assert self.status == status, (self.status, self.raw[:2000])
         return self.body
 
     def refused(self, status: int, code: str) -> dict[str, Any]:
-        """The problem, when it is the one expected and every member is there."""
+        """Assert that the response is a complete problem document with this status and code, and return it."""
         assert self.status == status, (self.status, self.raw[:2000])
         assert self.headers["content-type"].startswith("application/problem+json")
         problem = self.body
@@ -79,7 +79,7 @@ def call(
     timeout_s: float = 40.0,
     tls: ssl.SSLContext | None = None,
 ) -> Answer:
-    """One request on a connection of its own. ``raw`` goes as it is; ``body`` as JSON with its content type."""
+    """Send one request on a new connection. ``body`` is encoded as JSON, and ``raw`` is sent unchanged."""
     sent = dict(headers or {})
     if body is not None:
         raw = json.dumps(body).encode()
@@ -106,7 +106,7 @@ def call(
 
 
 class Process:
-    """One node."""
+    """One node's process."""
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class Process:
         self._errors = directory / f"{node_id}.err"
         self.command = [module, *arguments]
         self.build = ROOT
-        """A directory with the ``ringraft`` to run."""
+        """The directory that contains the ``ringraft`` package to run."""
         self._environment = clean_environment() | dict(environment or {})
         self._directory = directory
         self._popen: forking.Forked | subprocess.Popen[str] | None = None
@@ -141,7 +141,7 @@ class Process:
         assert self._popen is not None
         assert self._popen.stdout is not None
         line = self._popen.stdout.readline()
-        assert line, f"{self.node_id} ended with {self._popen.wait()}: {self.errors()}"
+        assert line, f"{self.node_id} exited with {self._popen.wait()}: {self.errors()}"
         self.ready = json.loads(line)
         self.url = self.ready["url"]
         return self
@@ -151,7 +151,7 @@ class Process:
         self._popen.send_signal(number)
 
     def wait(self, timeout_s: float = END_S) -> int:
-        """Its exit code."""
+        """Wait for the process to exit and return its exit code."""
         assert self._popen is not None
         code = self._popen.wait(timeout=timeout_s)
         if self._popen.stdout is not None:
@@ -173,7 +173,7 @@ class Process:
 
 
 def refused_start(module: str, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
-    """Run a node that must not start: exit 2, nothing on stdout; what it says."""
+    """Run a node that must refuse to start with exit code 2 and no stdout. Return its stderr."""
     found = forking.run(module, *arguments, environment=clean_environment() | dict(environment or {}), timeout_s=END_S)
     assert found.returncode == 2, (found.returncode, found.stdout, found.stderr)
     assert not found.stdout
@@ -182,7 +182,7 @@ def refused_start(module: str, *arguments: str, environment: Mapping[str, str] |
 
 
 class Cluster:
-    """Voters n1…, and the requests a stranger would send them."""
+    """A cluster of the voters n1, n2, …, with helpers that call its HTTP API."""
 
     def __init__(
         self,
@@ -193,7 +193,7 @@ class Cluster:
         own_flags: Callable[[str], Sequence[str]] = lambda name: (),
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """``own_flags`` gives those of one voter; ``tls`` is what this caller believes."""
+        """``own_flags`` returns extra flags for one voter. ``tls`` is the client context for the test's requests."""
         self.directory = directory
         self.tls = tls
         self.ports = free_ports(voters)
@@ -214,7 +214,7 @@ class Cluster:
         for node in self.nodes.values():
             node.wait_ready()
         self.leader()
-        # A founder that came late follows the leader before it has a vote.
+        # An initial voter that starts late follows the leader before it may vote.
         eventually(lambda: all(self.get(name, "/readyz").status == 200 for name in self.nodes))
         return self
 
@@ -226,7 +226,7 @@ class Cluster:
         environment: Mapping[str, str] | None = None,
         within: Sequence[str] = (),
     ) -> Process:
-        """A worker that is ready; ``close`` ends it. ``within``: a module with arguments that becomes the worker."""
+        """Start a worker and wait until it is ready. ``within`` is a wrapper module and its arguments."""
         module, *more = (*within, "ringraft.cli.worker")
         worker = Process(
             self.directory, module, node_id, *more, "--node-id", node_id, "--bind", "127.0.0.1:0",
@@ -251,7 +251,7 @@ class Cluster:
         return self.send(node, "POST", path, body, **options)
 
     def leader(self, among: list[str] | None = None) -> str:
-        """Who leads, as soon as the nodes agree."""
+        """Wait until the nodes agree on a leader, and return its id."""
         names = among or [name for name, node in self.nodes.items() if node.alive]
 
         def agreed() -> str | None:
@@ -265,7 +265,7 @@ class Cluster:
         return [name for name in self.nodes if name.startswith("n") and name != leader]
 
     def add(self, node: str = "n1", **fields: Any) -> str:
-        """Add one item; its id."""
+        """Add one item and return its id."""
         return str(self.post(node, "/work/add", fields).ok()["work_id"])
 
     def claim(self, work_type: str, node_id: str = "w-test", node: str = "n1", **fields: Any) -> list[dict[str, Any]]:
@@ -276,20 +276,20 @@ class Cluster:
         return dict(self.get(node, f"/work/item/{work_id}").ok())
 
 
-def eventually(look: Callable[[], T | None], timeout_s: float = 40.0) -> T:
-    """The first true answer of ``look()``; fails after ``timeout_s``.
+def eventually(condition: Callable[[], T | None], timeout_s: float = 40.0) -> T:
+    """Poll ``condition`` and return its first truthy result. Fails after ``timeout_s``.
 
-    The pauses grow, or asking would take the processor from the nodes that it waits for.
+    The pauses grow, so that polling does not take CPU time from the nodes.
     """
     until_s, pause_s = time.monotonic() + timeout_s, 0.005
     while True:
         try:
-            found = look()
+            found = condition()
         except (OSError, http.client.HTTPException):
             found = None
         if found:
             return found
-        assert time.monotonic() < until_s, "did not come true in time"
+        assert time.monotonic() < until_s, "timed out waiting for the condition"
         time.sleep(pause_s)
         pause_s = min(1.5 * pause_s, 0.1)
 
@@ -302,7 +302,7 @@ def meanwhile(function: Callable[[], T]) -> Iterator[Future[T]]:
 
 
 def fresh(prefix: str = "t") -> str:
-    """A name nobody used."""
+    """Return a unique name."""
     return f"{prefix}-{uuid.uuid4().hex[:12]}"
 
 

@@ -1,4 +1,4 @@
-"""One cluster a file for the tests that harm nothing, and one a test for those that do."""
+"""Cluster fixtures: one per file for non-destructive tests, and one per test for destructive ones."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three voters of the test's own, to kill."""
+    """Three voters for a single test, which may kill them."""
     cluster = Cluster(tmp_path)
     try:
         yield cluster.start()

@@ -13,7 +13,7 @@ UPGRADE = (
 
 
 def memory_bytes(node: Process) -> int:
-    """What a process has in memory."""
+    """Return the resident memory of a node's process."""
     status = Path(f"/proc/{node.ready['pid']}/status").read_text()
     (line,) = [line for line in status.splitlines() if line.startswith("VmRSS:")]
     return int(line.split()[1]) * 1024

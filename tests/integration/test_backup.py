@@ -1,4 +1,4 @@
-"""A backup of a cluster that works, and the cluster that begins from it."""
+"""Backing up a running cluster, and restoring a new cluster from the backup."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def restored_cluster(tmp_path: Path, file: Path, voters: int) -> dict[str, Proce
     return nodes
 
 
-def test_from_any_node_under_load_to_a_cluster_that_has_it_all(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_backup_from_any_node_under_load_restores_every_acknowledged_write(cluster: Cluster, tmp_path: Path) -> None:
     work_type, held_type = fresh(), fresh()
     held = cluster.add(work_type=held_type, unique_key="only-one")
     token = cluster.claim(held_type, lease_s=60)[0]["lease"]["token"]
@@ -61,7 +61,7 @@ def test_from_any_node_under_load_to_a_cluster_that_has_it_all(cluster: Cluster,
         for work_id in completed:
             assert copy.item(work_id, "m3")["state"] == "COMPLETED"
         assert copy.post("m1", "/work/add", {"work_type": held_type}, key="the-key").ok()["work_id"] == keyed["work_id"]
-        # The worker of the old life is still there: its lease counts, and so does its result.
+        # A lease from before the restore is still valid, so its worker can complete the item.
         body: dict[str, Any] = {"work_id": held, "token": token, "result": {"n": 2}}
         copy.post("m2", "/work/complete", body).ok()
         assert copy.item(held, "m1")["result"] == {"n": 2}
@@ -75,7 +75,7 @@ def test_from_any_node_under_load_to_a_cluster_that_has_it_all(cluster: Cluster,
         copy.close()
 
 
-def test_the_archive_comes_along(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_backup_includes_the_archive(cluster: Cluster, tmp_path: Path) -> None:
     name = cluster.leader()
     work_type = fresh()
     ids = []
@@ -107,7 +107,7 @@ def test_the_archive_comes_along(cluster: Cluster, tmp_path: Path) -> None:
         copy.close()
 
 
-def test_a_download_that_is_cut_short_is_not_kept(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_truncated_backup_is_refused(cluster: Cluster, tmp_path: Path) -> None:
     whole = cluster.get("n1", "/admin/backup")
     assert whole.status == 200
     assert whole.headers["content-type"] == "application/octet-stream"
@@ -120,7 +120,7 @@ def test_a_download_that_is_cut_short_is_not_kept(cluster: Cluster, tmp_path: Pa
     assert not (tmp_path / "d").exists()
 
 
-def test_a_node_without_a_log_names_one_that_has_it(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_worker_redirects_a_backup_request_to_a_voter(cluster: Cluster, tmp_path: Path) -> None:
     worker = cluster.worker("w1")
     answer = cluster.get("w1", "/admin/backup?consistency=stale")
     assert answer.status == 307

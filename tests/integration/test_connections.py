@@ -1,4 +1,4 @@
-"""Slow clients, too many clients, and what is no HTTP."""
+"""The HTTP server under slow clients, too many connections, and malformed requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.node.processes import free_ports
 
 HEADER_S = 1.0
 PROMPT_S = 5.0
-"""An answer that waited for none of the 200 slow ones, on a machine that is busy with them."""
+"""Time limit for a response that must not wait for slow clients, with a margin for a busy machine."""
 SLOW_BODY = (
     b"POST /work/add HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{"
 )
@@ -50,8 +50,8 @@ def dial(node: Process, begins: bytes = b"", address: str = "127.0.0.1") -> sock
     return connection
 
 
-def rest(connection: socket.socket) -> bytes:
-    """Everything until the other side ends."""
+def read_to_end(connection: socket.socket) -> bytes:
+    """Read until the peer closes the connection."""
     parts = []
     try:
         while part := connection.recv(65536):
@@ -81,9 +81,9 @@ def problem_of(raw: bytes) -> tuple[int, dict[str, object]]:
     ],
     ids=["tls", "header name", "length", "too long"],
 )
-def test_what_is_no_http_is_refused_like_everything_else(node: Process, sent: bytes) -> None:
+def test_malformed_http_is_refused_with_a_problem_document(node: Process, sent: bytes) -> None:
     with closing(dial(node, sent)) as connection:
-        status, problem = problem_of(rest(connection))
+        status, problem = problem_of(read_to_end(connection))
     assert (status, problem["code"], problem["outcome"]) == (400, "bad_json", "not_applied")
     assert str(problem["detail"]).isprintable()
 
@@ -115,15 +115,15 @@ PART = b'--x\r\nContent-Disposition: form-data; name="a"\r\n\r\n1\r\n'
     ids=["te and length", "length and te", "two te", "strange te", "two lengths", "signed length", "folded", "bare lf",
          "space before colon", "chunk extension", "tiny chunks", "negative chunk", "many parts"],
 )  # fmt: skip
-def test_what_readers_of_http_could_disagree_on_does_nothing_and_delays_nobody(node: Process, sent: bytes) -> None:
+def test_request_smuggling_attempts_have_no_effect_and_delay_no_client(node: Process, sent: bytes) -> None:
     begun_s = time.monotonic()
     with closing(dial(node)) as connection:
         try:
             connection.sendall(sent)
             connection.shutdown(socket.SHUT_WR)
         except OSError:
-            pass  # It was ended in the middle.
-        answers = rest(connection)
+            pass  # The node closed the connection during the send.
+        answers = read_to_end(connection)
     took_s = time.monotonic() - begun_s
     assert answers[9:12] in (b"", b"400", b"413", b"415", b"422"), answers[:300]
     assert b'"status":"added"' not in answers
@@ -164,18 +164,18 @@ def test_a_slow_second_head_is_cut_off_too(node: Process) -> None:
         assert connection.recv(65536).startswith(b"HTTP/1.1 200")
         begun_s = time.monotonic()
         connection.sendall(b"GET /livez HTTP/1.1\r\nHo")
-        assert rest(connection) == b""
+        assert read_to_end(connection) == b""
         assert time.monotonic() - begun_s < HEADER_S + PROMPT_S
 
 
 def test_a_slow_body_is_refused_and_an_idle_connection_ended(node: Process) -> None:
     with closing(dial(node, SLOW_BODY)) as connection:
-        status, problem = problem_of(rest(connection))
+        status, problem = problem_of(read_to_end(connection))
         assert status == 400
         assert "1 s" in str(problem["detail"])
     with closing(dial(node, b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")) as connection:
         begun_s = time.monotonic()
-        rest(connection)
+        read_to_end(connection)
         assert 1.5 < time.monotonic() - begun_s < 2 + PROMPT_S
 
 
@@ -199,25 +199,25 @@ def test_a_full_node_answers_health_and_peers_only(node: Process) -> None:
     try:
         for _ in range(210):
             held.append(eventually(lambda: hold_slot(node)))
-        status, problem = problem_of(rest_of(node, b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+        status, problem = problem_of(first_response(node, b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"))
         assert (status, problem["code"], problem["retryable"]) == (429, "rate_limited", True)
         assert "connections_per_address_max" in str(problem["detail"])
         health = call(node.url, "GET", "/health")
         assert health.status == 200
         assert health.took_s < PROMPT_S
-        # Another address still has its share, up to the bound of all.
+        # Another source address has its own limit, within the total.
         with closing(dial(node, b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n", "127.0.0.2")) as other:
             assert other.recv(12) == b"HTTP/1.1 200"
-        # A place of the reserve is good for what it was given for only.
-        with closing(dial(node, b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")) as sly:
-            assert sly.recv(65536).startswith(b"HTTP/1.1 200")
-            sly.sendall(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            assert b" 429 " in rest(sly)
+        # A reserved connection slot serves only the requests that the reserve is meant for.
+        with closing(dial(node, b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")) as reserved:
+            assert reserved.recv(65536).startswith(b"HTTP/1.1 200")
+            reserved.sendall(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert b" 429 " in read_to_end(reserved)
     finally:
         for connection in held:
             connection.close()
     last = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    eventually(lambda: b" 200 " in rest_of(node, last))
+    eventually(lambda: b" 200 " in first_response(node, last))
     assert 'ringraft_http_connections_closed_total{reason="full"}' in call(node.url, "GET", "/metrics").raw.decode()
 
 
@@ -241,24 +241,24 @@ def test_500_slow_heads_and_100_slow_bodies_at_the_leader_delay_nobody_and_cause
 
 
 FRAME_START = b"\x82\xff" + (16 * 1024 * 1024 - 1).to_bytes(8, "big") + bytes(4)
-"""Of a masked message as large as those that voters send each other."""
+"""The header of a masked WebSocket frame of the largest size that voters send each other."""
 
 
-def test_who_proves_nothing_at_the_voters_door_may_say_little_and_bars_nobody(shared: Cluster) -> None:
+def test_unauthenticated_raft_connections_use_little_memory_and_block_no_voter(shared: Cluster) -> None:
     node = shared.nodes[shared.leader()]
     term = shared.get(node.node_id, "/raft/status").body["term"]
     before = memory_bytes(node)
-    strangers = []
+    unauthenticated = []
     try:
         for _ in range(100):
             connection = dial(node, UPGRADE)
-            strangers.append(connection)
+            unauthenticated.append(connection)
             assert connection.recv(12) == b"HTTP/1.1 101"
             connection.settimeout(0.5)
             try:
                 connection.sendall(FRAME_START + bytes(1024 * 1024))
             except OSError:
-                continue  # It was ended in the middle.
+                continue  # The node closed the connection during the send.
         assert memory_bytes(node) - before < 32 * 1024 * 1024
         again = shared.followers()[0]
         shared.nodes[again].terminate()
@@ -266,11 +266,11 @@ def test_who_proves_nothing_at_the_voters_door_may_say_little_and_bars_nobody(sh
         eventually(lambda: shared.get(again, "/health").body["status"] == "ok")
         assert shared.get(node.node_id, "/raft/status").body["term"] == term
     finally:
-        for connection in strangers:
+        for connection in unauthenticated:
             connection.close()
 
 
-def rest_of(node: Process, sent: bytes) -> bytes:
+def first_response(node: Process, sent: bytes) -> bytes:
     with closing(dial(node, sent)) as connection:
         connection.settimeout(3)
         return connection.recv(65536)

@@ -31,7 +31,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.close()
 
 
-def test_every_route_but_the_open_ones_wants_a_credential(guarded: Cluster) -> None:
+def test_every_route_but_the_open_ones_requires_a_credential(guarded: Cluster) -> None:
     paths = guarded.get("n1", "/openapi.json").ok()["paths"]
     closed = 0
     for path, methods in paths.items():
@@ -53,26 +53,26 @@ def test_every_route_but_the_open_ones_wants_a_credential(guarded: Cluster) -> N
     assert closed > 100
 
 
-def test_the_secret_opens_every_node(guarded: Cluster) -> None:
+def test_every_node_accepts_the_secret(guarded: Cluster) -> None:
     for node in ("n1", "n2", "n3"):
         assert guarded.post(node, "/work/add", {"work_type": fresh()}).ok()["status"] == "added"
         for path in ("/status", "/peers", "/events", "/metrics", "/work/items", "/raft/digest", "/election/status"):
             assert guarded.get(node, path).status == 200
 
 
-def test_open_routes_tell_no_secret(guarded: Cluster) -> None:
+def test_responses_do_not_contain_the_secret(guarded: Cluster) -> None:
     for path in (*OPEN, "/status", "/metrics", "/openapi.json"):
         assert SECRET.encode() not in guarded.get("n1", path).raw
 
 
-def test_secrets_are_not_logged_or_kept(guarded: Cluster) -> None:
+def test_secrets_are_not_logged_or_stored(guarded: Cluster) -> None:
     guarded.post("n1", "/work/add", {"work_type": fresh()}).ok()
     guarded.get("n1", "/status", headers={"Authorization": "Bearer wrong-credential"})
     assert [file for file in files_containing(guarded.directory, SECRET) if file.name != "secret"] == []
     assert files_containing(guarded.directory, "wrong-credential") == []
 
 
-async def test_the_stream_checks_at_the_handshake(guarded: Cluster) -> None:
+async def test_the_stream_authenticates_at_the_handshake(guarded: Cluster) -> None:
     url = guarded.nodes["n3"].url + "/work/stream"
     async with aiohttp.ClientSession() as session:
         for headers in ({}, {"Authorization": "Bearer wrong"}):
@@ -85,7 +85,7 @@ async def test_the_stream_checks_at_the_handshake(guarded: Cluster) -> None:
             assert status == 200
 
 
-def test_a_stranger_cannot_join_the_log(guarded: Cluster) -> None:
+def test_the_raft_connection_refuses_an_unauthenticated_request(guarded: Cluster) -> None:
     answer = guarded.get("n1", "/raft/connect", headers={"Authorization": ""})
     assert answer.status in (400, 401, 403, 404, 426)
 
@@ -93,11 +93,11 @@ def test_a_stranger_cannot_join_the_log(guarded: Cluster) -> None:
 @pytest.mark.parametrize("host", ["0.0.0.0", "192.0.2.7"])
 def test_without_a_secret_only_loopback_is_bound(tmp_path: Path, host: str) -> None:
     (port,) = free_ports(1)
-    said = refused_start(
+    stderr = refused_start(
         VOTER, "--node-id", "n1", "--bind", f"{host}:{port}", "--data-dir", str(tmp_path / "d"),
         "--peers", f"n1={host}:{port}",
     )  # fmt: skip
-    assert "secret" in said
+    assert "secret" in stderr
     assert not (tmp_path / "d").exists()
 
 

@@ -1,4 +1,4 @@
-"""What holds for every request: headers, problems, strict JSON, limits, forwarding, consistency."""
+"""Conventions of all API requests: headers, problem documents, strict JSON, limits, forwarding and consistency."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_request_ids_differ(shared: Cluster) -> None:
     assert len({shared.get("n1", "/health").headers["x-ringraft-request-id"] for _ in range(5)}) == 5
 
 
-def test_stale_reads_say_their_lag_and_linearizable_ones_do_not(shared: Cluster) -> None:
+def test_only_stale_reads_have_a_lag_header(shared: Cluster) -> None:
     work_id = shared.add(work_type=fresh())
     follower = shared.followers()[0]
     stale = shared.get(follower, f"/work/item/{work_id}?consistency=stale")
@@ -80,15 +80,15 @@ def test_an_unknown_consistency_level_is_refused_with_its_pointer(shared: Cluste
     assert problem["errors"]
 
 
-def test_what_was_just_added_is_read_on_every_node(shared: Cluster) -> None:
-    """The default for one item is linearizable: no node may say that it is not there."""
+def test_a_new_item_is_readable_on_every_node_at_once(shared: Cluster) -> None:
+    """Reading one item is linearizable by default, so no node may answer 404."""
     for node in ("n1", "n2", "n3"):
         work_id = shared.add(node, work_type=fresh())
         for reader in ("n1", "n2", "n3"):
             assert shared.item(work_id, reader)["state"] == "PENDING"
 
 
-def test_a_write_at_a_follower_is_relayed_and_says_who_served_it(shared: Cluster) -> None:
+def test_a_write_at_a_follower_is_forwarded_and_names_the_serving_node(shared: Cluster) -> None:
     leader, follower = shared.leader(), shared.followers()[0]
     answer = shared.post(follower, "/work/add", {"work_type": fresh()})
     answer.ok()
@@ -128,7 +128,7 @@ def test_redirect_answers_307_to_the_leader(shared: Cluster) -> None:
         b'\xff\xfe{\x00}\x00',
     ],
 )  # fmt: skip
-def test_what_is_not_json_is_bad_json(shared: Cluster, raw: bytes) -> None:
+def test_invalid_json_is_refused_as_bad_json(shared: Cluster, raw: bytes) -> None:
     for node in ("n1", "n2", "n3"):
         problem = shared.post(node, "/work/add", raw=raw).refused(400, "bad_json")
         assert problem["outcome"] == "not_applied"
@@ -190,7 +190,7 @@ def test_unknown_fields_are_refused_with_the_nearest_known_one(shared: Cluster) 
     assert any(e["pointer"] == "/max_item" and "max_items" in e["message"] for e in problem["errors"])
 
 
-def test_all_faults_are_told_at_once(shared: Cluster) -> None:
+def test_all_invalid_fields_are_reported_at_once(shared: Cluster) -> None:
     body = {"work_type": "", "priority": 101, "max_attempts": 0, "timeout_s": -1, "depends_on": "x", "target_node": ""}
     problem = shared.post("n1", "/work/add", body).refused(422, "invalid_field")
     assert {e["pointer"] for e in problem["errors"]} >= {f"/{field}" for field in body}
@@ -211,7 +211,7 @@ def test_ids_are_unique_ignoring_case(shared: Cluster) -> None:
     )
 
 
-def test_the_timeout_is_bounded_and_may_be_given_twofold(shared: Cluster) -> None:
+def test_the_timeout_is_validated_and_accepted_as_query_or_header(shared: Cluster) -> None:
     for node in ("n1", "n2"):
         assert shared.post(node, "/work/add?timeout_s=2", {"work_type": fresh()}).status == 200
         assert shared.post(node, "/work/add", {"work_type": fresh()}, headers={"X-Ringraft-Timeout": "2"}).status == 200
@@ -258,14 +258,14 @@ def test_times_are_rfc3339_utc(shared: Cluster) -> None:
         assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z", at)
 
 
-def test_keys_are_checked(shared: Cluster) -> None:
+def test_idempotency_keys_are_validated(shared: Cluster) -> None:
     for key in ("a" * 129, "a\tb", "ä"):
         answer = shared.post("n1", "/work/add", {"work_type": fresh()}, headers={"Idempotency-Key": key})
         assert answer.status == 422, key
     assert shared.post("n1", "/work/add", {"work_type": fresh()}, key="a" * 128).status == 200
 
 
-def test_the_openapi_document_lists_what_there_is(shared: Cluster) -> None:
+def test_the_openapi_document_lists_the_routes(shared: Cluster) -> None:
     document = shared.get("n1", "/openapi.json").ok()
     assert document["openapi"].startswith("3.1")
     paths = document["paths"]
@@ -289,7 +289,7 @@ def test_metrics_are_prometheus_text(shared: Cluster) -> None:
     assert any(line.startswith("ringraft_") for line in lines)
 
 
-def test_generated_answers_stay_json_for_any_method(shared: Cluster) -> None:
+def test_unsupported_methods_get_json_responses(shared: Cluster) -> None:
     def sane(answer: Answer) -> bool:
         return answer.status < 500 and (not answer.raw or bool(json.loads(answer.raw)))
 

@@ -1,4 +1,4 @@
-"""Failover, no majority, kill -9 of everything, lease expiry and what is told while all that happens."""
+"""The API's responses during failover, loss of quorum, a kill of all nodes, and lease expiry."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.integration.cluster import Answer, Cluster, call, eventually, fresh
 
 
 def majority_lost(cluster: Cluster) -> str:
-    """Kill the leader and one more; the one that is left, once it knows."""
+    """Kill the leader and one follower. Return the remaining voter once it has noticed that there is no leader."""
     left, other = cluster.followers()
     cluster.nodes[cluster.leader()].kill()
     cluster.nodes[other].kill()
@@ -87,7 +87,7 @@ def test_without_a_majority_writes_are_refused_and_stale_reads_work(cluster: Clu
     assert cluster.post(left, "/work/complete", {"work_id": work_id, "token": token}).ok()["status"] == "completed"
 
 
-def test_a_write_waits_for_a_leader_as_long_as_it_says(cluster: Cluster) -> None:
+def test_a_write_waits_for_a_leader_until_its_timeout(cluster: Cluster) -> None:
     left = majority_lost(cluster)
     answers: list[Answer] = []
     body = {"work_type": fresh()}
@@ -102,7 +102,7 @@ def test_a_write_waits_for_a_leader_as_long_as_it_says(cluster: Cluster) -> None
 
 
 def test_writes_go_on_through_a_failover_and_nothing_is_lost_or_doubled(cluster: Cluster) -> None:
-    """Repeats by key through whoever answers, with the leader killed half way."""
+    """Each write is retried with its idempotency key, and the leader is killed part of the way through."""
     work_type = fresh()
     acknowledged: dict[str, str] = {}
     leader = cluster.leader()
@@ -160,7 +160,7 @@ def test_kill_of_all_at_once_loses_nothing_acknowledged(cluster: Cluster) -> Non
         assert cluster.post("n3", "/work/complete", body).ok()["status"] == "completed"
 
 
-def test_a_paused_leader_does_not_speak_for_the_cluster(cluster: Cluster) -> None:
+def test_a_resumed_old_leader_serves_no_stale_read(cluster: Cluster) -> None:
     leader = cluster.leader()
     rest = [name for name in cluster.nodes if name != leader]
     cluster.nodes[leader].signal(signal.SIGSTOP)
@@ -173,8 +173,8 @@ def test_a_paused_leader_does_not_speak_for_the_cluster(cluster: Cluster) -> Non
     assert cluster.post(leader, "/work/add", {"work_type": fresh()}).ok()["status"] == "added"
 
 
-def test_a_lost_commit_is_said_to_be_unknown(cluster: Cluster) -> None:
-    """The leader takes a write that no majority can take: never `applied`, never `not_applied`."""
+def test_a_write_that_cannot_commit_has_an_unknown_outcome(cluster: Cluster) -> None:
+    """The leader accepts a write that cannot reach a majority. A 504 must report the outcome as ``unknown``."""
     leader = cluster.leader()
     for name in cluster.followers():
         cluster.nodes[name].signal(signal.SIGSTOP)
@@ -192,7 +192,7 @@ def test_a_lost_commit_is_said_to_be_unknown(cluster: Cluster) -> None:
     assert len(listed) == 1
 
 
-def test_the_killed_nodes_absence_is_seen_and_its_return_too(cluster: Cluster) -> None:
+def test_status_shows_a_killed_voter_and_its_return(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     witness = cluster.leader()
     cluster.nodes[victim].kill()
@@ -207,7 +207,7 @@ def expired(cluster: Cluster, work_id: str) -> dict[str, Any]:
     return eventually(lambda: (i := cluster.item(work_id))["state"] == "PENDING" and i, 20)
 
 
-def test_a_lease_that_is_not_renewed_ends(shared: Cluster) -> None:
+def test_a_lease_that_is_not_renewed_expires(shared: Cluster) -> None:
     """Two items: one only claimed, one started. Only the started one has spent an attempt."""
     work_type, started_type = fresh(), fresh()
     claimed, started = shared.add(work_type=work_type), shared.add(work_type=started_type)
@@ -226,11 +226,11 @@ def test_a_lease_that_is_not_renewed_ends(shared: Cluster) -> None:
     renew = {"node_id": "w-lost", "leases": [{"work_id": claimed, "token": token}]}
     assert shared.post("n1", "/work/renew", renew).ok()["leases"][0]["ok"] is False
 
-    # Late, with the newest token: accepted, once.
+    # A late completion with the newest fencing token is accepted.
     body = {"work_id": claimed, "token": token, "result": "late"}
     assert shared.post("n2", "/work/complete", body).ok()["status"] == "completed"
     assert shared.item(claimed)["result"] == "late"
-    # Late, after somebody else took it: stale.
+    # A late completion is stale once another worker has claimed the item.
     newer = shared.claim(started_type, "w-other", wait_s=5)[0]["lease"]["token"]
     assert newer > started_token
     shared.post("n3", "/work/complete", {"work_id": started, "token": started_token}).refused(409, "stale_token")
@@ -261,7 +261,7 @@ def test_renewing_keeps_a_lease(shared: Cluster) -> None:
     assert shared.item(work_id)["state"] == "ASSIGNED"
 
 
-def test_a_run_that_takes_too_long_is_ended(shared: Cluster) -> None:
+def test_a_run_that_exceeds_its_timeout_fails(shared: Cluster) -> None:
     work_type = fresh()
     work_id = shared.add(work_type=work_type, timeout_s=1, max_attempts=1)
     token = shared.claim(work_type, lease_s=600)[0]["lease"]["token"]
@@ -272,7 +272,7 @@ def test_a_run_that_takes_too_long_is_ended(shared: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_time_without_a_leader_ends_no_lease(cluster: Cluster) -> None:
+def test_leases_do_not_expire_while_there_is_no_leader(cluster: Cluster) -> None:
     work_type = fresh()
     work_id = cluster.add(work_type=work_type)
     token = cluster.claim(work_type, lease_s=5)[0]["lease"]["token"]
@@ -286,7 +286,7 @@ def test_time_without_a_leader_ends_no_lease(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("through", ["leader", "follower"])
 def test_a_long_poll_survives_its_leader(cluster: Cluster, through: str) -> None:
-    """A claim that waits when the leader dies ends with work, an empty answer or 503: never a hang."""
+    """A claim that is waiting when a voter dies ends with work, an empty response, 503 or 504. It never hangs."""
     leader = cluster.leader()
     followers = cluster.followers()
     work_type = fresh()

@@ -1,4 +1,4 @@
-"""Idempotency keys: one effect and one outcome, whoever is asked and whatever happened in between."""
+"""Idempotency keys: a repeated request has one effect and the same outcome, on any node and after any failure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_the_same_key_with_another_body_is_a_mismatch(shared: Cluster) -> None:
     shared.post("n1", "/work/cancel", {"work_id": "never-was"}, key=key).refused(422, "idempotency_mismatch")
 
 
-def test_a_repeated_batch(shared: Cluster) -> None:
+def test_a_repeated_batch_has_one_effect(shared: Cluster) -> None:
     work_type, key = fresh(), fresh("key")
     body = {"items": [{"work_type": work_type, "config": {"n": n}} for n in range(5)]}
     first = shared.post("n2", "/work/add_batch", body, key=key).ok()
@@ -46,7 +46,7 @@ def test_a_repeated_batch(shared: Cluster) -> None:
     shared.post("n1", "/work/add_batch", body, key=key).refused(422, "idempotency_mismatch")
 
 
-def test_a_repeated_claim_returns_what_is_still_leased_so(shared: Cluster) -> None:
+def test_a_repeated_claim_returns_the_items_that_are_still_leased(shared: Cluster) -> None:
     work_type, key = fresh(), fresh("key")
     for _ in range(3):
         shared.add(work_type=work_type)
@@ -78,7 +78,7 @@ def test_an_empty_claim_leaves_no_key(shared: Cluster) -> None:
     assert shared.post("n1", "/work/add", {"work_type": fresh()}, key=empty).ok()["status"] == "added"
 
 
-def test_exists_leaves_no_key(shared: Cluster) -> None:
+def test_an_add_that_answers_exists_stores_no_key(shared: Cluster) -> None:
     work_type, unique, key = fresh(), fresh("u"), fresh("key")
     body = {"work_type": work_type, "unique_key": unique}
     first = shared.add(**body)

@@ -1,4 +1,4 @@
-"""Named locks with real processes: one holder, tokens that only rise, whoever dies."""
+"""Named locks on real processes: one holder at a time and increasing fencing tokens, even if nodes die."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def lock(cluster: Cluster, node: str, name: str, holder: str, ttl_s: float = 30,
     return int(cluster.post(node, "/lease/request", body).ok()["token"])
 
 
-def test_a_lock_outlives_its_leader_and_a_restart_of_everybody(cluster: Cluster) -> None:
+def test_a_lock_survives_a_failover_and_a_restart_of_all_voters(cluster: Cluster) -> None:
     name = fresh("lock")
     token = lock(cluster, "n1", name, "a", 60)
     cluster.post("n2", "/lease/request", {"name": name, "holder": "b", "ttl_s": 5}).refused(409, "lease_held")
@@ -54,7 +54,7 @@ def test_a_lock_outlives_its_leader_and_a_restart_of_everybody(cluster: Cluster)
     assert set(view) == {"name", "holder", "epoch", "expires_in_s"}
 
 
-def test_log_time_ends_a_lock_that_nobody_renews(cluster: Cluster) -> None:
+def test_a_lock_that_is_not_renewed_expires(cluster: Cluster) -> None:
     name = fresh("lock")
     began_s = time.monotonic()
     token = lock(cluster, "n1", name, "a", 0.5)
@@ -70,8 +70,11 @@ def test_log_time_ends_a_lock_that_nobody_renews(cluster: Cluster) -> None:
     assert "LOCK_EXPIRED" in types
 
 
-def test_holders_that_fight_for_a_lock_never_hold_it_together(cluster: Cluster) -> None:
-    """The leader dies in between. A holder counts from before it asked, so its time ends first."""
+def test_competing_holders_never_hold_a_lock_at_the_same_time(cluster: Cluster) -> None:
+    """The leader is killed midway.
+
+    A holder counts its TTL from before its request, so it stops before the lock expires.
+    """
     name, ttl_s = fresh("lock"), 0.6
     held: list[tuple[float, float, int]] = []
     over = threading.Event()
@@ -88,7 +91,7 @@ def test_holders_that_fight_for_a_lock_never_hold_it_together(cluster: Cluster) 
                     continue
                 got_s, token = time.monotonic(), answer.body["token"]
                 until_s = asked_s + answer.body["expires_in_s"]
-                if token % 3:  # some are let go, the others run out
+                if token % 3:  # Release some locks, and let the others expire.
                     until_s = min(until_s, time.monotonic())
                     cluster.post(node, "/lease/release?timeout_s=2", {"name": name, "token": token})
             except OSError:

@@ -1,4 +1,4 @@
-"""A side without a majority: what it shows, what it refuses, what it keeps, and that nothing of it counts twice."""
+"""A voter without a quorum: its status, the requests that it refuses, and offline adds that apply exactly once."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from tests.breadth import sampled
 from tests.integration.cluster import Cluster, eventually, fresh
 
 RUNS = "t-minority"
-SOON = (
+FAST_MEMBERSHIP = (
     "--set", "membership.heartbeat_s=0.2", "--set", "membership.peer_timeout_s=1",
     "--set", "membership.startup_grace_s=1",
 )  # fmt: skip
-"""Others are known to be gone after half a second."""
+"""Short membership timers: a silent node becomes suspect after half a second."""
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """In mode ``raft``, or as the test asks."""
-    cluster = Cluster(tmp_path, *SOON, "--set", f"consensus.mode={getattr(request, 'param', 'raft')}")
+    """A cluster in consensus mode ``raft``, or in the mode that the test passes as a parameter."""
+    cluster = Cluster(tmp_path, *FAST_MEMBERSHIP, "--set", f"consensus.mode={getattr(request, 'param', 'raft')}")
     cluster.nodes["n2"].command += ["--priority", "5"]
     try:
         yield cluster.start()
@@ -33,21 +33,21 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
         cluster.close()
 
 
-def cut_off(cluster: Cluster, *names: str) -> None:
-    """Leave ``names`` alone."""
+def kill_voters_except(cluster: Cluster, *names: str) -> None:
+    """Kill all voters except ``names``."""
     for name, node in cluster.nodes.items():
         if name.startswith("n") and name not in names:
             node.kill()
 
 
-def alone(cluster: Cluster) -> dict[str, Any]:
-    """The health of n1 once it knows that it is cut off."""
+def isolated_health(cluster: Cluster) -> dict[str, Any]:
+    """Wait until n1 knows that it has no leader, and return its ``/health``."""
     return eventually(
         lambda: (h := cluster.get("n1", "/health").ok())["leader_id"] is None and h["local_leader_id"] and h
     )
 
 
-def bring_back(cluster: Cluster) -> None:
+def restart_voters(cluster: Cluster) -> None:
     gone = [node for name, node in cluster.nodes.items() if name.startswith("n") and not node.alive]
     for node in gone:
         node.start()
@@ -56,12 +56,12 @@ def bring_back(cluster: Cluster) -> None:
     cluster.leader([name for name in cluster.nodes if name.startswith("n")])
 
 
-def test_it_shows_who_stands_first_takes_no_write_and_reads_on(cluster: Cluster) -> None:
+def test_a_minority_shows_its_local_leader_refuses_writes_and_serves_stale_reads(cluster: Cluster) -> None:
     work_id = cluster.add("n1", work_type=fresh())
     eventually(lambda: cluster.get("n1", f"/work/item/{work_id}?consistency=stale").status == 200)
     assert cluster.get("n1", "/health").ok()["local_leader_id"] == cluster.leader()
-    cut_off(cluster, "n1")
-    health = alone(cluster)
+    kill_voters_except(cluster, "n1")
+    health = isolated_health(cluster)
     assert (health["local_leader_id"], health["role"], health["has_quorum"]) == ("n1", "follower", False)
     status = cluster.get("n1", "/status").ok()
     assert (status["leader_id"], status["local_leader_id"], status["is_leader"]) == (None, "n1", False)
@@ -79,10 +79,10 @@ def test_it_shows_who_stands_first_takes_no_write_and_reads_on(cluster: Cluster)
 
 
 @pytest.mark.parametrize("cluster", sampled(["raft", "bully", "hybrid"], usual=["raft"]), indirect=True)
-def test_what_it_keeps_outlives_its_own_death_and_counts_once(cluster: Cluster) -> None:
+def test_offline_adds_survive_a_restart_and_apply_once(cluster: Cluster) -> None:
     cluster.add("n1", work_type=fresh(), work_id="before")
-    cut_off(cluster, "n1")
-    alone(cluster)
+    kill_voters_except(cluster, "n1")
+    isolated_health(cluster)
     kept = {}
     for number in range(5):
         answer = cluster.post("n1", "/work/add?local=1", {"work_type": RUNS}, key=f"k{number}")
@@ -96,25 +96,25 @@ def test_what_it_keeps_outlives_its_own_death_and_counts_once(cluster: Cluster) 
     shown = cluster.get("n1", "/work/local").ok()["items"]
     assert [one["key"] for one in shown][:5] == list(kept)
     assert len(shown) == 7 and all(one["state"] == "queued" for one in shown)
-    bring_back(cluster)
+    restart_voters(cluster)
     eventually(lambda: {one["state"] for one in cluster.get("n1", "/work/local").ok()["items"]} == {"refused"})
     [refused] = cluster.get("n1", "/work/local").ok()["items"]
     assert (refused["key"], refused["state"], refused["code"]) == (clash["key"], "refused", "work_id_taken")
-    told = eventually(
+    events = eventually(
         lambda: [e for e in cluster.get("n2", "/events?since=0").ok()["items"] if e["type"] == "WORK_LOCAL_REFUSED"]
     )
-    assert [(one["data"]["key"], one["data"]["node_id"]) for one in told] == [("clash", "n1")]
+    assert [(one["data"]["key"], one["data"]["node_id"]) for one in events] == [("clash", "n1")]
     items = cluster.get(cluster.leader(), f"/work/items?work_type={RUNS}&consistency=linearizable").ok()["items"]
     assert len(items) == 8 and {"b0", "b1", "b2"} <= {item["work_id"] for item in items}
     for key in kept:
         again = cluster.post("n2", "/work/add", {"work_type": RUNS}, key=key).ok()
-        assert again["work_id"] in {item["work_id"] for item in items}, "a repeat finds what was handed in"
+        assert again["work_id"] in {item["work_id"] for item in items}, "a retry finds the submitted item"
     assert len(cluster.get("n2", f"/work/items?work_type={RUNS}&consistency=linearizable").ok()["items"]) == 8
 
 
-def test_a_node_that_dies_again_and_again_while_it_hands_in_adds_each_once(cluster: Cluster) -> None:
-    cut_off(cluster, "n1")
-    alone(cluster)
+def test_offline_adds_apply_once_despite_repeated_kills_during_submission(cluster: Cluster) -> None:
+    kill_voters_except(cluster, "n1")
+    isolated_health(cluster)
     keys = [f"k{number}" for number in range(60)]
     for key in keys:
         cluster.post("n1", "/work/add?local=1", {"work_type": RUNS}, key=key).ok(202)
@@ -141,7 +141,7 @@ def test_a_node_that_dies_again_and_again_while_it_hands_in_adds_each_once(clust
     assert len(held) == len(keys) and again == held
 
 
-def test_workers_run_on_and_hand_in_when_the_majority_is_back(cluster: Cluster, tmp_path: Path) -> None:
+def test_workers_keep_running_and_report_when_the_majority_is_back(cluster: Cluster, tmp_path: Path) -> None:
     played, majority_gone = tmp_path / "played", tmp_path / "majority-gone"
     script = (
         f"import json, os, time\nwhile not os.path.exists({str(majority_gone)!r}): time.sleep(0.05)\n"
@@ -150,13 +150,15 @@ def test_workers_run_on_and_hand_in_when_the_majority_is_back(cluster: Cluster, 
         "os.write(f, (item['work_id'] + '\\n').encode())"
     )
     executors = {RUNS: {"command": [sys.executable, "-c", script]}}
-    cluster.worker("w1", "--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.slots=4", *SOON)
+    cluster.worker(
+        "w1", "--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.slots=4", *FAST_MEMBERSHIP
+    )
     names = [cluster.add("n1", work_type=RUNS) for _ in range(8)]
     eventually(lambda: sum(cluster.item(name)["state"] == "RUNNING" for name in names) >= 2)
-    cut_off(cluster, "n1")
+    kill_voters_except(cluster, "n1")
     majority_gone.touch()
     eventually(lambda: cluster.get("w1", "/status").ok()["worker"]["spooled"] >= 2)
-    bring_back(cluster)
+    restart_voters(cluster)
     eventually(lambda: all(cluster.item(name)["state"] == "COMPLETED" for name in names))
     eventually(lambda: cluster.get("w1", "/status").ok()["worker"]["spooled"] == 0)
     for name in names:

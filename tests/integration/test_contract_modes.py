@@ -1,4 +1,4 @@
-"""The modes of consensus with real processes: who leads, what the routes say, and changing it while it runs."""
+"""Consensus modes on real processes: who becomes leader, the election routes, and switching modes at run time."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def bully(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.close()
 
 
-def led_by(cluster: Cluster, name: str) -> None:
+def wait_for_leader(cluster: Cluster, name: str) -> None:
     eventually(lambda: cluster.leader() == name)
 
 
 def test_the_highest_priority_leads_and_its_epoch_is_the_term(bully: Cluster) -> None:
-    led_by(bully, "n1")
+    wait_for_leader(bully, "n1")
     bully.add("n2", work_type=fresh())
-    # Each node orders those whose priority it was told: by the leader at its next heartbeat.
+    # A node learns the other priorities with the leader's next heartbeat.
     eventually(lambda: bully.get("n3", "/election/status").ok()["candidates"] == ["n1", "n3", "n2"])
     status = bully.get("n3", "/election/status").ok()
     assert (status["mode"], status["leader_id"], status["quorum_size"]) == ("bully", "n1", 2)
@@ -45,10 +45,10 @@ def test_the_highest_priority_leads_and_its_epoch_is_the_term(bully: Cluster) ->
     assert 0 < lease["expires_in_s"] <= 10
 
 
-def test_a_voter_grants_by_the_rules_over_rest_too(bully: Cluster) -> None:
-    led_by(bully, "n1")
-    asked = {"name": "leader", "holder": "n3", "ttl_s": 10}
-    problem = bully.post("n2", "/lease/request", asked).refused(409, "lease_held")
+def test_the_leader_lease_rules_apply_to_rest_requests_too(bully: Cluster) -> None:
+    wait_for_leader(bully, "n1")
+    request = {"name": "leader", "holder": "n3", "ttl_s": 10}
+    problem = bully.post("n2", "/lease/request", request).refused(409, "lease_held")
     assert problem["holder"] == "n1"
     granted = bully.post("n2", "/lease/request", {"holder": "n1", "ttl_s": 10}).ok()
     assert (granted["granted"], granted["holder"], granted["voter_id"]) == (True, "n1", "n2")
@@ -60,18 +60,18 @@ def test_a_voter_grants_by_the_rules_over_rest_too(bully: Cluster) -> None:
     bully.post("n2", "/lease/renew", {**own, "holder": "n3"}).refused(409, "lease_held")
     vote = {"holder": "n3", "priority": 2, "ttl_s": 10}
     bully.post("n2", "/election/vote", vote).refused(409, "lease_held")
-    heard = bully.post("n2", "/election/heartbeat", {"node_id": "n3", "priority": 0}).ok()
-    assert (heard["node_id"], heard["leader_id"], heard["epoch"]) == ("n2", "n1", None)
+    heartbeat = bully.post("n2", "/election/heartbeat", {"node_id": "n3", "priority": 0}).ok()
+    assert (heartbeat["node_id"], heartbeat["leader_id"], heartbeat["epoch"]) == ("n2", "n1", None)
     old = {"holder": "n3", "priority": 0, "epoch": 1}
     assert bully.post("n2", "/election/coordinator", old).ok()["accepted"] is (granted["epoch"] <= 1)
-    led_by(bully, "n1")
+    wait_for_leader(bully, "n1")
 
 
-def test_the_highest_comes_back_without_losing_a_write(tmp_path: Path) -> None:
+def test_the_highest_priority_voter_leads_again_after_a_restart_and_no_write_is_lost(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, "--set", "consensus.mode=bully", *SETTLE)
     try:
         cluster.start()
-        led_by(cluster, "n3")
+        wait_for_leader(cluster, "n3")
         items = [cluster.add("n1", work_type="t")]
         for _ in range(2):
             cluster.nodes["n3"].kill()
@@ -79,11 +79,11 @@ def test_the_highest_comes_back_without_losing_a_write(tmp_path: Path) -> None:
             items.append(cluster.add("n1", work_type="t"))
             assert time.monotonic() - began_s < 4.0, "far below the lease of ten seconds"
             cluster.nodes["n3"].start().wait_ready()
-            led_by(cluster, "n3")
+            wait_for_leader(cluster, "n3")
             items.append(cluster.add("n2", work_type="t"))
         assert [cluster.item(one)["state"] for one in items] == ["PENDING"] * len(items)
         assert cluster.nodes["n3"].terminate() == 0
-        led_by(cluster, "n2")
+        wait_for_leader(cluster, "n2")
     finally:
         cluster.close()
 
@@ -99,24 +99,24 @@ def test_a_running_cluster_changes_its_mode_and_a_new_node_must_not_differ(tmp_p
         )
         cluster.post("n1", "/admin/config", {"consensus.mode": "paxos"}).refused(422, "invalid_field")
         assert cluster.post("n2", "/admin/config", {"consensus.mode": "bully"}).ok()["consensus.mode"] == "bully"
-        led_by(cluster, "n3")
+        wait_for_leader(cluster, "n3")
         modes = {name: cluster.get(name, "/status").ok()["mode"]["consensus"] for name in cluster.nodes}
         assert set(modes.values()) == {"bully"}
         found = cluster.get("n1", "/admin/config").ok()["settings"]["consensus.mode"]
         assert found == {"value": "bully", "origin": "log", "changes": "cluster"}
-        told = subprocess.run(
+        switched = subprocess.run(
             [sys.executable, "-m", "ringraft", "node", "mode", "hybrid", "--addr", cluster.nodes["n1"].url],
             cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=30, check=True,
         )  # fmt: skip
-        assert "hybrid" in told.stdout + told.stderr
+        assert "hybrid" in switched.stdout + switched.stderr
         eventually(lambda: cluster.get("n1", "/status").ok()["mode"]["consensus"] == "hybrid")
         assert cluster.item(item)["state"] == "PENDING"
         [port] = free_ports(1)
         join = ("--node-id", "n4", "--bind", f"127.0.0.1:{port}", "--data-dir", str(tmp_path / "n4"), "--join",
                 f"127.0.0.1:{cluster.ports[0]}", "--set", "consensus.mode=raft")  # fmt: skip
-        sentence = refused_start("ringraft.cli.voter", *join)
-        assert "consensus.mode raft" in sentence
-        assert "hybrid" in sentence
+        stderr = refused_start("ringraft.cli.voter", *join)
+        assert "consensus.mode raft" in stderr
+        assert "hybrid" in stderr
         # A voter whose directory was emptied is new, too.
         cluster.nodes["n2"].kill()
         emptied = Process(

@@ -1,4 +1,4 @@
-"""Processes and files: the ready line, refusals to start, the end, the directory, names and settings."""
+"""A node's process: the ready line, refusals to start, shutdown, the data directory, and settings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VOTER = "ringraft.cli.voter"
 NODE = "ringraft"
 
 
-def alone(tmp_path: Path, *flags: str, environment: dict[str, str] | None = None) -> Process:
+def single_voter(tmp_path: Path, *flags: str, environment: dict[str, str] | None = None) -> Process:
     (port,) = free_ports(1)
     return Process(
         tmp_path, VOTER, "n1", "--node-id", "n1", "--bind", f"127.0.0.1:{port}", "--data-dir", str(tmp_path / "n1"),
@@ -69,8 +69,8 @@ def test_the_data_directory(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("after", ["lock", "log", "state.db"])
 def test_sigterm_before_it_is_ready_ends_a_voter_with_0(tmp_path: Path, after: str) -> None:
-    """At whatever step of the start it comes; the directory is good for the next one."""
-    node = alone(tmp_path).start()
+    """The signal may arrive at any step of start-up, and the data directory stays usable."""
+    node = single_voter(tmp_path).start()
     eventually(lambda: (node.data_dir / after).exists())
     assert node.terminate() == 0, node.errors()
     node.start().wait_ready()
@@ -86,12 +86,12 @@ def test_sigterm_before_it_is_ready_ends_a_worker_with_0(tmp_path: Path) -> None
     assert worker.terminate() == 0, worker.errors()
 
 
-def test_the_limit_that_is_named_is_the_logs_whatever_this_node_was_told_later(tmp_path: Path) -> None:
+def test_a_limit_in_the_raft_log_overrides_a_later_local_setting(tmp_path: Path) -> None:
     claim = {"node_id": "w1", "max_items": 20}
-    first = alone(tmp_path, "--set", "queue.claim_items_max=50").start().wait_ready()
+    first = single_voter(tmp_path, "--set", "queue.claim_items_max=50").start().wait_ready()
     eventually(lambda: call(first.url, "POST", "/work/claim", claim).status == 200)
     assert first.terminate() == 0
-    again = alone(tmp_path, "--set", "queue.claim_items_max=10").start().wait_ready()
+    again = single_voter(tmp_path, "--set", "queue.claim_items_max=10").start().wait_ready()
     try:
         call(again.url, "POST", "/work/claim", claim).ok()
         problem = call(again.url, "POST", "/work/claim", {**claim, "max_items": 51}).refused(422, "invalid_field")
@@ -100,7 +100,7 @@ def test_the_limit_that_is_named_is_the_logs_whatever_this_node_was_told_later(t
         again.kill()
 
 
-def test_sigterm_ends_with_0_and_hands_over(cluster: Cluster) -> None:
+def test_sigterm_transfers_leadership_and_exits_with_0(cluster: Cluster) -> None:
     leader = cluster.leader()
     rest = [name for name in cluster.nodes if name != leader]
     begun_s = time.monotonic()
@@ -124,55 +124,55 @@ def test_shutdown_by_request(cluster: Cluster) -> None:
     assert answer.status in (200, 202), answer
 
 
-def test_shutdown_ends_the_node_that_is_asked(cluster: Cluster) -> None:
+def test_shutdown_stops_only_the_addressed_node(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     cluster.post(follower, "/admin/shutdown", {"graceful": True})
     assert cluster.nodes[follower].wait() == 0
     assert cluster.nodes[cluster.leader()].alive
 
 
-def test_a_port_in_use(tmp_path: Path) -> None:
+def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        said = refused_start(
+        stderr = refused_start(
             VOTER, "--node-id", "n1", "--bind", f"127.0.0.1:{port}", "--data-dir", str(tmp_path / "d"),
             "--peers", f"n1=127.0.0.1:{port}",
         )  # fmt: skip
-    assert str(port) in said
+    assert str(port) in stderr
     assert not (tmp_path / "d").exists() or not list((tmp_path / "d").glob("log/*"))
 
 
-def test_a_data_directory_in_use_and_one_of_another_node(tmp_path: Path) -> None:
-    node = alone(tmp_path)
+def test_a_data_directory_in_use_or_of_another_node_is_refused(tmp_path: Path) -> None:
+    node = single_voter(tmp_path)
     node.start().wait_ready()
     (port,) = free_ports(1)
     try:
-        said = refused_start(
+        stderr = refused_start(
             VOTER, "--node-id", "n1", "--bind", f"127.0.0.1:{port}", "--data-dir", str(node.data_dir),
             "--peers", f"n1=127.0.0.1:{port}",
         )  # fmt: skip
-        assert str(node.data_dir) in said
+        assert str(node.data_dir) in stderr
     finally:
         node.kill()
     before = {f: f.read_bytes() for f in node.data_dir.rglob("*") if f.is_file()}
-    said = refused_start(
+    stderr = refused_start(
         VOTER, "--node-id", "n9", "--bind", f"127.0.0.1:{port}", "--data-dir", str(node.data_dir),
         "--peers", f"n9=127.0.0.1:{port}",
     )  # fmt: skip
-    assert "n1" in said
+    assert "n1" in stderr
     assert {f: f.read_bytes() for f in node.data_dir.rglob("*") if f.is_file()} == before
 
 
-def test_a_directory_of_something_else_is_left_alone(tmp_path: Path) -> None:
+def test_an_unrelated_directory_is_refused_and_unchanged(tmp_path: Path) -> None:
     directory = tmp_path / "photos"
     (directory / "log").mkdir(parents=True)
     (directory / "cluster.json").write_text("not ours")
-    said = refused_start(
+    stderr = refused_start(
         VOTER, "--node-id", "n1", "--data-dir", str(directory), "--bind", f"127.0.0.1:{free_ports(1)[0]}"
     )
-    assert "cluster.json" in said or str(directory) in said
+    assert "cluster.json" in stderr or str(directory) in stderr
     assert (directory / "cluster.json").read_text() == "not ours"
 
 
@@ -191,24 +191,24 @@ def test_a_directory_of_something_else_is_left_alone(tmp_path: Path) -> None:
 )
 def test_a_bad_setting_is_named(tmp_path: Path, setting: str, words: str) -> None:
     directory = tmp_path / "d"
-    said = refused_start(
+    stderr = refused_start(
         VOTER, "--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(directory), "--set", setting
     )
-    assert words in said
+    assert words in stderr
     assert not directory.exists()
 
 
-def test_all_bad_settings_are_told_at_once(tmp_path: Path) -> None:
-    said = refused_start(
+def test_all_bad_settings_are_reported_at_once(tmp_path: Path) -> None:
+    stderr = refused_start(
         VOTER, "--node-id", "n 1", "--data-dir", str(tmp_path / "d"), "--set", "raft.heartbeat_ms=x",
         "--set", "queue.items_max=0", environment={"RINGRAFT_LEASE__DEFAULT_S": "never"},
     )  # fmt: skip
     for name in ("node.node_id", "raft.heartbeat_ms", "queue.items_max", "lease.default_s"):
-        assert name in said
+        assert name in stderr
 
 
-def test_the_named_settings_are_taken(tmp_path: Path) -> None:
-    node = alone(
+def test_common_settings_are_accepted_and_applied(tmp_path: Path) -> None:
+    node = single_voter(
         tmp_path,
         "--set", "consensus.mode=raft", "--set", "membership.mode=http", "--set", "queue.items_max=5",
         "--set", "queue.retention_s=2", "--set", "raft.heartbeat_ms=40", "--set", "raft.election_min_ms=160",
@@ -234,12 +234,12 @@ def test_the_named_settings_are_taken(tmp_path: Path) -> None:
         node.kill()
 
 
-def test_the_seeds_environment(tmp_path: Path) -> None:
+def test_legacy_environment_variables_are_accepted(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     node = Process(
-        tmp_path, NODE, "seed", "node",
+        tmp_path, NODE, "legacy", "node",
         environment={
-            "P2P_NODE_ID": "seed", "P2P_PORT": str(port), "P2P_DATA_DIR": str(tmp_path / "state"),
+            "P2P_NODE_ID": "legacy", "P2P_PORT": str(port), "P2P_DATA_DIR": str(tmp_path / "state"),
             "RINGRIFT_P2P_HEARTBEAT_INTERVAL": "15", "RINGRIFT_P2P_PEER_TIMEOUT": "60",
             "RINGRIFT_P2P_STARTUP_GRACE_PERIOD": "120", "P2P_LOG_LEVEL": "DEBUG", "RINGRIFT_TRACE_GOSSIP": "1",
             "RINGRIFT_RAFT_ENABLED": "true", "RINGRIFT_CONSENSUS_MODE": "raft",
@@ -247,13 +247,13 @@ def test_the_seeds_environment(tmp_path: Path) -> None:
     )  # fmt: skip
     try:
         node.start().wait_ready()
-        assert (node.ready["node_id"], node.ready["url"]) == ("seed", f"http://127.0.0.1:{port}")
+        assert (node.ready["node_id"], node.ready["url"]) == ("legacy", f"http://127.0.0.1:{port}")
         assert (tmp_path / "state" / "cluster.json").is_file()
     finally:
         node.kill()
 
 
-def test_the_seeds_line_is_a_cluster_of_one(tmp_path: Path) -> None:
+def test_the_legacy_command_line_starts_a_single_node_cluster(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     node = Process(
         tmp_path, NODE, "my-node", "node", "--node-id", "my-node", "--port", str(port), "--voter",
@@ -277,7 +277,7 @@ def test_the_seeds_line_is_a_cluster_of_one(tmp_path: Path) -> None:
 
 
 def test_advertise_and_priority(tmp_path: Path) -> None:
-    node = alone(tmp_path, "--priority", "7")
+    node = single_voter(tmp_path, "--priority", "7")
     cluster = Cluster(tmp_path, voters=1)
     cluster.nodes = {"n1": node}
     try:
@@ -289,8 +289,8 @@ def test_advertise_and_priority(tmp_path: Path) -> None:
         node.kill()
 
 
-def test_a_torn_tail_is_cut_and_said_and_damage_before_it_refused(tmp_path: Path) -> None:
-    node = alone(tmp_path)
+def test_a_torn_wal_tail_is_truncated_and_earlier_corruption_is_refused(tmp_path: Path) -> None:
+    node = single_voter(tmp_path)
     cluster = Cluster(tmp_path, voters=1)
     cluster.nodes = {"n1": node}
     node.start().wait_ready()
@@ -309,6 +309,6 @@ def test_a_torn_tail_is_cut_and_said_and_damage_before_it_refused(tmp_path: Path
     damaged = bytearray(whole)
     damaged[len(whole.rstrip(b"\0")) // 2] ^= 0xFF
     segment.write_bytes(damaged)
-    said = refused_start(*node.command)
-    assert str(segment) in said
+    stderr = refused_start(*node.command)
+    assert str(segment) in stderr
     assert segment.read_bytes() == damaged

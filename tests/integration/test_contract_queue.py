@@ -1,4 +1,4 @@
-"""A work item's life over REST, each write sent to another node than the one before."""
+"""The lifecycle of a work item over REST, with successive writes sent to different nodes."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ FIELDS = {
 
 
 @pytest.fixture
-def turn(shared: Cluster) -> Iterator[Callable[[], str]]:
-    """The next node, round and round."""
+def next_node(shared: Cluster) -> Iterator[Callable[[], str]]:
+    """A function that returns the next node, round robin."""
     names = itertools.cycle(("n1", "n2", "n3"))
     yield lambda: next(names)
 
 
-def lived(shared: Cluster, work_type: str, until: str = "ASSIGNED", **fields: Any) -> tuple[str, int]:
-    """An item claimed (and started); id and token."""
+def claimed_item(shared: Cluster, work_type: str, until: str = "ASSIGNED", **fields: Any) -> tuple[str, int]:
+    """Add and claim an item, and start it if ``until`` is RUNNING. Return its id and fencing token."""
     work_id = shared.add(work_type=work_type, **fields)
     token = shared.claim(work_type)[0]["lease"]["token"]
     if until == "RUNNING":
@@ -47,15 +47,15 @@ def test_an_item_has_every_field_and_its_defaults(shared: Cluster) -> None:
     assert {name: item[name] for name in expected} == expected
 
 
-def test_the_life_of_an_item_through_changing_nodes(shared: Cluster, turn: Callable[[], str]) -> None:
+def test_an_items_lifecycle_works_across_different_nodes(shared: Cluster, next_node: Callable[[], str]) -> None:
     work_type = fresh()
-    added = shared.post(turn(), "/work/add", {"work_type": work_type, "config": {"n": 1}, "priority": 70}).ok()
+    added = shared.post(next_node(), "/work/add", {"work_type": work_type, "config": {"n": 1}, "priority": 70}).ok()
     assert set(added) >= {"status", "work_id", "state", "index", "warnings"}
     assert (added["status"], added["state"]) == ("added", "PENDING")
     assert type(added["index"]) is int
     work_id = added["work_id"]
 
-    claimed = shared.post(turn(), "/work/claim", {"node_id": "w-life", "work_types": [work_type]}).ok()
+    claimed = shared.post(next_node(), "/work/claim", {"node_id": "w-life", "work_types": [work_type]}).ok()
     assert claimed["work"] == claimed["items"][0]
     item = claimed["work"]
     assert set(item) >= FIELDS
@@ -66,17 +66,17 @@ def test_the_life_of_an_item_through_changing_nodes(shared: Cluster, turn: Calla
     assert type(token) is int
     assert token // 4096 > added["index"]
 
-    started = shared.post(turn(), "/work/start", {"work_id": work_id, "token": token}).ok()
+    started = shared.post(next_node(), "/work/start", {"work_id": work_id, "token": token}).ok()
     assert started["status"] == "running"
     assert shared.item(work_id)["state"] == "RUNNING"
     assert shared.item(work_id)["started_at"]
 
-    held = shared.get(turn(), "/work/for-node/w-life?consistency=leader").ok()
+    held = shared.get(next_node(), "/work/for-node/w-life?consistency=leader").ok()
     assert (held["node_id"], held["count"], held["work_items"][0]["work_id"]) == ("w-life", 1, work_id)
-    assert shared.get(turn(), "/work/node/w-life?consistency=leader").ok() == held
+    assert shared.get(next_node(), "/work/node/w-life?consistency=leader").ok() == held
 
     leases = [{"work_id": work_id, "token": token, "progress": {"done": 3}}, {"work_id": "never-was", "token": 1}]
-    renewed = shared.post(turn(), "/work/renew", {"node_id": "w-life", "leases": leases}).ok()["leases"]
+    renewed = shared.post(next_node(), "/work/renew", {"node_id": "w-life", "leases": leases}).ok()["leases"]
     assert renewed[0]["work_id"] == work_id
     assert (renewed[0]["ok"], renewed[0]["cancel"]) == (True, False)
     assert renewed[0]["expires_at"] >= item["lease"]["expires_at"]
@@ -84,10 +84,10 @@ def test_the_life_of_an_item_through_changing_nodes(shared: Cluster, turn: Calla
     assert shared.item(work_id)["progress"] == {"done": 3}
 
     body = {"work_id": work_id, "token": token, "result": {"games": 7}, "artifacts": []}
-    completed = shared.post(turn(), "/work/complete", body).ok()
+    completed = shared.post(next_node(), "/work/complete", body).ok()
     assert completed == {"status": "completed", "spawned": [], "then": None}
     for _ in range(3):
-        item = shared.item(work_id, turn())
+        item = shared.item(work_id, next_node())
         assert (item["state"], item["result"], item["lease"]) == ("COMPLETED", {"games": 7}, None)
         assert item["finished_at"]
         (entry,) = item["history"]
@@ -100,7 +100,7 @@ def test_the_life_of_an_item_through_changing_nodes(shared: Cluster, turn: Calla
         )
 
 
-def test_the_seeds_lines(shared: Cluster) -> None:
+def test_legacy_requests_work(shared: Cluster) -> None:
     body = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "num_games": 1000}
     added = shared.post("n2", "/work/add", body).ok()
     assert shared.item(added["work_id"])["config"] == {"board_type": "hex8", "num_players": 2, "num_games": 1000}
@@ -112,7 +112,7 @@ def test_the_seeds_lines(shared: Cluster) -> None:
     shared.post("n1", "/work/cancel", {"work_id": added["work_id"]})
 
 
-def test_unknown_top_level_keys_join_what_config_already_says(shared: Cluster) -> None:
+def test_unknown_top_level_keys_are_merged_into_config(shared: Cluster) -> None:
     item = shared.item(shared.add(work_type=fresh(), config={"a": 1}, b=2, c={"d": [3]}))
     assert item["config"] == {"a": 1, "b": 2, "c": {"d": [3]}}
 
@@ -163,7 +163,7 @@ def test_priority_then_age(shared: Cluster) -> None:
     assert claimed == [order[i] for i in (2, 4, 0, 3, 1)]
 
 
-def test_classes_take_fair_turns(shared: Cluster) -> None:
+def test_classes_are_scheduled_by_fair_share(shared: Cluster) -> None:
     work_type = fresh()
     for board, count in (("hex8", 6), ("hex11", 2)):
         items = [{"work_type": work_type, "config": {"board_type": board}, "priority": 90}] * count
@@ -182,7 +182,7 @@ def test_a_claim_waits_for_work(shared: Cluster) -> None:
             assert time.monotonic() - begun_s < 5
 
 
-def test_a_claim_that_waits_in_vain_ends_in_time(shared: Cluster) -> None:
+def test_a_waiting_claim_returns_empty_after_wait_s(shared: Cluster) -> None:
     begun_s = time.monotonic()
     assert shared.claim(fresh(), node=shared.followers()[0], wait_s=1) == []
     assert 0.9 < time.monotonic() - begun_s < 4
@@ -192,7 +192,7 @@ def test_a_claim_that_waits_in_vain_ends_in_time(shared: Cluster) -> None:
     "fields",
     [{"max_items": 0}, {"max_items": 101}, {"lease_s": 4}, {"lease_s": 3601}, {"wait_s": 61}, {"wait_s": -1}],
 )
-def test_a_claims_bounds(shared: Cluster, fields: dict[str, Any]) -> None:
+def test_claim_parameters_are_range_checked(shared: Cluster, fields: dict[str, Any]) -> None:
     problem = shared.post("n1", "/work/claim", {"node_id": "w", **fields}).refused(422, "invalid_field")
     assert [e["pointer"] for e in problem["errors"]] == [f"/{next(iter(fields))}"]
 
@@ -212,7 +212,7 @@ def test_requirements_are_matched_with_what_a_claim_offers(shared: Cluster) -> N
     other_gpu = {"gpus": [{"name": "H100", "vram_gb": 80}]}
     for lack in ({"gpus": []}, other_gpu, {"cpus": 2}, {"memory_gb": 8}, {"labels": {"zone": "b"}}):
         assert shared.claim(work_type, capabilities={**full, **lack}) == []
-    assert shared.claim(work_type) == []  # no capabilities, none registered: only what requires nothing
+    assert shared.claim(work_type) == []  # A claim without capabilities matches only items without requirements.
     assert [i["work_id"] for i in shared.claim(work_type, capabilities=full)] == [work_id]
 
 
@@ -229,11 +229,11 @@ def test_gpu_counts_and_memory(shared: Cluster) -> None:
 
 def test_target_and_excluded_nodes(shared: Cluster) -> None:
     work_type = fresh()
-    aimed = shared.add(work_type=work_type, target_node="w-aim")
-    shunned = shared.add(work_type=work_type, excluded_nodes=["w-bad"])
+    targeted = shared.add(work_type=work_type, target_node="w-aim")
+    excluding = shared.add(work_type=work_type, excluded_nodes=["w-bad"])
     assert shared.claim(work_type, "w-bad", max_items=5) == []
-    assert [i["work_id"] for i in shared.claim(work_type, "w-good", max_items=5)] == [shunned]
-    assert [i["work_id"] for i in shared.claim(work_type, "w-aim", max_items=5)] == [aimed]
+    assert [i["work_id"] for i in shared.claim(work_type, "w-good", max_items=5)] == [excluding]
+    assert [i["work_id"] for i in shared.claim(work_type, "w-aim", max_items=5)] == [targeted]
     shared.post("n1", "/work/add", {"work_type": work_type, "excluded_nodes": [f"n{i}" for i in range(17)]}).refused(
         422, "invalid_field"
     )
@@ -247,7 +247,7 @@ def test_unsatisfiable_is_a_warning_and_strict_a_refusal(shared: Cluster) -> Non
 
 def test_tokens_rise_and_only_the_newest_counts(shared: Cluster) -> None:
     work_type = fresh()
-    work_id, old = lived(shared, work_type)
+    work_id, old = claimed_item(shared, work_type)
     assert shared.post("n3", "/work/release", {"work_id": work_id, "token": old}).ok()["status"] == "released"
     assert shared.post("n2", "/work/release", {"work_id": work_id, "token": old}).ok()["status"] == "released"
     item = shared.item(work_id)
@@ -267,20 +267,20 @@ def test_tokens_rise_and_only_the_newest_counts(shared: Cluster) -> None:
 
 
 @pytest.mark.parametrize("verb", ["start", "complete", "fail", "release"])
-def test_a_missing_token_is_said(shared: Cluster, verb: str) -> None:
+def test_a_missing_token_is_refused(shared: Cluster, verb: str) -> None:
     body = {"work_id": "x", **({"error": "e"} if verb == "fail" else {})}
     shared.post("n1", f"/work/{verb}", body).refused(422, "token_required")
 
 
 @pytest.mark.parametrize("verb", ["start", "complete", "fail", "release"])
-def test_an_item_that_never_was_is_not_found(shared: Cluster, verb: str) -> None:
+def test_an_unknown_item_is_not_found(shared: Cluster, verb: str) -> None:
     body = {"work_id": "never-was", "token": 4096, **({"error": "e"} if verb == "fail" else {})}
     shared.post("n2", f"/work/{verb}", body).refused(404, "not_found")
 
 
-def test_the_token_that_finished_an_item_hears_its_first_answer_again(shared: Cluster) -> None:
+def test_a_repeated_completion_returns_the_first_response(shared: Cluster) -> None:
     work_type = fresh()
-    work_id, old = lived(shared, work_type)
+    work_id, old = claimed_item(shared, work_type)
     shared.post("n1", "/work/release", {"work_id": work_id, "token": old}).ok()
     token = shared.claim(work_type)[0]["lease"]["token"]
     body = {"work_id": work_id, "token": token, "result": {"x": 1}, "spawn": [{"work_type": work_type}]}
@@ -297,7 +297,7 @@ def test_the_token_that_finished_an_item_hears_its_first_answer_again(shared: Cl
 
 def test_fail_retries_with_growing_delay_until_no_attempt_is_left(shared: Cluster) -> None:
     work_type = fresh()
-    work_id, token = lived(shared, work_type, until="RUNNING", max_attempts=2)
+    work_id, token = claimed_item(shared, work_type, until="RUNNING", max_attempts=2)
     first = shared.post("n2", "/work/fail", {"work_id": work_id, "token": token, "error": "boom"}).ok()
     assert set(first) >= {"status", "state", "not_before"}
     assert (first["status"], first["state"]) == ("retry", "PENDING")
@@ -314,8 +314,8 @@ def test_fail_retries_with_growing_delay_until_no_attempt_is_left(shared: Cluste
     assert [h["attempt"] for h in item["history"]] == [1, 2]
 
 
-def test_fail_for_good(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh())
+def test_a_non_retryable_failure_is_final(shared: Cluster) -> None:
+    work_id, token = claimed_item(shared, fresh())
     body = {"work_id": work_id, "token": token, "error": "never again", "retryable": False}
     failed = shared.post("n2", "/work/fail", body).ok()
     assert (failed["status"], failed["state"]) == ("failed", "FAILED")
@@ -326,8 +326,8 @@ def test_fail_needs_an_error(shared: Cluster) -> None:
     assert shared.post("n1", "/work/fail", {"work_id": "x", "token": 1}).status == 422
 
 
-def test_cancel_is_final_at_once_and_the_worker_hears_of_it(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh(), until="RUNNING")
+def test_cancel_is_final_at_once_and_renew_tells_the_worker(shared: Cluster) -> None:
+    work_id, token = claimed_item(shared, fresh(), until="RUNNING")
     cancelled = shared.post("n2", "/work/cancel", {"work_id": work_id}).ok()
     assert cancelled["count"] == 1
     assert isinstance(cancelled["status"], str)
@@ -355,15 +355,15 @@ def test_a_group_is_cancelled_and_retried_whole(shared: Cluster) -> None:
         assert (item["state"], item["attempt"]) == ("PENDING", 0)
 
 
-def test_cancel_wants_one_of_item_and_group(shared: Cluster) -> None:
+def test_cancel_and_retry_need_exactly_one_of_work_id_and_group(shared: Cluster) -> None:
     for body in ({}, {"work_id": "a", "group": "b"}):
         assert shared.post("n1", "/work/cancel", body).status == 422
         assert shared.post("n1", "/work/retry", body).status == 422
 
 
-def test_retry_gives_new_attempts_and_refuses_what_lives(shared: Cluster) -> None:
+def test_retry_gives_new_attempts_and_refuses_a_completed_item(shared: Cluster) -> None:
     work_type = fresh()
-    work_id, token = lived(shared, work_type, max_attempts=1)
+    work_id, token = claimed_item(shared, work_type, max_attempts=1)
     shared.post("n1", "/work/fail", {"work_id": work_id, "token": token, "error": "x"}).ok()
     assert shared.post("n2", "/work/retry", {"work_id": work_id}).ok()["count"] == 1
     (item,) = shared.claim(work_type)
@@ -386,9 +386,9 @@ def test_dependencies_hold_back_until_all_are_done(shared: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("policy", "state"), [("cancel", "CANCELLED"), ("run", "PENDING"), ("wait", "BLOCKED")])
-def test_what_becomes_of_dependents_of_a_failure(shared: Cluster, policy: str, state: str) -> None:
+def test_on_dependency_failure_decides_the_state_of_dependents(shared: Cluster, policy: str, state: str) -> None:
     work_type = fresh()
-    work_id, token = lived(shared, work_type)
+    work_id, token = claimed_item(shared, work_type)
     waiting = shared.add(work_type=fresh(), depends_on=[work_id], on_dependency_failure=policy)
     shared.post("n1", "/work/fail", {"work_id": work_id, "token": token, "error": "x", "retryable": False}).ok()
     eventually(lambda: shared.item(waiting)["state"] == state)
@@ -398,7 +398,7 @@ def test_what_becomes_of_dependents_of_a_failure(shared: Cluster, policy: str, s
     assert late.ok()["state"] == state
     assert shared.post("n3", "/work/retry", {"work_id": work_id}).ok()["count"] == 1
     if policy == "cancel":
-        assert shared.item(waiting)["state"] == "CANCELLED"  # cancelled dependents stay
+        assert shared.item(waiting)["state"] == "CANCELLED"  # A retry does not revive cancelled dependents.
 
 
 def test_unknown_dependencies_and_cycles(shared: Cluster) -> None:
@@ -421,7 +421,7 @@ def test_unknown_dependencies_and_cycles(shared: Cluster) -> None:
     shared.post("n1", "/work/add", many).refused(422, "invalid_field")
 
 
-def test_a_batch_is_taken_whole_and_in_order(shared: Cluster) -> None:
+def test_a_batch_is_added_atomically_and_answered_in_order(shared: Cluster) -> None:
     work_type, first, key = fresh(), fresh(), fresh("u")
     taken = shared.add(work_type=work_type, unique_key=key)
     items = [
@@ -466,7 +466,7 @@ def test_unique_key_is_free_again_when_its_item_is_final(shared: Cluster) -> Non
     shared.post("n1", "/work/retry", {"work_id": work_id}).refused(409, "conflict")
 
 
-def test_a_taken_work_id(shared: Cluster) -> None:
+def test_a_used_work_id_is_refused_unless_the_item_is_identical(shared: Cluster) -> None:
     work_type, work_id = fresh(), fresh("own")
     body = {"work_type": work_type, "work_id": work_id, "config": {"x": 1}}
     assert shared.post("n1", "/work/add", body).ok()["status"] == "added"
@@ -475,9 +475,9 @@ def test_a_taken_work_id(shared: Cluster) -> None:
     shared.post("n3", "/work/add", {**body, "config": {"x": 2}}).refused(409, "work_id_taken")
 
 
-def test_complete_spawns_and_follows_in_one_entry(shared: Cluster) -> None:
+def test_complete_adds_spawned_items_and_a_follow_up(shared: Cluster) -> None:
     work_type, child, last = fresh(), fresh("child"), fresh("last")
-    work_id, token = lived(shared, work_type)
+    work_id, token = claimed_item(shared, work_type)
     body = {
         "work_id": work_id,
         "token": token,
@@ -495,8 +495,8 @@ def test_complete_spawns_and_follows_in_one_entry(shared: Cluster) -> None:
     assert [i["work_id"] for i in shared.claim(last, wait_s=5)] == [answer["then"]]
 
 
-def test_a_fault_in_what_is_spawned_refuses_the_completion(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh())
+def test_an_invalid_spawned_item_refuses_the_completion(shared: Cluster) -> None:
+    work_id, token = claimed_item(shared, fresh())
     bad = {
         "work_id": work_id,
         "token": token,
@@ -511,7 +511,7 @@ def test_a_fault_in_what_is_spawned_refuses_the_completion(shared: Cluster) -> N
     assert shared.item(work_id)["state"] == "ASSIGNED"
 
 
-def test_a_batch_of_completions_each_by_itself(shared: Cluster) -> None:
+def test_each_completion_in_a_batch_has_its_own_outcome(shared: Cluster) -> None:
     work_type = fresh()
     for _ in range(3):
         shared.add(work_type=work_type)
@@ -539,7 +539,7 @@ def test_not_before_holds_an_item_back(shared: Cluster) -> None:
     assert [i["work_id"] for i in shared.claim(work_type, node="n2", wait_s=10)] == [work_id]
 
 
-def test_why_tells_for_each_state(shared: Cluster) -> None:
+def test_why_gives_reasons_for_each_state(shared: Cluster) -> None:
     work_type = fresh()
     lonely = shared.add(work_type=work_type)
     blocked = shared.add(work_type=work_type, depends_on=[lonely])
@@ -557,7 +557,7 @@ def test_why_tells_for_each_state(shared: Cluster) -> None:
 
 def test_waiting_for_an_item_to_be_final(shared: Cluster) -> None:
     for node in ("n1", "n2", "n3"):
-        work_id, token = lived(shared, fresh())
+        work_id, token = claimed_item(shared, fresh())
         with meanwhile(
             lambda node=node, work_id=work_id: shared.get(node, f"/work/item/{work_id}?wait_s=20")
         ) as waiting:
@@ -577,7 +577,7 @@ def test_work_status_counts(shared: Cluster) -> None:
         "total_items", "by_status", "by_type", "pending", "running", "oldest_pending_age_s", "rates", "backpressure",
         "leases_by_node",
     }  # fmt: skip
-    lived(shared, work_type, until="RUNNING")
+    claimed_item(shared, work_type, until="RUNNING")
     shared.add(work_type=work_type)
     after = shared.get("n2", "/work/status?consistency=leader").ok()
     assert after["total_items"] == before["total_items"] + 2
@@ -590,7 +590,7 @@ def test_work_status_counts(shared: Cluster) -> None:
 
 def test_items_are_listed_by_every_filter(shared: Cluster) -> None:
     work_type, group = fresh(), fresh("g")
-    running, token = lived(shared, work_type, until="RUNNING", group=group)
+    running, token = claimed_item(shared, work_type, until="RUNNING", group=group)
     pending = shared.add(work_type=work_type, group=group)
     item = shared.claim(fresh(), "w-other")
     assert item == []
@@ -610,9 +610,9 @@ def test_items_are_listed_by_every_filter(shared: Cluster) -> None:
     assert token
 
 
-def test_history_lists_what_is_final(shared: Cluster) -> None:
+def test_history_lists_finished_items(shared: Cluster) -> None:
     work_type = fresh()
-    work_id, token = lived(shared, work_type)
+    work_id, token = claimed_item(shared, work_type)
     shared.post("n1", "/work/complete", {"work_id": work_id, "token": token, "result": 5}).ok()
     for node in ("n1", "n2", "n3"):
         found = eventually(
@@ -644,26 +644,26 @@ def test_a_gang_is_granted_to_all_its_workers_or_to_nobody(shared: Cluster) -> N
 
 
 def test_progress_and_result_are_bounded(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh())
+    work_id, token = claimed_item(shared, fresh())
     answer = shared.post("n1", "/work/complete", {"work_id": work_id, "token": token, "result": "a" * 65_600})
     assert answer.status in (413, 422)
     assert shared.item(work_id)["state"] == "ASSIGNED"
 
 
 def test_complete_from_assigned_is_allowed(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh())
+    work_id, token = claimed_item(shared, fresh())
     assert shared.post("n3", "/work/complete", {"work_id": work_id, "token": token}).ok()["status"] == "completed"
 
 
 def test_start_twice_is_one_start(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh(), until="RUNNING")
+    work_id, token = claimed_item(shared, fresh(), until="RUNNING")
     started = shared.item(work_id)["started_at"]
     assert shared.post("n3", "/work/start", {"work_id": work_id, "token": token}).ok()["status"] == "running"
     assert shared.item(work_id)["started_at"] == started
 
 
 def test_renew_by_another_node_is_refused(shared: Cluster) -> None:
-    work_id, token = lived(shared, fresh())
+    work_id, token = claimed_item(shared, fresh())
     body = {"node_id": "w-thief", "leases": [{"work_id": work_id, "token": token}]}
     answer = shared.post("n1", "/work/renew", body).ok()["leases"][0]
     assert answer["ok"] is False

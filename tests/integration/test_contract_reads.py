@@ -26,7 +26,7 @@ def ids(shared, node, path):
     return [item["work_id"] for item in shared.get(node, path).ok()["items"]]
 
 
-def test_each_read_has_what_the_node_acknowledged(shared, node):
+def test_each_read_includes_the_writes_that_the_node_acknowledged(shared, node):
     for _ in range(ROUNDS):
         kind = fresh()
         work_id = shared.add(node, work_type=kind)
@@ -49,7 +49,7 @@ def test_a_result_is_in_the_next_leaderboard(shared, node):
         assert name in shared.get(node, "/elo/leaderboard").raw.decode()
 
 
-async def test_a_list_has_what_the_stream_acknowledged(shared, node):
+async def test_a_list_includes_the_writes_that_the_stream_acknowledged(shared, node):
     async with Client([shared.nodes[node].url]) as client, Stream(client) as stream:
         for _ in range(ROUNDS):
             kind = fresh()

@@ -1,4 +1,4 @@
-"""What becomes of final items: in the log's state for a while, in every node's archive after that."""
+"""Retention: finished items stay in the state machine for a while, and are then read from each node's archive."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def finished(cluster: Cluster, **fields: object) -> tuple[str, int]:
 
 
 def retired(cluster: Cluster, node: str, work_id: str) -> bool:
-    """No longer in the state of ``node``."""
+    """Return True if the item is no longer in the state machine of ``node``."""
     listed = cluster.get(node, "/work/items?limit=1000").ok()["items"]
     return work_id not in {item["work_id"] for item in listed}
 
@@ -43,7 +43,7 @@ def test_a_retired_item_reads_as_before_through_every_node(brief: Cluster) -> No
         assert brief.item(work_id, node) == before
         history = brief.get(node, "/work/history?limit=1000").ok()["items"]
         assert [i for i in history if i["work_id"] == work_id] == [before]
-    # Tokens of a retired item: whatever is said, no second effect.
+    # Completing a retired item again has no effect, whatever the response is.
     answer = brief.post("n2", "/work/complete", {"work_id": work_id, "token": token, "result": {"x": [1]}})
     assert answer.status in (200, 404, 409)
     assert brief.item(work_id) == before
@@ -56,7 +56,7 @@ def test_a_retired_dependency_is_unknown(brief: Cluster) -> None:
     brief.post("n2", "/work/add", body).refused(422, "unknown_dependency")
 
 
-def test_what_a_live_item_depends_on_is_kept(brief: Cluster) -> None:
+def test_a_dependency_of_a_live_item_is_not_retired(brief: Cluster) -> None:
     first, other = fresh(), fresh()
     a, b = brief.add(work_type=first), brief.add(work_type=other)
     waiting = brief.add(work_type=fresh(), depends_on=[a, b])
@@ -81,8 +81,8 @@ def test_a_key_lives_as_long_as_its_item_and_no_longer(brief: Cluster) -> None:
     assert again["work_id"] != first["work_id"]
 
 
-def test_a_node_that_was_away_reads_what_was_retired_meanwhile(brief: Cluster) -> None:
-    """It comes back through a snapshot, never applied the item, and asks the other voters."""
+def test_a_voter_that_was_down_reads_items_retired_meanwhile(brief: Cluster) -> None:
+    """The node catches up from a snapshot and never applied the item, so it reads it from another voter."""
     away = brief.followers()[0]
     brief.nodes[away].kill()
     rest = [name for name in brief.nodes if name != away]
@@ -101,7 +101,7 @@ def test_a_node_that_was_away_reads_what_was_retired_meanwhile(brief: Cluster) -
     brief.get(away, "/work/item/never-was").refused(404, "not_found")
 
 
-def test_a_restart_reads_what_was_retired_before(brief: Cluster) -> None:
+def test_retired_items_are_readable_after_a_restart(brief: Cluster) -> None:
     work_id, _ = finished(brief)
     before = brief.item(work_id)
     eventually(lambda: all(retired(brief, node, work_id) for node in brief.nodes))

@@ -74,7 +74,7 @@ def test_status(shared: Cluster, node: str) -> None:
 
 
 @pytest.mark.parametrize("node", NAMES)
-def test_every_node_knows_how_far_each_voter_is(shared: Cluster, node: str) -> None:
+def test_every_node_knows_each_voters_applied_index(shared: Cluster, node: str) -> None:
     index = shared.post("n1", "/work/add", {"work_type": fresh()}).ok()["index"]
 
     def all_there() -> bool:
@@ -152,7 +152,7 @@ def test_events_wait(shared: Cluster) -> None:
 
 
 def newest_event(cluster: Cluster, node: str) -> int:
-    """The number of the newest event there is."""
+    """Return the sequence number of the newest event."""
     since = 0
     while page := cluster.get(node, f"/events?since={since}&limit=1000").ok()["items"]:
         since = page[-1]["seq"]
@@ -160,7 +160,7 @@ def newest_event(cluster: Cluster, node: str) -> int:
 
 
 class Sse:
-    """Events of a stream as they come."""
+    """Reads a stream of server-sent events."""
 
     def __init__(self, url: str, **headers: str) -> None:
         parts = urlsplit(url)
@@ -271,7 +271,7 @@ def test_election_status(shared: Cluster, node: str) -> None:
     assert isinstance(newest["duration_s"], int | float)
 
 
-def test_an_election_may_be_asked_for_with_nothing_in_hand(cluster: Cluster) -> None:
+def test_an_election_can_be_started_without_a_request_body(cluster: Cluster) -> None:
     for node, options in (("n1", {}), ("n2", {"raw": b"", "headers": {}}), ("n3", {"body": {"reason": "a test"}})):
         before = cluster.leader()
         answer = cluster.post(node, "/election/start", **options)
@@ -284,7 +284,7 @@ def test_an_election_may_be_asked_for_with_nothing_in_hand(cluster: Cluster) -> 
         assert cluster.post(node, "/work/add", {"work_type": fresh()}).ok()["status"] == "added"
 
 
-def test_leadership_is_handed_to_whom_one_asks_for(cluster: Cluster) -> None:
+def test_leadership_is_transferred_to_the_requested_voter(cluster: Cluster) -> None:
     before = cluster.leader()
     first, second = (name for name in NAMES if name != before)
     seq = cluster.get(first, "/events?since=0&limit=1000").ok()["next"]
@@ -294,23 +294,23 @@ def test_leadership_is_handed_to_whom_one_asks_for(cluster: Cluster) -> None:
         assert cluster.leader() == to
     cluster.post(before, "/election/transfer", {"to": "nobody"}).refused(409, "conflict")
     assert cluster.leader() == before
-    told = eventually(
+    events = eventually(
         lambda: (
             (e := [one for one in cluster.get(first, f"/events?since={seq}").ok()["items"] if "LEADER" in one["type"]])
             and len(e) >= 4
             and e
         )
     )
-    assert [(one["type"], one["data"]["leader_id"]) for one in told] == [
+    assert [(one["type"], one["data"]["leader_id"]) for one in events] == [
         ("LEADER_LOST", before), ("LEADER_ELECTED", second), ("LEADER_LOST", second), ("LEADER_ELECTED", before),
     ]  # fmt: skip
 
 
-def test_a_reader_whom_the_ring_overran_is_told(tmp_path: Path) -> None:
+def test_a_reader_that_missed_events_gets_the_lost_flag(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, "--set", "events.ring_size=100", voters=1)
     try:
         cluster.start()
-        # Who leads is known a moment before the entry that tells it is applied.
+        # The leader is known shortly before the entry with its election event is applied.
         first = eventually(lambda: cluster.get("n1", "/events?limit=1").ok()["items"])[0]["seq"]
         cluster.post("n1", "/work/add_batch", {"items": [{"work_type": "a"}] * 200}).ok()
         page = cluster.get("n1", f"/events?since={first}&limit=2").ok()

@@ -120,11 +120,11 @@ async def test_refusals_are_problems_with_the_status_of_the_post(shared: Cluster
             assert type(problem["retryable"]) is bool
         found, problem = await s.call("frobnicate", {})
         assert 400 <= found < 500, problem
-        assert (await s.ok("add", {"work_type": fresh()}))["status"] == "added"  # and the stream lives on
+        assert (await s.ok("add", {"work_type": fresh()}))["status"] == "added"  # The stream stays usable.
     shared.post("n1", "/work/complete", {"work_id": newer["work_id"], "token": newer["lease"]["token"]}).ok()
 
 
-async def test_keys_are_those_of_rest(shared: Cluster, node: str) -> None:
+async def test_idempotency_keys_are_shared_with_rest(shared: Cluster, node: str) -> None:
     work_type, key = fresh(), fresh("key")
     body = {"work_type": work_type, "config": {"x": 1}}
     async with stream(shared, node) as s:
@@ -139,7 +139,7 @@ async def test_keys_are_those_of_rest(shared: Cluster, node: str) -> None:
     assert shared.item(first["work_id"])["config"] == {"x": 1}
 
 
-async def test_many_at_once_in_one_frame(shared: Cluster, node: str) -> None:
+async def test_one_frame_can_carry_many_calls(shared: Cluster, node: str) -> None:
     work_type = fresh()
     async with stream(shared, node) as s:
         seqs = await s.send(*[("add", {"work_type": work_type, "config": {"n": n}}) for n in range(500)])
@@ -149,7 +149,7 @@ async def test_many_at_once_in_one_frame(shared: Cluster, node: str) -> None:
 
 
 async def test_the_window_is_bounded(shared: Cluster, node: str) -> None:
-    """A claim that waits stays in flight, so the window is full and one more is too many."""
+    """Waiting claims stay in flight and fill the window, so one more call is refused."""
     work_type = fresh()
     claim = {"node_id": "w-s", "work_types": [work_type], "wait_s": 30}
     async with stream(shared, node) as s:
@@ -163,7 +163,7 @@ async def test_the_window_is_bounded(shared: Cluster, node: str) -> None:
         assert frame[0][2]["items"][0]["work_id"] == work_id
 
 
-async def test_a_waiting_claim_lets_others_pass(shared: Cluster, node: str) -> None:
+async def test_a_waiting_claim_does_not_block_other_calls(shared: Cluster, node: str) -> None:
     work_type = fresh()
     async with stream(shared, node) as s:
         (waiting,) = await s.send(("claim", {"node_id": "w-s", "work_types": [work_type], "wait_s": 20}))
@@ -187,7 +187,7 @@ async def test_a_waiting_claim_lets_others_pass(shared: Cluster, node: str) -> N
         msgpack.packb([[1, "add", {"work_type": "a", "config": {"x": b"bytes"}}]]),
     ],
 )
-async def test_a_malformed_frame_is_refused_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
+async def test_a_malformed_frame_is_refused_and_the_node_stays_healthy(shared: Cluster, frame: bytes) -> None:
     async with stream(shared, "n2") as s:
         await s.socket.send_bytes(frame)
         message = await s.socket.receive(timeout=10)
@@ -199,7 +199,7 @@ async def test_a_malformed_frame_is_refused_and_harms_nobody(shared: Cluster, fr
     assert shared.get("n2", "/health").status == 200
 
 
-async def test_a_plain_get_is_told_what_is_missing(shared: Cluster) -> None:
+async def test_a_get_without_a_websocket_upgrade_is_refused(shared: Cluster) -> None:
     answer = shared.get("n1", "/work/stream")
     assert 400 <= answer.status < 500
     assert answer.body["code"]

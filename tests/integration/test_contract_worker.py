@@ -1,4 +1,4 @@
-"""A worker node: its own endpoints, what it passes on, and the work it runs."""
+"""A worker node: its own endpoints, the requests that it forwards, and the work that it runs."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ SECRET = "a-secret-of-more-than-sixteen-characters"
 
 
 @pytest.fixture(scope="module")
-def crew(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    directory = tmp_path_factory.mktemp("crew")
+def with_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    directory = tmp_path_factory.mktemp("with_workers")
     executors = {
         RUNS: {"command": [sys.executable, "-c", "print('hello from the run')"]},
         SLOW: {"command": [sys.executable, "-c", "import time; print('begun', flush=True); time.sleep(60)"]},
@@ -37,138 +37,142 @@ def w1(cluster: Cluster) -> Process:
     return cluster.nodes["w1"]
 
 
-def test_its_ready_line_and_health(crew: Cluster) -> None:
-    assert (w1(crew).ready["event"], w1(crew).ready["node_id"]) == ("ready", "w1")
-    leader = crew.leader([n for n in crew.nodes if n != "w1"])
-    health = eventually(lambda: (h := crew.get("w1", "/health").ok())["leader_id"] == leader and h)
+def test_a_workers_ready_line_and_health(with_workers: Cluster) -> None:
+    assert (w1(with_workers).ready["event"], w1(with_workers).ready["node_id"]) == ("ready", "w1")
+    leader = with_workers.leader([n for n in with_workers.nodes if n != "w1"])
+    health = eventually(lambda: (h := with_workers.get("w1", "/health").ok())["leader_id"] == leader and h)
     assert (health["role"], health["node_id"], health["has_quorum"]) == ("worker", "w1", True)
-    assert crew.get("w1", "/livez").status == 200
-    assert crew.get("w1", "/readyz").status == 200
-    status = crew.get("w1", "/status").ok()
+    assert with_workers.get("w1", "/livez").status == 200
+    assert with_workers.get("w1", "/readyz").status == 200
+    status = with_workers.get("w1", "/status").ok()
     assert (status["node_id"], status["role"], status["is_leader"], status["leader_id"]) == (
         "w1",
         "worker",
         False,
         leader,
     )
-    assert eventually(lambda: crew.get("w1", "/status").ok()["alive_peers"] == 4)
-    assert crew.get("w1", "/metrics").status == 200
+    assert eventually(lambda: with_workers.get("w1", "/status").ok()["alive_peers"] == 4)
+    assert with_workers.get("w1", "/metrics").status == 200
 
 
-def test_its_answers_name_the_leader_and_the_term(crew: Cluster) -> None:
-    leader = crew.leader([n for n in crew.nodes if n != "w1"])
-    term = crew.get(leader, "/status").ok()["term"]
+def test_a_workers_responses_name_the_leader_and_the_term(with_workers: Cluster) -> None:
+    leader = with_workers.leader([n for n in with_workers.nodes if n != "w1"])
+    term = with_workers.get(leader, "/status").ok()["term"]
 
-    def told() -> bool:
-        headers = crew.get("w1", "/health").headers
+    def has_headers() -> bool:
+        headers = with_workers.get("w1", "/health").headers
         return headers.get("x-ringraft-leader") == leader and headers["x-ringraft-term"] == str(term)
 
-    eventually(told)
-    problem = crew.post("w1", "/work/add", {}).refused(422, "invalid_field")
+    eventually(has_headers)
+    problem = with_workers.post("w1", "/work/add", {}).refused(422, "invalid_field")
     assert problem["leader"]["id"] == leader
     assert problem["term"] == term
 
 
-def test_it_is_a_peer_of_every_voter(crew: Cluster) -> None:
+def test_every_voter_lists_the_worker_as_a_peer(with_workers: Cluster) -> None:
     for node in ("n1", "n2", "n3"):
         peers = eventually(
-            lambda node=node: (p := {x["node_id"]: x for x in crew.get(node, "/peers").ok()}) and "w1" in p and p
+            lambda node=node: (
+                (p := {x["node_id"]: x for x in with_workers.get(node, "/peers").ok()}) and "w1" in p and p
+            )
         )
         assert (peers["w1"]["state"], peers["w1"]["roles"]) == ("alive", ["worker"])
         assert peers["w1"]["reachable_via"] == "direct"
-        assert crew.get(node, "/status").ok()["alive_peers"] == 4
+        assert with_workers.get(node, "/status").ok()["alive_peers"] == 4
 
 
-def test_it_passes_everything_else_on(crew: Cluster) -> None:
+def test_a_worker_forwards_cluster_requests_to_the_voters(with_workers: Cluster) -> None:
     work_type, key = fresh(), fresh("key")
     body = {"work_type": work_type, "config": {"x": 1}}
-    answer = crew.post("w1", "/work/add", body, key=key)
+    answer = with_workers.post("w1", "/work/add", body, key=key)
     first = answer.ok()
     assert answer.node == "w1"
     assert answer.headers["x-ringraft-served-by"] in ("n1", "n2", "n3")
-    assert crew.post("n2", "/work/add", body, key=key).ok() == first
-    (item,) = crew.claim(work_type, node="w1")
+    assert with_workers.post("n2", "/work/add", body, key=key).ok() == first
+    (item,) = with_workers.claim(work_type, node="w1")
     lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
-    assert crew.post("w1", "/work/start", lease).ok()["status"] == "running"
-    assert crew.item(item["work_id"], "w1")["state"] == "RUNNING"
-    assert crew.post("w1", "/work/complete", {**lease, "result": 1}).ok()["status"] == "completed"
+    assert with_workers.post("w1", "/work/start", lease).ok()["status"] == "running"
+    assert with_workers.item(item["work_id"], "w1")["state"] == "RUNNING"
+    assert with_workers.post("w1", "/work/complete", {**lease, "result": 1}).ok()["status"] == "completed"
     for path in (
         "/work/status", "/work/items", "/work/history", "/events", "/peers", "/raft/status", "/raft/digest",
         "/election/status", "/work/for-node/w1",
     ):  # fmt: skip
-        assert crew.get("w1", path).status == 200, path
-    crew.post("w1", "/work/complete", {**lease, "token": 1}).refused(409, "already_final")
-    crew.get("w1", "/work/item/never-was").refused(404, "not_found")
-    crew.get("w1", "/nothing").refused(404, "not_found")
-    crew.post("w1", "/work/cancel", {"work_id": "never-was"}).refused(404, "not_found")
+        assert with_workers.get("w1", path).status == 200, path
+    with_workers.post("w1", "/work/complete", {**lease, "token": 1}).refused(409, "already_final")
+    with_workers.get("w1", "/work/item/never-was").refused(404, "not_found")
+    with_workers.get("w1", "/nothing").refused(404, "not_found")
+    with_workers.post("w1", "/work/cancel", {"work_id": "never-was"}).refused(404, "not_found")
 
 
-def test_it_runs_what_it_has_an_executor_for_and_keeps_the_output(crew: Cluster) -> None:
-    work_id = crew.add("n2", work_type=RUNS)
-    item = crew.get("n3", f"/work/item/{work_id}?wait_s=30").ok()
+def test_a_worker_runs_an_item_and_its_output_is_readable_on_every_node(with_workers: Cluster) -> None:
+    work_id = with_workers.add("n2", work_type=RUNS)
+    item = with_workers.get("n3", f"/work/item/{work_id}?wait_s=30").ok()
     assert item["state"] == "COMPLETED", item
     assert item["history"][-1]["node_id"] == "w1"
     for node in ("n1", "n2", "n3", "w1"):
-        log = crew.get(node, f"/work/item/{work_id}/log")
+        log = with_workers.get(node, f"/work/item/{work_id}/log")
         assert log.status == 200
         assert b"hello from the run" in log.raw
 
 
-def test_a_cancelled_run_is_stopped(crew: Cluster) -> None:
-    work_id = crew.add("n2", work_type=SLOW)
-    eventually(lambda: crew.item(work_id)["state"] == "RUNNING", 20)
-    crew.post("n1", "/work/cancel", {"work_id": work_id}).ok()
-    assert crew.item(work_id)["state"] == "CANCELLED"
-    quick = crew.add("n3", work_type=RUNS)
-    assert crew.get("n1", f"/work/item/{quick}?wait_s=30").ok()["state"] == "COMPLETED"
+def test_a_cancelled_run_is_stopped(with_workers: Cluster) -> None:
+    work_id = with_workers.add("n2", work_type=SLOW)
+    eventually(lambda: with_workers.item(work_id)["state"] == "RUNNING", 20)
+    with_workers.post("n1", "/work/cancel", {"work_id": work_id}).ok()
+    assert with_workers.item(work_id)["state"] == "CANCELLED"
+    quick = with_workers.add("n3", work_type=RUNS)
+    assert with_workers.get("n1", f"/work/item/{quick}?wait_s=30").ok()["state"] == "COMPLETED"
 
 
-def test_its_directory(crew: Cluster) -> None:
-    data_dir = w1(crew).data_dir
+def test_a_workers_data_directory_has_its_identity_and_spool(with_workers: Cluster) -> None:
+    data_dir = w1(with_workers).data_dir
 
     def identity() -> dict[str, object]:
         return dict(json.loads((data_dir / "cluster.json").read_text()))
 
-    # It is written before the worker has met its cluster.
-    assert eventually(lambda: identity()["cluster_id"]) == crew.get("n1", "/status").ok()["cluster_id"]
+    # The file is first written before the worker knows its cluster id.
+    assert eventually(lambda: identity()["cluster_id"]) == with_workers.get("n1", "/status").ok()["cluster_id"]
     assert identity()["node_id"] == "w1"
     assert (data_dir / "spool").is_dir()
 
 
-def test_sigterm_releases_what_runs_and_ends_with_0(crew: Cluster, tmp_path: Path) -> None:
+def test_sigterm_releases_running_items_and_exits_with_0(with_workers: Cluster, tmp_path: Path) -> None:
     executors = {"t-leave": {"command": [sys.executable, "-c", "import time; time.sleep(60)"]}}
     flags = ("--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.drain_s=1")
-    worker = crew.worker("w2", *flags, join="n2")
-    work_id = crew.add(work_type="t-leave")
-    eventually(lambda: crew.item(work_id)["state"] == "RUNNING", 20)
+    worker = with_workers.worker("w2", *flags, join="n2")
+    work_id = with_workers.add(work_type="t-leave")
+    eventually(lambda: with_workers.item(work_id)["state"] == "RUNNING", 20)
     assert worker.terminate() == 0
-    item = crew.item(work_id)
+    item = with_workers.item(work_id)
     assert (item["state"], item["attempt"]) == ("PENDING", 0)
     assert item["history"][-1]["outcome"] == "released"
 
     def left(node: str) -> bool:
-        return any(p["node_id"] == "w2" and p["state"] == "left" for p in crew.get(node, "/peers").ok())
+        return any(p["node_id"] == "w2" and p["state"] == "left" for p in with_workers.get(node, "/peers").ok())
 
     for node in ("n1", "n2", "n3"):
         eventually(lambda node=node: left(node))
 
 
-def test_it_keeps_its_identity_over_a_kill(crew: Cluster) -> None:
-    worker = crew.worker("w3", "--set", "worker.work_types=none-such")
+def test_a_worker_keeps_its_identity_after_a_kill(with_workers: Cluster) -> None:
+    worker = with_workers.worker("w3", "--set", "worker.work_types=none-such")
     worker.kill()
     worker.start().wait_ready()
-    eventually(lambda: any(p["node_id"] == "w3" and p["incarnation"] >= 2 for p in crew.get("n1", "/peers").ok()))
+    eventually(
+        lambda: any(p["node_id"] == "w3" and p["incarnation"] >= 2 for p in with_workers.get("n1", "/peers").ok())
+    )
     assert worker.terminate() == 0
 
 
-def test_a_worker_whose_directory_was_lost_works_again(crew: Cluster) -> None:
+def test_a_worker_whose_directory_was_lost_works_again(with_workers: Cluster) -> None:
     """A rented machine comes back without its disk, under its old name."""
     executors = {"t-again": {"command": [sys.executable, "-c", "pass"]}}
 
     def works() -> bool:
-        return bool(crew.get("w4", "/status").ok()["worker"]["phase"] == "working")
+        return bool(with_workers.get("w4", "/status").ok()["worker"]["phase"] == "working")
 
-    worker = crew.worker("w4", "--set", f"worker.executors={json.dumps(executors)}")
+    worker = with_workers.worker("w4", "--set", f"worker.executors={json.dumps(executors)}")
     eventually(works)
     worker.kill()
     worker.start().wait_ready()
@@ -176,20 +180,20 @@ def test_a_worker_whose_directory_was_lost_works_again(crew: Cluster) -> None:
     worker.kill()
     shutil.rmtree(worker.data_dir)
     worker.start().wait_ready()
-    work_id = crew.add(work_type="t-again")
-    eventually(lambda: crew.item(work_id)["state"] == "COMPLETED")
+    work_id = with_workers.add(work_type="t-again")
+    eventually(lambda: with_workers.item(work_id)["state"] == "COMPLETED")
     assert worker.terminate() == 0
 
 
-def test_a_worker_needs_somebody_to_join(tmp_path: Path) -> None:
-    said = refused_start(
+def test_a_worker_needs_a_join_address(tmp_path: Path) -> None:
+    report = refused_start(
         "ringraft.cli.worker", "--node-id", "w9", "--bind", "127.0.0.1:0", "--data-dir", str(tmp_path / "w9")
     )
-    assert "join" in said
+    assert "join" in report
 
 
 def test_a_worker_is_ready_before_its_cluster(tmp_path: Path) -> None:
-    """Listening is all that ready says."""
+    """The ready line means only that the node listens."""
     cluster = Cluster(tmp_path)
     worker = Process(
         tmp_path, "ringraft.cli.worker", "w1", "--node-id", "w1", "--bind", "127.0.0.1:0", "--data-dir",
@@ -212,11 +216,11 @@ def test_a_worker_is_ready_before_its_cluster(tmp_path: Path) -> None:
         cluster.close()
 
 
-def test_a_worker_of_a_cluster_that_is_gone_works_for_no_other_and_says_what_to_do(tmp_path: Path) -> None:
-    """Work ids and tokens of the new cluster are those of the old one's first items."""
+def test_a_worker_refuses_a_new_cluster_at_the_same_address_and_says_what_to_do(tmp_path: Path) -> None:
+    """The new cluster issues the same work ids and fencing tokens as the old one did at first."""
     cluster = Cluster(tmp_path, voters=1)
 
-    def trouble() -> str | None:
+    def cluster_fault() -> str | None:
         checks = {check["name"]: check for check in cluster.get("w1", "/health").body["checks"]}
         return None if checks["cluster"]["ok"] else str(checks["cluster"]["detail"])
 
@@ -224,13 +228,13 @@ def test_a_worker_of_a_cluster_that_is_gone_works_for_no_other_and_says_what_to_
         cluster.start().worker("w1")
         old = eventually(lambda: cluster.get("w1", "/status").body["cluster_id"])
         cluster.nodes["n1"].kill()
-        eventually(lambda: trouble() == "no voter answers")
+        eventually(lambda: cluster_fault() == "no voter answers")
         shutil.rmtree(cluster.nodes["n1"].data_dir)
         cluster.nodes["n1"].start().wait_ready()
         new = eventually(lambda: cluster.leader(["n1"]) and cluster.get("n1", "/status").body["cluster_id"])
         work_id = cluster.add(work_type="sync", config={"files": []})
-        said = eventually(lambda: (told := trouble()) and "foreign_cluster" in told and told)
-        assert old in said and new in said and "--data-dir" in said
+        report = eventually(lambda: (found := cluster_fault()) and "foreign_cluster" in found and found)
+        assert old in report and new in report and "--data-dir" in report
         for fields in ({"node_id": "w1"}, {"node_id": "w1", "work_types": ["sync"]}):
             meant = cluster.post("n1", "/work/claim", fields, headers={"X-Ringraft-Cluster": old})
             assert "foreign_cluster" in meant.refused(403, "forbidden")["detail"]
@@ -240,12 +244,12 @@ def test_a_worker_of_a_cluster_that_is_gone_works_for_no_other_and_says_what_to_
         shutil.rmtree(cluster.nodes["w1"].data_dir)
         cluster.nodes["w1"].start().wait_ready()
         assert cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()["state"] in ("COMPLETED", "FAILED")
-        assert trouble() is None
+        assert cluster_fault() is None
     finally:
         cluster.close()
 
 
-def test_a_result_of_a_cluster_that_is_gone_is_none_of_the_next_one_with_voters_of_the_same_names(
+def test_a_spooled_result_is_not_sent_to_a_new_cluster_with_the_same_voter_names(
     tmp_path: Path,
 ) -> None:
     cluster, end = Cluster(tmp_path), tmp_path / "end"
@@ -258,8 +262,8 @@ def test_a_result_of_a_cluster_that_is_gone_is_none_of_the_next_one_with_voters_
 
     def is_refused() -> bool:
         checks = {check["name"]: check for check in cluster.get("w1", "/health").body["checks"]}
-        told = str(checks["cluster"]["detail"])
-        return "foreign_cluster" in told and "with bootstrap id" in told and "--data-dir" in told
+        found = str(checks["cluster"]["detail"])
+        return "foreign_cluster" in found and "with bootstrap id" in found and "--data-dir" in found
 
     try:
         cluster.start().worker("w1", *flags)
@@ -276,7 +280,7 @@ def test_a_result_of_a_cluster_that_is_gone_is_none_of_the_next_one_with_voters_
         for name in voters:
             cluster.nodes[name].wait_ready()
         cluster.leader(list(voters))
-        new = eventually(lambda: (told := cluster.get("n1", "/raft/members").ok())["formation_id"] and told)
+        new = eventually(lambda: (found := cluster.get("n1", "/raft/members").ok())["formation_id"] and found)
         assert new["cluster_id"] == old["cluster_id"] and new["formation_id"] != old["formation_id"]
         assert cluster.add(work_type=SLOW, work_id="the-same") == "the-same"
         eventually(is_refused)
@@ -284,14 +288,14 @@ def test_a_result_of_a_cluster_that_is_gone_is_none_of_the_next_one_with_voters_
         cluster.nodes["w1"].start().wait_ready()
         eventually(is_refused)
         eventually(lambda: "this request is for" in cluster.nodes["w1"].errors())
-        said = work()
-        assert (said["spooled"], said["acknowledged"], said["claimed"]) == (1, 0, 0)
+        report = work()
+        assert (report["spooled"], report["acknowledged"], report["claimed"]) == (1, 0, 0)
         assert cluster.item("the-same")["state"] == "PENDING"
     finally:
         cluster.close()
 
 
-def test_who_traces_an_item_finds_the_program_and_its_report(tmp_path: Path) -> None:
+def test_the_trace_id_reaches_the_program_and_the_nodes_logs(tmp_path: Path) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     cluster = Cluster(tmp_path, "--set", "node.log_level=DEBUG", voters=1)
     executors = {"t-env": {"command": [sys.executable, "-c", "import os; print(os.environ['TRACEPARENT'])"]}}
@@ -310,8 +314,8 @@ def test_who_traces_an_item_finds_the_program_and_its_report(tmp_path: Path) -> 
         cluster.close()
 
 
-def test_what_waits_for_a_sick_worker_says_so(tmp_path: Path) -> None:
-    """The machine of the only worker has less room on its disk than is asked for."""
+def test_why_reports_an_unhealthy_worker(tmp_path: Path) -> None:
+    """The only worker has less free disk space than ``worker.disk_free_min_gb``."""
     cluster = Cluster(tmp_path, voters=1)
     executors = {RUNS: {"command": [sys.executable, "-c", "pass"]}}
     try:
@@ -319,15 +323,15 @@ def test_what_waits_for_a_sick_worker_says_so(tmp_path: Path) -> None:
         limit = "worker.disk_free_min_gb=1000000"
         cluster.worker("w1", "--set", f"worker.executors={json.dumps(executors)}", "--set", limit)
         work_id = cluster.post("n1", "/work/add", {"work_type": RUNS}).ok()["work_id"]
-        told = eventually(lambda: (w := cluster.get("n1", f"/work/why/{work_id}").ok())["rejections"] and w)
-        assert told["rejections"] == {"w1": "unhealthy"}
-        [reason] = told["reasons"]
+        found = eventually(lambda: (w := cluster.get("n1", f"/work/why/{work_id}").ok())["rejections"] and w)
+        assert found["rejections"] == {"w1": "unhealthy"}
+        [reason] = found["reasons"]
         assert reason["code"] == "WorkersUnhealthy" and "worker.disk_free_min_gb" in reason["detail"]
     finally:
         cluster.close()
 
 
-def test_with_a_secret_a_worker_shows_a_credential(tmp_path: Path) -> None:
+def test_a_worker_authenticates_in_a_cluster_with_a_secret(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text(SECRET)
     secret.chmod(0o600)

@@ -43,8 +43,8 @@ def test_files_keep_their_names_and_outlive_the_nodes_that_took_them(tmp_path):
             second = train(model, "w2")
             assert len(queue.download(first.work_id, tmp_path / "one")) == 2
         assert (tmp_path / "one/run/saw.txt").read_text() == "net.bin.gz\n"
-        told = json.loads(ringraft("n2", "work", "download", "--group", "g", "--to", tmp_path / "all", "--json"))
-        assert len(told["items"]) == 4
+        downloaded = json.loads(ringraft("n2", "work", "download", "--group", "g", "--to", tmp_path / "all", "--json"))
+        assert len(downloaded["items"]) == 4
         assert (tmp_path / "all" / second.work_id / "run/saw.txt").read_text() == "model.pt\n"
         ringraft("n3", "data", "get", model, "--to", tmp_path)
         assert (tmp_path / "model.pt").read_bytes() == data + b"trained\n"

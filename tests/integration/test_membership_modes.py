@@ -1,4 +1,4 @@
-"""Each membership mode on real nodes: who is alive, what a worker learns, and how a process ends."""
+"""Each membership mode on real nodes: failure detection, changing the mode, and clean exits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def states(cluster: Cluster, asked: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("mode", ["swim", "hybrid"])
-def test_a_kill_and_a_restart_are_seen_by_all_and_every_end_is_clean(tmp_path: Path, mode: str) -> None:
+def test_all_nodes_see_a_kill_and_a_restart_and_exit_cleanly(tmp_path: Path, mode: str) -> None:
     cluster = Cluster(tmp_path, *QUICK, "--set", f"membership.mode={mode}", environment=SECRET)
     cluster.headers = {"Authorization": f"Bearer {SECRET['RINGRAFT_AUTH__SECRET']}"}
     try:
@@ -28,7 +28,7 @@ def test_a_kill_and_a_restart_are_seen_by_all_and_every_end_is_clean(tmp_path: P
         names = {"n1", "n2", "n3", "w1"}
         for name in names:
             eventually(lambda name=name: states(cluster, name) == dict.fromkeys(names, "alive"))
-            status = eventually(lambda name=name: _met(cluster, name, 3))
+            status = eventually(lambda name=name: _swim_status(cluster, name, 3))
             assert (status["mode"], status["encrypted"], status["unreached"]) == (mode, True, [])
         worker.kill()
         for name in names - {"w1"}:
@@ -43,51 +43,51 @@ def test_a_kill_and_a_restart_are_seen_by_all_and_every_end_is_clean(tmp_path: P
             eventually(lambda name=name: states(cluster, name)["w1"] == "left")
         for name in ("n3", "n2", "n1"):
             assert cluster.nodes[name].terminate() == 0, cluster.nodes[name].errors()
-            assert "stopped action=stopped" in cluster.nodes[name].errors(), "the log is whole"
+            assert "stopped action=stopped" in cluster.nodes[name].errors(), "the log is complete"
     finally:
         cluster.close()
 
 
-def _met(cluster: Cluster, name: str, count: int) -> dict[str, object] | None:
+def _swim_status(cluster: Cluster, name: str, count: int) -> dict[str, object] | None:
     status = cluster.get(name, "/swim/status").ok()
     return dict(status) if status["enabled"] and status["members"]["alive"] == count else None
 
 
-def test_a_stopped_process_is_suspected_by_swim_and_forgiven(tmp_path: Path) -> None:
+def test_swim_marks_a_paused_node_dead_and_then_alive_again(tmp_path: Path) -> None:
     with_swim = (*QUICK, "--set", "membership.mode=swim")
     cluster = Cluster(tmp_path, *with_swim)
     try:
         cluster.start()
         eventually(lambda: states(cluster, "n1") == dict.fromkeys(("n1", "n2", "n3"), "alive"))
-        eventually(lambda: _met(cluster, "n1", 2))
+        eventually(lambda: _swim_status(cluster, "n1", 2))
         assert b"\nringraft_local_health_score 0.0\n" in cluster.get("n1", "/metrics").raw
         cluster.nodes["n3"].signal(signal.SIGSTOP)
         eventually(lambda: states(cluster, "n1")["n3"] == "dead")
         cluster.nodes["n3"].signal(signal.SIGCONT)
         eventually(lambda: states(cluster, "n1")["n3"] == "alive")
-        assert cluster.get("n1", "/peers").ok()[2]["incarnation"] == 1, "the same run"
+        assert cluster.get("n1", "/peers").ok()[2]["incarnation"] == 1, "the incarnation is unchanged"
     finally:
         cluster.close()
 
 
-def test_http_says_that_there_is_no_swim_and_a_taken_port_is_refused(tmp_path: Path) -> None:
+def test_http_mode_reports_no_swim_and_a_swim_port_in_use_is_refused(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, voters=1)
     try:
         cluster.start()
-        said = cluster.get("n1", "/swim/status").ok()
-        assert (said["enabled"], said["mode"]) == (False, "http")
+        status = cluster.get("n1", "/swim/status").ok()
+        assert (status["enabled"], status["mode"]) == (False, "http")
         assert cluster.get("n1", "/swim/members").ok()["items"] == []
         taken = cluster.nodes["n1"].url.rpartition(":")[2]
-        sentence = refused_start(
+        stderr = refused_start(
             "ringraft.cli.voter", "--node-id", "m1", "--bind", "127.0.0.1:0", "--data-dir", str(tmp_path / "m1"),
             "--set", "membership.mode=swim", "--set", f"membership.swim_bind=127.0.0.1:{taken}",
         )  # fmt: skip
-        assert f"membership.swim_bind 127.0.0.1:{taken} cannot be bound" in sentence
+        assert f"membership.swim_bind 127.0.0.1:{taken} cannot be bound" in stderr
     finally:
         cluster.close()
 
 
-def test_the_mode_is_changed_in_the_log_and_counts_from_then_on(tmp_path: Path) -> None:
+def test_a_mode_change_is_stored_in_the_log_and_survives_a_restart(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, *QUICK)
     try:
         cluster.start()
@@ -98,11 +98,11 @@ def test_the_mode_is_changed_in_the_log_and_counts_from_then_on(tmp_path: Path) 
         answer = cluster.post("w1", "/admin/config", {"membership.mode": "hybrid"}).ok()
         assert answer == {"status": "set", "membership.mode": "hybrid"}
         for name in names:
-            status = eventually(lambda name=name: _met(cluster, name, 3))
+            status = eventually(lambda name=name: _swim_status(cluster, name, 3))
             assert status["mode"] == "hybrid"
         cluster.nodes["n3"].kill()
         cluster.nodes["n3"].start().wait_ready()
-        assert eventually(lambda: _met(cluster, "n3", 3))["mode"] == "hybrid", "configured is http, by default"
+        assert eventually(lambda: _swim_status(cluster, "n3", 3))["mode"] == "hybrid", "the log overrides the default"
         cluster.post("n2", "/admin/config", {"membership.mode": "http"}).ok()
         for name in names:
             eventually(lambda name=name: not cluster.get(name, "/swim/status").ok()["enabled"])
@@ -127,7 +127,7 @@ def test_a_new_voter_with_another_explicit_mode_is_refused(tmp_path: Path) -> No
         cluster.close()
 
 
-def test_a_worker_that_insists_on_another_mode_ends_and_says_why(tmp_path: Path) -> None:
+def test_a_worker_with_another_explicit_mode_exits_with_the_reason(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, voters=1)
     try:
         cluster.start()

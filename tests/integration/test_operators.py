@@ -1,4 +1,4 @@
-"""What an operator types at three in the morning, against real nodes."""
+"""The troubleshooting commands ``status``, ``doctor`` and ``debug bundle``, against real nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.cluster import ROOT, Cluster, clean_environment, eventual
 
 
 def ringraft(cluster: Cluster, *words: str, env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Run the command against every node of the cluster, in a home of its own."""
+    """Run a ``ringraft`` command with the addresses of all nodes and a temporary home directory."""
     addresses = ",".join(node.url.removeprefix("http://") for node in cluster.nodes.values())
     home = {
         "HOME": str(cluster.directory),
@@ -34,14 +34,14 @@ def test_status_says_what_is_wrong_while_voters_die(cluster: Cluster) -> None:
     for _ in range(3):
         cluster.add(work_type=kind, requirements={"gpu": "H100"})
     cluster.add(work_type=held, not_before="2099-01-01T00:00:00Z")
-    well = ringraft(cluster, "status")
-    assert well.returncode == 0, well.stderr
-    lines = well.stdout.splitlines()
+    healthy = ringraft(cluster, "status")
+    assert healthy.returncode == 0, healthy.stderr
+    lines = healthy.stdout.splitlines()
     assert lines[0].startswith("ok: 3 voters") and all(len(line) <= 80 for line in lines) and len(lines) <= 24
     rows = {line.split()[0]: line.split() for line in lines if line}
     assert rows["n1"][6] == "ms" and float(rows["n1"][5]) > 0, "each voter's own sync p99"
     assert {rows[name][1] for name in ("n1", "n2", "n3")} == {"leader", "follower"}
-    assert "waiting: 3 ×" in well.stdout and "gpu=H100: no worker" in well.stdout, well.stdout
+    assert "waiting: 3 ×" in healthy.stdout and "gpu=H100: no worker" in healthy.stdout, healthy.stdout
     document = json.loads(ringraft(cluster, "status", "--json").stdout)
     assert document["work"]["queues"][kind] | {"oldest_age_s": 0} == {
         "ready": 3, "leased": 0, "delayed": 0, "blocked": 0, "failed": 0, "oldest_age_s": 0,
@@ -53,7 +53,7 @@ def test_status_says_what_is_wrong_while_voters_die(cluster: Cluster) -> None:
     cluster.nodes[victim].kill()
     eventually(lambda: f"degraded: no answer from {victim}" in ringraft(cluster, "status").stdout, 40)
     cluster.nodes[cluster.leader()].kill()
-    alone = eventually(lambda: (said := ringraft(cluster, "status")).stdout.startswith("no ") and said, 40)
+    alone = eventually(lambda: (result := ringraft(cluster, "status")).stdout.startswith("no ") and result, 40)
     assert alone.returncode == 5
     for node in cluster.nodes.values():
         node.kill()
@@ -72,11 +72,11 @@ os.fsync = lambda fd: (time.sleep(0.12), true_sync(fd))[1]
 os.fdatasync = lambda fd: (time.sleep(0.12), true_datasync(fd))[1]
 machine.StateMachine.digest = lambda self: true_digest(self)[::-1]
 """
-"""What is put into a real node's process: another version, a wrong clock, a slow disk, a state that differs."""
+"""A ``sitecustomize`` that gives a node another version, a wrong clock, a slow disk and a different state digest."""
 
 
 def doctor(cluster: Cluster, *words: str, **options: Any) -> dict[str, dict[str, dict[str, str]]]:
-    """Findings by level, then by check and subject."""
+    """Run ``ringraft doctor`` and return its findings by level, then by check and subject."""
     done = ringraft(cluster, "doctor", "--json", *words, **options)
     assert done.returncode in (0, 1), done.stderr
     found: dict[str, dict[str, dict[str, str]]] = {"ok": {}, "warn": {}, "fail": {}}
@@ -89,26 +89,26 @@ def doctor(cluster: Cluster, *words: str, **options: Any) -> dict[str, dict[str,
 
 @pytest.mark.long
 def test_doctor_finds_what_is_broken_in_a_cluster(cluster: Cluster, tmp_path: Path) -> None:
-    well = doctor(cluster, "--no-node")
-    assert not well["fail"], well["fail"]
+    healthy = doctor(cluster, "--no-node")
+    assert not healthy["fail"], healthy["fail"]
     assert {"quorum cluster", "versions cluster", "clock cluster", "digest cluster", "secrets cluster"} <= set(
-        well["ok"]
+        healthy["ok"]
     )
 
     patch = tmp_path / "patch"
     patch.mkdir()
     (patch / "sitecustomize.py").write_text(BROKEN)
-    sick = next(name for name in cluster.followers())
-    cluster.nodes[sick].terminate()
-    cluster.nodes[sick]._environment = clean_environment() | {"PYTHONPATH": f"{patch}{os.pathsep}{ROOT}"}
-    cluster.nodes[sick].start().wait_ready()
+    faulty = next(name for name in cluster.followers())
+    cluster.nodes[faulty].terminate()
+    cluster.nodes[faulty]._environment = clean_environment() | {"PYTHONPATH": f"{patch}{os.pathsep}{ROOT}"}
+    cluster.nodes[faulty].start().wait_ready()
     for _ in range(20):
         cluster.add(cluster.leader(), work_type=fresh())
-    eventually(lambda: cluster.get(sick, "/raft/status").body["sync_p99_ms"] > 100)
+    eventually(lambda: cluster.get(faulty, "/raft/status").body["sync_p99_ms"] > 100)
     found = doctor(cluster, "--no-node")
-    assert f"clock {sick}" in found["fail"] and "7.5 s ahead" in found["fail"][f"clock {sick}"]["saw"]
+    assert f"clock {faulty}" in found["fail"] and "7.5 s ahead" in found["fail"][f"clock {faulty}"]["saw"]
     assert "9.9.9" in found["warn"]["versions cluster"]["saw"]
-    assert f"disk speed {sick}" in found["fail"]
+    assert f"disk speed {faulty}" in found["fail"]
     assert "digest cluster" in found["fail"]
 
     worker = cluster.worker("w-silent")
@@ -116,10 +116,10 @@ def test_doctor_finds_what_is_broken_in_a_cluster(cluster: Cluster, tmp_path: Pa
     worker.kill()
     del cluster.nodes["w-silent"]
     eventually(lambda: "silent" in str(doctor(cluster, "--no-node")["warn"].get("workers cluster")), 30)
-    url = cluster.nodes[sick].url
-    cluster.nodes[sick].kill()
-    found = eventually(lambda: (said := doctor(cluster, "--no-node"))["warn"].get("quorum cluster") and said, 30)
-    assert f"ports {url}" in found["fail"] and sick in found["warn"]["quorum cluster"]["mend"]
+    url = cluster.nodes[faulty].url
+    cluster.nodes[faulty].kill()
+    found = eventually(lambda: (result := doctor(cluster, "--no-node"))["warn"].get("quorum cluster") and result, 30)
+    assert f"ports {url}" in found["fail"] and faulty in found["warn"]["quorum cluster"]["mend"]
     cluster.nodes[cluster.leader()].kill()
     assert eventually(lambda: doctor(cluster, "--no-node")["fail"].get("quorum cluster"), 30)
 

@@ -1,4 +1,6 @@
-"""Users' games on a cluster with a secret, TLS and worker tokens: registered ones, and one of declared executors."""
+"""Users' games on a cluster with a secret, TLS and worker tokens: registered games, and one run by configured
+executors.
+"""
 
 import json
 import ssl
@@ -48,7 +50,7 @@ class Secured(Cluster):
     def token(self, role, **fields):
         return self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
 
-    def hire(self, name, **settings):
+    def start_worker(self, name, **settings):
         self.vault.issue(name, is_voter=False)
         token = self.private(self.directory / f"{name}.token", self.token("worker", node_id=name))
         (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": {"slots": 2, **settings}}))
@@ -96,8 +98,8 @@ def cluster(tmp_path_factory):
     found = Secured(tmp_path_factory.mktemp("secured"))
     try:
         found.start()
-        found.hire("code", allow_code=True)
-        found.hire("stock")
+        found.start_worker("code", allow_code=True)
+        found.start_worker("stock")
         (found.directory / "own.py").write_text(PROGRAM)
         declared = {
             work_type: {
@@ -107,7 +109,7 @@ def cluster(tmp_path_factory):
             }
             for work_type, stage in (("selfplay", "games"), ("training", "model"), ("evaluation", "match"))
         }
-        found.hire("declared", executors=declared)
+        found.start_worker("declared", executors=declared)
         eventually(lambda: len([one for one in found.get("n1", "/peers").ok() if "worker" in one["roles"]]) == 3)
         assert found.cli("reader", "game", "init", "nim").returncode == 0
         refused = found.cli("submitter", "game", "add", "nim")

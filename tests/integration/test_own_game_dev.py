@@ -1,4 +1,4 @@
-"""The path of docs/your-game.md on ``ringraft dev``, with the game that ``game init`` writes."""
+"""The steps of docs/your-game.md on ``ringraft dev``, with the game that ``game init`` writes."""
 
 import json
 import signal
@@ -24,7 +24,7 @@ class Dev:
         settings = (*STEADY, "--set", "worker.lease_s=5", "--set", "worker.slots=2", "--restart-after", "1")
         self.process = self.begin("dev", "--port", str(free_ports(1)[0]), *settings)
         [state] = eventually(lambda: list(directory.glob("ringraft-dev-*/dev.json")), END_S)
-        self.first_noted = json.loads(state.read_text())["nodes"]
+        self.first_recorded = json.loads(state.read_text())["nodes"]
         assert self.process.stdout.readline().startswith("http://")
         self.nodes = json.loads(state.read_text())["nodes"]
         self.urls = [self.nodes[name]["url"] for name in ("n1", "n2", "n3")]
@@ -69,9 +69,9 @@ def dev(tmp_path_factory):
         found.process.communicate(timeout=END_S)
 
 
-def test_the_cluster_is_noted_for_game_add_before_its_nodes_run(dev):
-    assert dev.first_noted["n1"]["url"].startswith("http://127.0.0.1:")
-    assert not any(node["running"] for node in dev.first_noted.values())
+def test_the_cluster_is_recorded_for_game_add_before_its_nodes_run(dev):
+    assert dev.first_recorded["n1"]["url"].startswith("http://127.0.0.1:")
+    assert not any(node["running"] for node in dev.first_recorded.values())
 
 
 def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev):
@@ -109,11 +109,11 @@ def test_only_the_user_who_started_the_cluster_ships_code(dev, tmp_path):
     game.mkdir()
     mark = tmp_path / "ran"
     (game / "game.yaml").write_text(f"name: other\nsetup: [touch, {mark}]\nselfplay: {{command: [touch, {mark}]}}\n")
-    # Another user has another private directory, in which no dev cluster is noted.
+    # Another user has another private directory, in which no dev cluster is recorded.
     assert "only the user who started it" in dev.run("game", "add", str(game), code=7, TMPDIR=str(tmp_path))
     assert call(dev.urls[0], "POST", "/admin/tokens", {"role": "developer"}).status == 409
 
-    # Without a secret the log can be written by others too, so the workers check for themselves.
+    # Without a secret other users can write to the Raft log too, so the workers check the approval themselves.
     sha256 = pack(game, tmp_path / "bundle.tar").sha256
     dev.run("game", "add", str(game))
     [approval] = dev.directory.glob(f"ringraft-dev-*/*/approved-bundles/{sha256}")

@@ -1,4 +1,4 @@
-"""The log as operators see it, and a snapshot on demand."""
+"""Reading the Raft log through ``/raft/log``, and taking a snapshot on demand."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from tests.integration.cluster import Cluster, eventually, fresh
 
 
-def test_the_log_tells_what_was_written_where(shared: Cluster) -> None:
+def test_the_log_lists_each_entrys_commands(shared: Cluster) -> None:
     work_type = fresh()
     answer = shared.post("n1", "/work/add", {"work_type": work_type, "work_id": fresh()}, key="key-1").ok()
     shared.post("n1", "/work/add_batch", {"items": [{"work_type": work_type} for _ in range(70)]}).ok()
@@ -61,7 +61,7 @@ def test_a_snapshot_is_made_on_demand(shared: Cluster) -> None:
         assert float(counted) >= 1
 
 
-def test_a_repeat_of_a_snapshot_makes_no_other(shared: Cluster) -> None:
+def test_a_repeated_snapshot_request_takes_no_second_snapshot(shared: Cluster) -> None:
     shared.add(work_type=fresh())
     made = shared.post("n1", "/raft/snapshot", key="nightly").ok()
     shared.add(work_type=fresh())
@@ -71,7 +71,7 @@ def test_a_repeat_of_a_snapshot_makes_no_other(shared: Cluster) -> None:
     shared.post("n1", "/raft/snapshot", key="x" * 129).refused(422, "invalid_field")
 
 
-def test_both_need_their_role(tmp_path_factory) -> None:
+def test_the_log_and_snapshot_routes_require_a_credential(tmp_path_factory) -> None:
     from tests.integration.cluster import call
 
     cluster = Cluster(tmp_path_factory.mktemp("roles"), voters=1, environment={"RINGRAFT_AUTH__SECRET": "s" * 32})

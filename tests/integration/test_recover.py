@@ -1,4 +1,4 @@
-"""Two of three voters are lost for good: what the third has goes on, alone and then as three again."""
+"""Disaster recovery: after two of three voters are lost, the third restarts alone and grows back to three."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.node.processes import free_ports
 
 
 def start_again(cluster: Cluster, name: str) -> Process:
-    """The same directory and address as before, told of no other voter."""
+    """Restart a voter with its old data directory and address, but without peers."""
     old = cluster.nodes[name]
     node = Process(
         cluster.directory, "ringraft", name, "node", "--voter", "--node-id", name, "--bind", address(cluster, name),
@@ -23,7 +23,7 @@ def start_again(cluster: Cluster, name: str) -> Process:
     return node.start().wait_ready()
 
 
-def test_the_last_voter_begins_again_with_all_it_had_and_grows_to_three(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_last_voter_recovers_all_its_data_and_grows_to_three(cluster: Cluster, tmp_path: Path) -> None:
     work_type = fresh()
     with Load(cluster, work_type) as load:
         eventually(lambda: len(load.completed) >= 10)
@@ -66,7 +66,7 @@ def test_the_last_voter_begins_again_with_all_it_had_and_grows_to_three(cluster:
     assert granted > 4096 * done["index"]
 
     for name in lost:
-        # As they were started at first, with directories that are empty now.
+        # The lost voters start with their original flags and empty data directories.
         cluster.nodes[name].start().wait_ready()
 
     def voters() -> bool:
@@ -75,10 +75,10 @@ def test_the_last_voter_begins_again_with_all_it_had_and_grows_to_three(cluster:
 
     eventually(voters, timeout_s=30)
     eventually(lambda: cluster.get(lost[0], f"/work/item/{added}?consistency=stale").status == 200)
-    # The leader knows of their admission first; who has not heard of it yet could not elect another.
+    # The leader applies the promotions first. A voter that has not seen its own cannot vote yet.
     for name in lost:
         eventually(lambda name=name: cluster.get(name, "/status").body["standing"] == "member")
-    # One of three may die again.
+    # The cluster tolerates the loss of one voter again.
     cluster.nodes[left].kill()
     assert eventually(lambda: cluster.get(lost[0], "/health").body["leader_id"] in lost)
     cluster.add(lost[0], work_type=work_type)
@@ -110,11 +110,11 @@ def test_a_worker_runs_on_through_a_recovery_and_its_result_counts(cluster: Clus
     go.touch()
     eventually(lambda: cluster.item(work_id, left)["state"] == "COMPLETED", timeout_s=30)
     item = cluster.item(work_id, left)
-    assert [entry["token"] for entry in item["history"]] == [token], "the grant of the old life, and no other"
+    assert [entry["token"] for entry in item["history"]] == [token], "only the lease from before the recovery"
     assert runs.read_text() == "x"
     assert eventually(lambda: cluster.get("w1", "/status").body["worker"]["spooled"] == 0)
     assert worker.alive
-    # Without learners named it grows as every cluster does.
+    # Without --learners, the cluster grows through an ordinary membership change.
     added = f"127.0.0.1:{free_ports(1)[0]}"
     joining = Process(
         tmp_path, "ringraft", "n9", "node", "--voter", "--node-id", "n9", "--bind", added,
@@ -126,7 +126,7 @@ def test_a_worker_runs_on_through_a_recovery_and_its_result_counts(cluster: Clus
     assert eventually(lambda: cluster.item(work_id, "n9"))["state"] == "COMPLETED"
 
 
-def test_a_directory_that_is_in_use_or_no_voters_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+def test_recover_refuses_a_directory_that_is_in_use_or_not_a_voters(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster.nodes["n1"]
     flags = ("--bind", address(cluster, "n1"), "--confirm", "x")
     in_use = ringraft("recover", "--data-dir", str(node.data_dir), *flags, code=1)
@@ -137,25 +137,25 @@ def test_a_directory_that_is_in_use_or_no_voters_is_refused(cluster: Cluster, tm
     assert list((tmp_path / "empty").iterdir()) == []
 
 
-def test_a_voter_with_a_damaged_log_gets_it_from_the_others_and_keeps_the_rest(cluster: Cluster) -> None:
+def test_a_voter_with_a_corrupt_log_catches_up_after_empty_log(cluster: Cluster) -> None:
     work_id = cluster.add("n1", work_type=fresh())
-    hurt, other = cluster.followers()
-    cluster.nodes[hurt].kill()
-    data_dir = cluster.nodes[hurt].data_dir
+    damaged, other = cluster.followers()
+    cluster.nodes[damaged].kill()
+    data_dir = cluster.nodes[damaged].data_dir
     for path in (data_dir / "log").glob("journal-*"):
         with path.open("r+b") as file:
             file.write(b"\xff")
-    assert cluster.nodes[hurt].start().wait() == 2
-    assert "ringraft node empty-log" in cluster.nodes[hurt].errors()
+    assert cluster.nodes[damaged].start().wait() == 2
+    assert "ringraft node empty-log" in cluster.nodes[damaged].errors()
     command = ("node", "empty-log", "--data-dir", str(data_dir))
-    told = ringraft(*command, code=1).stderr
+    stderr = ringraft(*command, code=1).stderr
     cluster_id = json.loads((data_dir / "cluster.json").read_text())["cluster_id"]
-    assert f"--confirm {cluster_id}" in told
+    assert f"--confirm {cluster_id}" in stderr
     assert "c-another" in ringraft(*command, "--confirm", "c-another", code=2).stderr
     done = json.loads(ringraft(*command, "--confirm", cluster_id, "--json").stdout)
     assert Path(done["kept"]).parent == data_dir
-    cluster.nodes[hurt].start().wait_ready()
-    eventually(lambda: cluster.get(hurt, "/status").body["standing"] == "member", timeout_s=30)
+    cluster.nodes[damaged].start().wait_ready()
+    eventually(lambda: cluster.get(damaged, "/status").body["standing"] == "member", timeout_s=30)
     cluster.nodes[other].kill()
-    cluster.add(hurt, work_type=fresh())
-    assert cluster.item(work_id, hurt)["state"] == "PENDING"
+    cluster.add(damaged, work_type=fresh())
+    assert cluster.item(work_id, damaged)["state"] == "PENDING"

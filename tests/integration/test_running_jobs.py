@@ -38,7 +38,7 @@ class Jobs(Cluster):
     def token(self, role, **fields):
         return self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
 
-    def hire(self, executors, **settings):
+    def start_worker(self, executors, **settings):
         name = fresh("w")
         token = self.private(self.directory / f"{name}.token", self.token("worker", node_id=name))
         worker = {"slots": 2, "lease_s": 5, "executors": executors, "work_types": list(executors), **settings}
@@ -79,7 +79,7 @@ def jobs(tmp_path_factory):
     cluster = Jobs(tmp_path_factory.mktemp("jobs"))
     try:
         cluster.start()
-        cluster.hire({"train": {"command": PROGRAM}, "script": {"command": SCRIPT}}, checkpoint_s=0.2)
+        cluster.start_worker({"train": {"command": PROGRAM}, "script": {"command": SCRIPT}}, checkpoint_s=0.2)
         yield cluster
     finally:
         cluster.close()
@@ -93,7 +93,7 @@ def queue(jobs):
 
 def test_a_training_survives_a_stopped_worker(jobs, queue):
     executors = {(kind := fresh()): {"command": PROGRAM}}
-    first = jobs.hire(executors, drain_s=600)
+    first = jobs.start_worker(executors, drain_s=600)
     work_id = queue.add(kind, {"save_s": 2.5}, grace_s=60).work_id
     jobs.printed(work_id, "waiting")
     assert first.terminate() == 0
@@ -101,7 +101,7 @@ def test_a_training_survives_a_stopped_worker(jobs, queue):
     assert (item["state"], item["attempt"], item["progress"], item["grace_s"]) == ("PENDING", 0, {"step": 5}, 60)
     shutil.rmtree(first.data_dir)
 
-    second = jobs.hire(executors)
+    second = jobs.start_worker(executors)
     assert jobs.final(work_id)["result"] == {"resumed_at": 5}
     assert second.terminate() == 0
     assert [(one["attempt"], one["node_id"], one["outcome"]) for one in queue.attempts(work_id)] == [
@@ -120,14 +120,14 @@ def test_a_training_survives_a_stopped_worker(jobs, queue):
 
 def test_a_training_survives_the_loss_of_its_worker_and_a_voter(jobs, queue):
     executors = {(kind := fresh()): {"command": PROGRAM}}
-    first = jobs.hire(executors, checkpoint_s=0.2)
+    first = jobs.start_worker(executors, checkpoint_s=0.2)
     work_id = jobs.add(work_type=kind, config={"save_at": 3, "pause_at": 7})
     jobs.printed(work_id, "waiting")
     eventually(lambda: "checkpoint" in jobs.item(work_id) and len(queue.metrics(work_id)) == 7)
     token = jobs.item(work_id)["lease"]["token"]
     first.kill()
     shutil.rmtree(first.data_dir)
-    second = jobs.hire(executors)
+    second = jobs.start_worker(executors)
     item = jobs.final(work_id)
     assert (item["result"], "checkpoint" in item) == ({"resumed_at": 3}, False)
     late = {"work_id": work_id, "token": token, "checkpoint": {"serial": 9, "files": ["0" * 64], "bytes": 1}}
@@ -175,7 +175,7 @@ def test_after_a_time_out_the_next_attempt_waits_for_the_save(jobs):
 @pytest.mark.long
 def test_a_preempted_program_saves_before_it_runs_again(jobs):
     executors = {(kind := fresh()): {"command": PROGRAM}}
-    worker = jobs.hire(executors, checkpoint_s=0.2, capabilities={"cpus": 1})
+    worker = jobs.start_worker(executors, checkpoint_s=0.2, capabilities={"cpus": 1})
     needs = {"work_type": kind, "requirements": {"cpus": 1}}
     low = jobs.add(**needs, config={"save_at": 2, "save_s": 2}, priority=10, grace_s=30)
     eventually(lambda: "checkpoint" in jobs.item(low))
@@ -290,7 +290,7 @@ def test_a_stage_of_a_game_has_its_own_grace_period(jobs, queue, tmp_path):
     (tmp_path / "stage.sh").write_text(STAGE)
     game = {"name": "saver", "players": 2, "selfplay": {"command": ["sh", "stage.sh"], "grace_s": 40}}
     (tmp_path / "game.yaml").write_text(yaml.safe_dump(game))
-    worker = jobs.hire({}, allow_code=True, work_types=["selfplay"])
+    worker = jobs.start_worker({}, allow_code=True, work_types=["selfplay"])
     assert jobs.cli("game", "add", str(tmp_path)).returncode == 0
     work_id = jobs.add(work_type="selfplay", board_type="saver", num_games=1)
     jobs.printed(work_id, "waiting")
@@ -312,7 +312,7 @@ echo "{\\"note\\": \\"$TOKEN\\"}" | tee "$RINGRAFT_METRICS_FILE" "$RINGRAFT_PROG
 def test_a_secret_of_a_command_is_in_nothing_that_is_stored_or_served(jobs, queue, tmp_path):
     secret = "hf_0123456789abcdef"
     secrets = {"TOKEN": str(jobs.private(tmp_path / "token", secret))}
-    worker = jobs.hire({}, allow_code=True, work_types=["ringraft.run"], secrets=secrets)
+    worker = jobs.start_worker({}, allow_code=True, work_types=["ringraft.run"], secrets=secrets)
     added = jobs.cli("run", "--json", "--secret", "TOKEN", "--", "sh", "-c", LEAKING)
     item = jobs.final(json.loads(added.stdout)["items"][0]["work_id"])
     assert item["result"] == item["progress"] == queue.metrics(item["work_id"], 1)[0] == {"note": "***"}
@@ -331,7 +331,7 @@ def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(
     [ "$found" ] || exit $((1 - RANK))
     """
     executors = {(kind := fresh()): {"command": ["sh", "-c", script]}}
-    workers = [jobs.hire(executors) for _ in range(2)]
+    workers = [jobs.start_worker(executors) for _ in range(2)]
     work_id = jobs.add(work_type=kind, gang={"size": 2})
     assert jobs.final(work_id)["state"] == "COMPLETED"
     eventually(lambda: [queue.logs(work_id, 2, rank=rank) for rank in (0, 1)] == ["0 0\n", "1 0\n"])
@@ -345,18 +345,18 @@ def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
     if subprocess.run(["python3", "-c", "import torch"], capture_output=True, check=False).returncode:
         pytest.skip("the python3 on PATH has no torch")
     settings = {"allow_code": True, "work_types": ["ringraft.run"], "checkpoint_s": 0.5}
-    stopped = jobs.hire({}, **settings)
+    stopped = jobs.start_worker({}, **settings)
     command = ["python3", "resumable.py", "--steps", "150", "--save-every", "25", "--out", "{out}"]
     added = jobs.cli("run", "--workdir", "examples/sweep", "--grace-s", "30", "--", *command)
     work_id = added.stdout.strip()
     eventually(lambda: queue.metrics(work_id), 120)
     assert stopped.terminate() == 0
     first = jobs.item(work_id)["checkpoint"]
-    killed = jobs.hire({}, **settings)
+    killed = jobs.start_worker({}, **settings)
     eventually(lambda: jobs.item(work_id)["checkpoint"] != first, 120)
     killed.kill()
     shutil.rmtree(killed.data_dir)
-    last = jobs.hire({}, **settings)
+    last = jobs.start_worker({}, **settings)
     assert [artifact["name"] for artifact in jobs.final(work_id, 120)["artifacts"]] == ["model.pt"]
     last.kill()
     starts = [int(queue.logs(work_id, number).splitlines()[0].split()[-1]) for number in (1, 2, 3)]

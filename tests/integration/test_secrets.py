@@ -1,4 +1,4 @@
-"""The cluster's secret in real processes: changed while they serve, and nowhere to be read."""
+"""The cluster secret on real processes: it can be rotated without downtime, and it never leaks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def bearer(secret: str) -> dict[str, str]:
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_the_secret_is_changed_on_one_node_after_the_other_while_all_serve(tmp_path: Path) -> None:
+def test_the_secret_is_rotated_node_by_node_without_downtime(tmp_path: Path) -> None:
     secret = written(tmp_path / "secret", OLD)
     cluster = Cluster(tmp_path, "--set", f"auth.secret_file={secret}", "--set", "membership.mode=hybrid")
     cluster.headers = bearer(OLD)
@@ -40,7 +40,7 @@ def test_the_secret_is_changed_on_one_node_after_the_other_while_all_serve(tmp_p
                 assert cluster.nodes[name].terminate() == 0
                 cluster.nodes[name].start().wait_ready()
                 leader = cluster.leader()
-                # Each other one passes it on to the leader, whichever secret either of them signs with.
+                # Every node can forward to the leader, whichever secret each of them signs with.
                 for node in cluster.nodes:
                     cluster.add(node, work_type="rotated")
                 assert cluster.get(leader, "/status").ok()["voters_alive"] >= 2
@@ -57,7 +57,7 @@ def test_a_secret_is_in_no_log_answer_file_or_list_of_processes(tmp_path: Path) 
     flags = ("--set", f"auth.secret_file={secret}", "--set", "node.log_level=DEBUG", "--set", f"node.log_dir={logs}")
     cluster = Cluster(tmp_path, *flags, voters=2)
     cluster.headers = bearer(CANARY)
-    said: list[str] = []
+    outputs: list[str] = []
     try:
         cluster.start()
         cluster.worker("w1", *flags)
@@ -69,32 +69,36 @@ def test_a_secret_is_in_no_log_answer_file_or_list_of_processes(tmp_path: Path) 
                          "/raft/status", "/raft/log", "/relay/status", "/admin/audit", "/swim/status", "/health",
                          f"/{CANARY[:6]}", "/work/items?limit=x"):  # fmt: skip
                 answer = cluster.get(node, path)
-                said.append(f"{answer.headers}{answer.raw.decode()}")
+                outputs.append(f"{answer.headers}{answer.raw.decode()}")
             for method, path, body in (
                 ("POST", "/work/add", {"work_type": 7}),
                 ("POST", "/admin/loglevel", {"level": "DEBUG"}),
                 ("POST", "/admin/tokens", {"role": "none"}),
             ):
-                said.append(cluster.send(node, method, path, body).raw.decode())
-            # One that shows it the wrong way: refusals do not repeat what was shown.
-            said.append(cluster.get(node, "/status", headers={"Authorization": f"Basic {CANARY}"}).raw.decode())
-            said.append(cluster.get(node, f"/status?token={quote(CANARY)}x", headers=bearer(f"{CANARY}3")).raw.decode())
+                outputs.append(cluster.send(node, method, path, body).raw.decode())
+            # Send the secret in wrong ways. The error responses must not echo it.
+            outputs.append(cluster.get(node, "/status", headers={"Authorization": f"Basic {CANARY}"}).raw.decode())
+            outputs.append(
+                cluster.get(node, f"/status?token={quote(CANARY)}x", headers=bearer(f"{CANARY}3")).raw.decode()
+            )
             pid = cluster.nodes[node].ready["pid"]
-            said.append(Path(f"/proc/{pid}/cmdline").read_bytes().decode())
+            outputs.append(Path(f"/proc/{pid}/cmdline").read_bytes().decode())
     finally:
         cluster.close()
-    said += [path.read_bytes().decode("latin-1") for path in tmp_path.rglob("*") if path.is_file() and path != secret]
-    assert len(said) > 80
-    assert not [text[max(0, text.find(CANARY) - 200) :][:400] for text in said if CANARY in text]
+    outputs += [
+        path.read_bytes().decode("latin-1") for path in tmp_path.rglob("*") if path.is_file() and path != secret
+    ]
+    assert len(outputs) > 80
+    assert not [text[max(0, text.find(CANARY) - 200) :][:400] for text in outputs if CANARY in text]
 
 
-def test_beyond_loopback_a_secret_that_everybody_can_read_is_refused(tmp_path: Path) -> None:
+def test_a_world_readable_secret_is_refused_beyond_loopback(tmp_path: Path) -> None:
     secret = written(tmp_path / "secret", CANARY, 0o644)
     (port,) = free_ports(1)
     words = ("--node-id", "n1", "--bind", f"0.0.0.0:{port}", "--advertise", f"192.0.2.1:{port}", "--data-dir",
              str(tmp_path / "n1"), "--set", f"auth.secret_file={secret}",
              "--set", "auth.insecure_transport=true")  # fmt: skip
-    said = refused_start("ringraft.cli.voter", *words)
-    assert f"chmod 600 {secret}" in said
-    assert CANARY not in said
+    stderr = refused_start("ringraft.cli.voter", *words)
+    assert f"chmod 600 {secret}" in stderr
+    assert CANARY not in stderr
     assert not (tmp_path / "n1").exists()

@@ -1,4 +1,4 @@
-"""Nodes that tell a collector how long things take, as a new user would start them."""
+"""Nodes export OpenTelemetry spans to a collector, with minimal settings."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.integration.cluster import ROOT, Cluster, clean_environment, refused_
 TRACE, CALLER = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 
 
-async def test_one_trace_leads_from_who_asked_to_the_program_and_its_result(tmp_path: Path) -> None:
-    """Over a follower, the leader and a worker; what is not sent yet when they stop is sent then."""
+async def test_one_trace_covers_the_request_the_program_and_the_completion(tmp_path: Path) -> None:
+    """The trace passes through a follower, the leader and a worker. Buffered spans are sent at shutdown."""
     collecting = pytest.importorskip("tests.telemetry.collector")
     async with collecting.Collector() as collector:
         flags = ("--set", f"tracing.endpoint={collector.url}")
@@ -28,19 +28,19 @@ async def test_one_trace_leads_from_who_asked_to_the_program_and_its_result(tmp_
             await asyncio.to_thread(cluster.close)
     spans = {span.id: span for span in collector.spans if span.trace == TRACE}
 
-    def way(span_id: str) -> list[str]:
-        """What led to a span, the caller's first."""
+    def chain(span_id: str) -> list[str]:
+        """Return the chain of spans that leads to this one, root first."""
         span = spans.get(span_id)
-        return [] if span is None else [*way(span.parent), f"{span.node} {span.name}"]
+        return [] if span is None else [*chain(span.parent), f"{span.node} {span.name}"]
 
-    follower, leader = ("n1", "n2") if any(way(one)[0] == "n1 POST /work/add" for one in spans) else ("n2", "n1")
+    follower, leader = ("n1", "n2") if any(chain(one)[0] == "n1 POST /work/add" for one in spans) else ("n2", "n1")
     asked = [f"{follower} POST /work/add", f"{leader} POST /work/add"]
     attempt = [*asked, "w1 attempt t-env"]
-    ways = [way(one) for one in spans]
-    assert [*asked, f"{leader} propose"] in ways
-    assert way(output.split("-")[2]) == attempt, "the program goes on from its attempt"
+    chains = [chain(one) for one in spans]
+    assert [*asked, f"{leader} propose"] in chains
+    assert chain(output.split("-")[2]) == attempt, "the program's parent span is its attempt"
     assert any(
-        one[:3] == attempt and one[-2:] == [f"{leader} POST /work/complete", f"{leader} propose"] for one in ways
+        one[:3] == attempt and one[-2:] == [f"{leader} POST /work/complete", f"{leader} propose"] for one in chains
     )
     (ran,) = [span for span in spans.values() if span.name == "attempt t-env"]
     assert (ran.attributes["ringraft.attempt"], ran.attributes["ringraft.outcome"]) == (1, "complete")
@@ -48,7 +48,7 @@ async def test_one_trace_leads_from_who_asked_to_the_program_and_its_result(tmp_
 
 
 def run_one(cluster: Cluster, program: object, flags: tuple[str, ...]) -> str:
-    """Have a follower add an item of a trace; what its program says. The nodes are told to end."""
+    """Add a traced item through a follower, stop the nodes, and return the program's output."""
     cluster.start().worker("w1", "--set", f"worker.executors={json.dumps({'t-env': program})}", *flags)
     (follower,) = cluster.followers()
     headers = {"traceparent": f"00-{TRACE}-{CALLER}-01"}
@@ -63,12 +63,12 @@ def test_without_the_libraries_a_node_says_what_to_install(tmp_path: Path) -> No
     (tmp_path / "opentelemetry.py").write_text("")
     arguments = ("--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(tmp_path / "n1"))
     asked = ("--set", "tracing.export=true")
-    said = refused_start("ringraft.cli.voter", *arguments, *asked, environment={"PYTHONPATH": str(tmp_path)})
-    assert "tracing.export needs the extra ringraft[otel]" in said and "opentelemetry-sdk" in said
+    stderr = refused_start("ringraft.cli.voter", *arguments, *asked, environment={"PYTHONPATH": str(tmp_path)})
+    assert "tracing.export needs the extra ringraft[otel]" in stderr and "opentelemetry-sdk" in stderr
     assert not (tmp_path / "n1").exists()
 
 
-def test_who_asks_for_no_spans_loads_nothing_for_them() -> None:
+def test_opentelemetry_is_not_imported_unless_tracing_is_on() -> None:
     script = "import sys, ringraft.node.run; print([name for name in sys.modules if 'opentelemetry' in name])"
     done = subprocess.run(
         [sys.executable, "-c", script], cwd=ROOT, env=clean_environment(), capture_output=True, text=True, check=True

@@ -1,4 +1,4 @@
-"""A worker that has nothing but a token of its own, in a cluster of real processes."""
+"""A worker that has its own token but not the cluster secret, in a cluster of real processes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def ringraft(cluster: Cluster, *words: str) -> str:
-    """What the command prints, asked with the secret."""
+    """Run a ``ringraft`` command with the cluster secret and return its stdout."""
     environment = clean_environment() | {
         "RINGRAFT_ADDR": cluster.nodes["n2"].url.partition("://")[2],
         "RINGRAFT_TOKEN_FILE": str(cluster.directory / "secret"),
@@ -71,11 +71,11 @@ def test_a_worker_with_a_token_only_works_and_its_token_is_replaced_while_it_run
         assert set(files_containing(directory, token.split("_", 2)[2])) <= {file}
 
 
-def test_its_own_port_asks_the_cluster_who_somebody_is(guarded: Cluster) -> None:
+def test_a_token_only_worker_verifies_credentials_through_the_voters(guarded: Cluster) -> None:
     reader = ringraft(guarded, "token", "create", "reader").strip()
     bearer = {"Authorization": f"Bearer {reader}"}
     assert guarded.get("w1", "/status", headers=bearer).status == 200
-    assert guarded.get("w1", "/status").status == 200, "the secret too, which it does not know"
+    assert guarded.get("w1", "/status").status == 200, "the worker has a voter verify the secret"
     for headers in ({"Authorization": "Bearer wrong"}, {"Authorization": ""}):
         assert guarded.get("w1", "/status", headers=headers).status == 401
     assert guarded.post("w1", "/admin/shutdown", {}, headers=bearer).status == 403
@@ -83,8 +83,8 @@ def test_its_own_port_asks_the_cluster_who_somebody_is(guarded: Cluster) -> None
     assert guarded.post("w1", "/admin/shutdown", {}, headers=forged).status == 403
 
 
-def test_voters_vouch_for_what_they_send_to_it(guarded: Cluster) -> None:
-    """Gossip from a voter is one such request: it has entries that only those have."""
+def test_a_token_only_worker_accepts_the_voters_signed_requests(guarded: Cluster) -> None:
+    """The worker gets the voters' gossip entries only if it accepts their signed requests."""
     reader = ringraft(guarded, "token", "create", "reader").strip()
 
     def known() -> bool:

@@ -1,4 +1,4 @@
-"""Voters of two releases beside each other: nobody stops, nothing is lost, what is new waits for the last of them."""
+"""A rolling upgrade: two releases run side by side without data loss, and new commands wait for the last voter."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
 
 NEWER = "/games/nim/remove"
-"""A command that the older build does not know. Once it is known, the answer is that there is no such game."""
+"""A route whose command the older build lacks. Once all voters support it, it answers 404 for the unknown game."""
 
 
 @pytest.fixture
@@ -42,11 +42,11 @@ def restart(cluster: Cluster, name: str, build: Path) -> None:
 
 
 def agree(cluster: Cluster) -> bool:
-    """Every voter has the same state as of the same entry."""
+    """Return True if all voters report the same digest at the same index."""
     return len({cluster.get(name, "/raft/digest").raw for name in cluster.nodes}) == 1
 
 
-def test_what_is_new_waits_for_the_last_voter_and_nothing_is_lost(cluster: Cluster, old: Path) -> None:
+def test_new_commands_wait_for_the_last_voter_and_nothing_is_lost(cluster: Cluster, old: Path) -> None:
     added: list[str] = []
 
     def work() -> None:
@@ -55,7 +55,7 @@ def test_what_is_new_waits_for_the_last_voter_and_nothing_is_lost(cluster: Clust
         eventually(lambda: agree(cluster))
 
     work()
-    # A release reads what it has written itself.
+    # The older release can read its own data.
     restart(cluster, "n3", old)
     for name in ("n1", "n2"):
         restart(cluster, name, ROOT)
@@ -77,5 +77,5 @@ def test_what_is_new_waits_for_the_last_voter_and_nothing_is_lost(cluster: Clust
     cluster.nodes["n3"].build = old
     cluster.nodes["n3"].start()
     assert cluster.nodes["n3"].wait() == 2
-    [told] = [line for line in cluster.nodes["n3"].errors().splitlines() if f"version {COMMAND_VERSION}" in line]
-    assert "start a release" in told
+    [message] = [line for line in cluster.nodes["n3"].errors().splitlines() if f"version {COMMAND_VERSION}" in line]
+    assert "start a release" in message

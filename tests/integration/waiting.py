@@ -1,4 +1,4 @@
-"""Waiting for what a cluster of real processes comes to."""
+"""Polls a cluster of real processes from asynchronous tests."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 from ringraft.client import ClientError
 
 
-async def until(look: Callable[[], Awaitable[Any]]) -> Any:
-    """What ``look`` finds first; a node that does not answer is asked again."""
+async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
+    """Poll ``condition`` and return its first truthy result. Client errors are ignored."""
     while True:
         try:
-            if found := await look():
+            if found := await condition():
                 return found
         except ClientError:
             pass

@@ -1,4 +1,4 @@
-"""An evolution on real processes, whose nodes are killed: it comes to the numbers of one that was left alone."""
+"""A CMA-ES run on real processes gives the same result whether or not its nodes are killed."""
 
 from __future__ import annotations
 
@@ -21,47 +21,47 @@ from tests.training.queue_model import PlanQueue
 pytest.importorskip("pyspiel")
 pytest.importorskip("cmaes")
 
-ASKED = {"population": 4, "generations": 3, "num_games": 4, "seed": 11}
-TOLD = ("state", "generation", "best", "mean_weights", "sigma", "history")
+REQUEST = {"population": 4, "generations": 3, "num_games": 4, "seed": 11}
+COMPARED_FIELDS = ("state", "generation", "best", "mean_weights", "sigma", "history")
 
 
 def undisturbed(directory: Path) -> dict[str, Any]:
-    """What it comes to without a cluster."""
+    """Return the result of the same run without a cluster."""
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
         return FinishedItem("COMPLETED", cmaes.run(Task("x", "cmaes", 1, item["config"], directory, directory)).result)
 
     queue = PlanQueue(play)
-    queue.add(plan_item("one", "one", {**ASKED, "planner": "cmaes"}))
+    queue.add(plan_item("one", "one", {**REQUEST, "planner": "cmaes"}))
     queue.run()
     return dict(queue.last())
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-async def test_it_goes_on_with_the_same_numbers_whoever_is_killed(tmp_path: Path) -> None:
+async def test_killing_nodes_does_not_change_the_cmaes_result(tmp_path: Path) -> None:
     expected = undisturbed(tmp_path)
     cluster = LocalCluster(tmp_path, 3, 2, worker_assignments={"worker.slots": "1"})
     await cluster.start()
     try:
         async with Client(cluster.urls()) as client:
             await leader(client)
-            started = await client.post("/cmaes/start", ASKED, key="one")
+            started = await client.post("/cmaes/start", REQUEST, key="one")
 
-            async def has_come_to(generation: int) -> dict[str, Any] | None:
-                said: dict[str, Any] = await client.get(f"/cmaes/status?id={started['id']}")
-                assert said["state"] not in ("failed", "cancelled"), said
-                return said if said.get("generation", -1) >= generation else None
+            async def has_reached(generation: int) -> dict[str, Any] | None:
+                status: dict[str, Any] = await client.get(f"/cmaes/status?id={started['id']}")
+                assert status["state"] not in ("failed", "cancelled"), status
+                return status if status.get("generation", -1) >= generation else None
 
-            for generation in range(ASKED["generations"]):
-                await until(partial(has_come_to, generation))
+            for generation in range(REQUEST["generations"]):
+                await until(partial(has_reached, generation))
                 worker = cluster.worker_nodes()[generation % 2]
                 for node in (cluster.nodes[await leader(client)], worker):
                     node.kill()
                     assert node.process is not None
                     await node.process.wait()
                     await node.start()
-            found = await until(partial(has_come_to, ASKED["generations"]))
-            assert {name: found[name] for name in TOLD} == {name: expected[name] for name in TOLD}
+            found = await until(partial(has_reached, REQUEST["generations"]))
+            assert {name: found[name] for name in COMPARED_FIELDS} == {name: expected[name] for name in COMPARED_FIELDS}
     finally:
         await cluster.stop()

@@ -1,4 +1,4 @@
-"""The loop that goes on by itself, on real processes: two campaigns, and whoever is killed."""
+"""Continuous training on real processes: a self-play campaign and a training campaign, with nodes being killed."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ async def items(client: Client, work_type: str) -> list[dict[str, Any]]:
 
 
 async def beaten(client: Client, candidate: str, opponent: str) -> dict[str, Any] | None:
-    """A match of 200 games with the same search, once it is over."""
+    """Start a match of 200 games with equal search settings. Return its result if it has finished."""
     body = {"board_type": "hex5", "candidate": candidate, "opponents": [opponent], "simulations": 8}
     started = await client.post("/gauntlet/start", {**body, "num_games": 200, "games_per_round": 200}, key="last")
-    said = await client.get(f"/gauntlet/status?id={started['id']}")
-    return dict(said["opponents"][0]) if said["state"] == "done" else None
+    status = await client.get(f"/gauntlet/status?id={started['id']}")
+    return dict(status["opponents"][0]) if status["state"] == "done" else None
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-async def test_games_models_and_players_feed_each_other_over_deaths(tmp_path: Path) -> None:
+async def test_selfplay_and_training_improve_the_model_while_nodes_are_killed(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, 3, 2, worker_assignments={"worker.slots": "1"})
     await cluster.start()
     try:
@@ -59,7 +59,7 @@ async def test_games_models_and_players_feed_each_other_over_deaths(tmp_path: Pa
             with_model = {item["config"].get("model") for item in await items(client, "selfplay")}
             trainings = [item["config"].get("model") for item in await items(client, "training")]
             assert with_model >= {None, first["model"]}, "the best model plays"
-            assert trainings[0] is None and first["model"] in trainings, "and is gone on from"
+            assert trainings[0] is None and first["model"] in trainings, "training continues from the best model"
             score = (await until(lambda: beaten(client, last["model"], first["model"])))["score"]
             assert score["low"] > 0.5, score
     finally:

@@ -1,4 +1,4 @@
-"""Two machines under one node id: the running worker keeps it; a restart and a replacement still work."""
+"""Two machines with the same node id: the running worker keeps the id, but restarts and replacements still work."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def member(cluster):
     return found["state"], found["incarnation"], found["addresses"]
 
 
-def test_a_clone_is_refused_and_told_why_and_a_restart_is_not(machines, tmp_path):
+def test_a_clone_is_refused_with_the_reason_but_a_restart_is_accepted(machines, tmp_path):
     cluster, start = machines
     first = start("first")
     work_id = cluster.add(work_type="sleeps")
