@@ -275,6 +275,14 @@ class Cluster:
     def item(self, work_id: str, node: str = "n1") -> dict[str, Any]:
         return dict(self.get(node, f"/work/item/{work_id}").ok())
 
+    def catch_up(self, node: str) -> None:
+        """Wait until a voter has applied everything that is committed now."""
+        self.get(node, "/work/status?consistency=linearizable").ok()
+
+    def programs(self, worker: str) -> list[int]:
+        """The pids of a worker's programs. An item is RUNNING earlier, before the worker has that answer."""
+        return [run["pid"] for run in self.get(worker, "/status").ok()["worker"]["running"] if run["pid"]]
+
 
 def eventually(condition: Callable[[], T | None], timeout_s: float = 40.0) -> T:
     """Poll ``condition`` and return its first truthy result. Fails after ``timeout_s``.

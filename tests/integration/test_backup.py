@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.integration.backup_kit import Load, address, ringraft
-from tests.integration.cluster import FAST, Cluster, Process, eventually, fresh
-from tests.node.processes import free_ports
+from tests.integration.cluster import Cluster, Process, eventually, fresh
+from tests.node.processes import STEADY, free_ports
 
 
 def restored_cluster(tmp_path: Path, file: Path, voters: int) -> dict[str, Process]:
@@ -21,7 +21,7 @@ def restored_cluster(tmp_path: Path, file: Path, voters: int) -> dict[str, Proce
         ringraft("backup", "restore", str(file), "--data-dir", str(data_dir), "--node-id", name, "--peers", peers)
         nodes[name] = Process(
             tmp_path, "ringraft.cli.voter", name, "--node-id", name, "--bind", f"127.0.0.1:{port}",
-            "--data-dir", str(data_dir), "--peers", peers, *FAST,
+            "--data-dir", str(data_dir), "--peers", peers, *STEADY,
         )  # fmt: skip
     return nodes
 
@@ -135,8 +135,8 @@ def test_without_a_majority_only_a_stale_backup_is_made(cluster: Cluster, tmp_pa
     cluster.add(node=leader, work_type=fresh())
     rest = [name for name in cluster.nodes if name != leader]
     eventually(lambda: cluster.get(rest[0], "/work/status").body["total_items"] == 1)
-    cluster.nodes[leader].kill()
     cluster.nodes[rest[1]].kill()
+    cluster.nodes[leader].kill()  # Last, or the other two could elect a new leader in between.
     cluster.get(rest[0], "/admin/backup?timeout_s=0.5").refused(503, "no_quorum")
     refused = ringraft("backup", "create", str(tmp_path / "b"), "--addr", address(cluster, rest[0]), code=5)
     assert "majority" in refused.stderr or "voters" in refused.stderr

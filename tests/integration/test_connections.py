@@ -173,8 +173,8 @@ def test_a_slow_body_is_refused_and_an_idle_connection_ended(node: Process) -> N
         status, problem = problem_of(read_to_end(connection))
         assert status == 400
         assert "1 s" in str(problem["detail"])
+    begun_s = time.monotonic()
     with closing(dial(node, b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")) as connection:
-        begun_s = time.monotonic()
         read_to_end(connection)
         assert 1.5 < time.monotonic() - begun_s < 2 + PROMPT_S
 

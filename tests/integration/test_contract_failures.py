@@ -15,8 +15,9 @@ from tests.integration.cluster import Answer, Cluster, call, eventually, fresh
 def majority_lost(cluster: Cluster) -> str:
     """Kill the leader and one follower. Return the remaining voter once it has noticed that there is no leader."""
     left, other = cluster.followers()
-    cluster.nodes[cluster.leader()].kill()
+    leader = cluster.leader()
     cluster.nodes[other].kill()
+    cluster.nodes[leader].kill()  # Last, or the other two could elect a new leader in between.
     eventually(lambda: cluster.get(left, "/health").body["leader_id"] is None)
     return left
 
@@ -211,9 +212,9 @@ def test_a_lease_that_is_not_renewed_expires(shared: Cluster) -> None:
     """Two items: one only claimed, one started. Only the started one has spent an attempt."""
     work_type, started_type = fresh(), fresh()
     claimed, started = shared.add(work_type=work_type), shared.add(work_type=started_type)
+    begun_s = time.monotonic()
     (first,) = shared.claim(work_type, "w-lost", lease_s=5)
     (second,) = shared.claim(started_type, "w-lost", node="n2", lease_s=5)
-    begun_s = time.monotonic()
     token, started_token = first["lease"]["token"], second["lease"]["token"]
     shared.post("n1", "/work/start", {"work_id": started, "token": started_token}).ok()
 

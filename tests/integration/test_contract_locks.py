@@ -66,6 +66,7 @@ def test_a_lock_that_is_not_renewed_expires(cluster: Cluster) -> None:
     assert eventually(taken) > token
     assert time.monotonic() - began_s >= 0.5
     cluster.post("n1", "/lease/renew", {"name": name, "token": token}).refused(409, "stale_token")
+    cluster.catch_up("n1")
     types = [event["type"] for event in cluster.get("n1", "/events?since=0&limit=1000").ok()["items"]]
     assert "LOCK_EXPIRED" in types
 

@@ -35,9 +35,11 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
 
 def kill_voters_except(cluster: Cluster, *names: str) -> None:
     """Kill all voters except ``names``."""
-    for name, node in cluster.nodes.items():
-        if name.startswith("n") and name not in names:
-            node.kill()
+    voters = [name for name in cluster.nodes if name.startswith("n")]
+    leader = cluster.leader(voters)
+    # The leader dies last, or the other two could elect a new one in between.
+    for name in sorted(set(voters) - set(names), key=lambda name: name == leader):
+        cluster.nodes[name].kill()
 
 
 def isolated_health(cluster: Cluster) -> dict[str, Any]:
@@ -154,7 +156,7 @@ def test_workers_keep_running_and_report_when_the_majority_is_back(cluster: Clus
         "w1", "--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.slots=4", *FAST_MEMBERSHIP
     )
     names = [cluster.add("n1", work_type=RUNS) for _ in range(8)]
-    eventually(lambda: sum(cluster.item(name)["state"] == "RUNNING" for name in names) >= 2)
+    eventually(lambda: len(cluster.programs("w1")) >= 2)
     kill_voters_except(cluster, "n1")
     majority_gone.touch()
     eventually(lambda: cluster.get("w1", "/status").ok()["worker"]["spooled"] >= 2)

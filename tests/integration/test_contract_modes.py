@@ -100,6 +100,8 @@ def test_a_running_cluster_changes_its_mode_and_a_new_node_must_not_differ(tmp_p
         cluster.post("n1", "/admin/config", {"consensus.mode": "paxos"}).refused(422, "invalid_field")
         assert cluster.post("n2", "/admin/config", {"consensus.mode": "bully"}).ok()["consensus.mode"] == "bully"
         wait_for_leader(cluster, "n3")
+        for name in cluster.nodes:  # If n3 led already, the wait above says nothing about the change.
+            cluster.catch_up(name)
         modes = {name: cluster.get(name, "/status").ok()["mode"]["consensus"] for name in cluster.nodes}
         assert set(modes.values()) == {"bully"}
         found = cluster.get("n1", "/admin/config").ok()["settings"]["consensus.mode"]

@@ -295,8 +295,13 @@ def test_a_torn_wal_tail_is_truncated_and_earlier_corruption_is_refused(tmp_path
     cluster.nodes = {"n1": node}
     node.start().wait_ready()
     cluster.leader()
-    ids = [cluster.add(work_type=fresh()) for _ in range(20)]
+    ids = [cluster.add(work_type=fresh()) for _ in range(19)]
+    # The mark is written once a second. If it covered the last record, that record would be lost and not torn.
+    mark = node.data_dir / "log" / "mark"
+    older_mark = mark.read_bytes()
+    cluster.add(work_type=fresh())
     node.kill()
+    mark.write_bytes(older_mark)
     (segment,) = [f for f in (node.data_dir / "log").iterdir() if f.name != "vote" and f.stat().st_size > 1000]
     whole = segment.read_bytes()
     segment.write_bytes(whole.rstrip(b"\0")[:-3])

@@ -570,16 +570,17 @@ def test_waiting_for_an_item_to_be_final(shared: Cluster) -> None:
     assert 0.9 < answer.took_s < 5
 
 
-def test_work_status_counts(shared: Cluster) -> None:
+def test_work_status_counts(cluster: Cluster) -> None:
+    # In the shared cluster, a lease of an earlier test could expire between the two reads.
     work_type = fresh()
-    before = shared.get("n1", "/work/status?consistency=leader").ok()
+    before = cluster.get("n1", "/work/status?consistency=leader").ok()
     assert set(before) >= {
         "total_items", "by_status", "by_type", "pending", "running", "oldest_pending_age_s", "rates", "backpressure",
         "leases_by_node",
     }  # fmt: skip
-    claimed_item(shared, work_type, until="RUNNING")
-    shared.add(work_type=work_type)
-    after = shared.get("n2", "/work/status?consistency=leader").ok()
+    claimed_item(cluster, work_type, until="RUNNING")
+    cluster.add(work_type=work_type)
+    after = cluster.get("n2", "/work/status?consistency=leader").ok()
     assert after["total_items"] == before["total_items"] + 2
     assert after["running"] == before["running"] + 1
     assert after["pending"] == before["pending"] + 1

@@ -31,7 +31,7 @@ def finished(cluster: Cluster, **fields: object) -> tuple[str, int]:
 
 def retired(cluster: Cluster, node: str, work_id: str) -> bool:
     """Return True if the item is no longer in the state machine of ``node``."""
-    listed = cluster.get(node, "/work/items?limit=1000").ok()["items"]
+    listed = cluster.get(node, "/work/items?limit=1000&consistency=linearizable").ok()["items"]
     return work_id not in {item["work_id"] for item in listed}
 
 
@@ -72,9 +72,11 @@ def test_a_key_lives_as_long_as_its_item_and_no_longer(brief: Cluster) -> None:
     work_type, key = fresh(), fresh("key")
     body = {"work_type": work_type}
     first = brief.post("n1", "/work/add", body, key=key).ok()
+    dependent = brief.add(work_type=fresh(), depends_on=[first["work_id"]])  # Keeps the item from retiring too soon.
     token = brief.claim(work_type)[0]["lease"]["token"]
     brief.post("n1", "/work/complete", {"work_id": first["work_id"], "token": token}).ok()
     assert brief.post("n2", "/work/add", body, key=key).ok() == first
+    brief.post("n1", "/work/cancel", {"work_id": dependent}).ok()
     eventually(lambda: retired(brief, brief.leader(), first["work_id"]))
     again = brief.post("n3", "/work/add", body, key=key).ok()
     assert again["status"] == "added"

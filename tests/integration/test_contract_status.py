@@ -153,6 +153,7 @@ def test_events_wait(shared: Cluster) -> None:
 
 def newest_event(cluster: Cluster, node: str) -> int:
     """Return the sequence number of the newest event."""
+    cluster.catch_up(node)
     since = 0
     while page := cluster.get(node, f"/events?since={since}&limit=1000").ok()["items"]:
         since = page[-1]["seq"]

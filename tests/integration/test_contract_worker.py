@@ -268,7 +268,7 @@ def test_a_spooled_result_is_not_sent_to_a_new_cluster_with_the_same_voter_names
     try:
         cluster.start().worker("w1", *flags)
         assert cluster.add(work_type=SLOW, work_id="the-same") == "the-same"
-        eventually(lambda: cluster.item("the-same")["state"] == "RUNNING")
+        eventually(lambda: cluster.item("the-same")["state"] == "RUNNING" and cluster.programs("w1"))
         old = cluster.get("n1", "/raft/members").ok()
         for name in voters:
             cluster.nodes[name].kill()
@@ -307,9 +307,14 @@ def test_the_trace_id_reaches_the_program_and_the_nodes_logs(tmp_path: Path) -> 
         assert item["state"] == "COMPLETED"
         assert cluster.get("n1", f"/work/item/{work_id}/log").raw.decode().strip() == item["traceparent"]
         assert item["traceparent"].startswith(f"00-{trace}-")
-        for node, action in (("w1", "run_ended"), ("w1", "complete"), ("n1", "request_answered")):
+
+        def is_logged(node: str, action: str) -> bool:
             lines = (tmp_path / f"{node}.err").read_text().splitlines()
-            assert [line for line in lines if f"action={action}" in line and f"trace={trace}-" in line], (node, action)
+            return any(f"action={action}" in line and f"trace={trace}-" in line for line in lines)
+
+        # The worker logs the completion only when it has the voter's answer.
+        eventually(lambda: is_logged("w1", "run_ended") and is_logged("w1", "complete"))
+        eventually(lambda: is_logged("n1", "request_answered"))
     finally:
         cluster.close()
 

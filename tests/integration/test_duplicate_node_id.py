@@ -8,6 +8,7 @@ import signal
 import sys
 from contextlib import ExitStack
 
+import psutil
 import pytest
 
 from tests.integration.cluster import Cluster, Process, eventually
@@ -54,7 +55,12 @@ def test_a_clone_is_refused_with_the_reason_but_a_restart_is_accepted(machines, 
     first = start("first")
     work_id = cluster.add(work_type="sleeps")
     token, before = running(cluster, work_id), member(cluster)
-    shutil.copytree(tmp_path / "first", tmp_path / "copied", symlinks=True)
+    first.signal(signal.SIGSTOP)  # A running node renames and deletes files during the copy.
+    try:
+        eventually(lambda: psutil.Process(first.ready["pid"]).status() == psutil.STATUS_STOPPED)
+        shutil.copytree(tmp_path / "first", tmp_path / "copied", symlinks=True)
+    finally:
+        first.signal(signal.SIGCONT)
     for names in (("empty", "copied"), ("empty",)):
         for clone in [start(name) for name in names]:
             assert clone.wait() == 2

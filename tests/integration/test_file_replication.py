@@ -7,6 +7,7 @@ import os
 import shutil
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 
@@ -48,7 +49,8 @@ def test_a_workers_file_is_replicated_and_a_lost_copy_is_replaced(with_workers: 
         lambda: (report := with_workers.get("w1", "/sync/status").ok())["lacking"] == 0 and report, 30.0
     )
     assert {one["node_id"] for one in status["nodes"]} == {"n1", "n2", "n3", "w1"}
-    assert set(with_workers.get("w1", f"/data/where/{name}").ok()["nodes"]) >= holders(with_workers, name)
+    # A copy is on disk before its node announces it.
+    eventually(lambda: set(with_workers.get("w1", f"/data/where/{name}").ok()["nodes"]) >= holders(with_workers, name))
 
 
 def test_every_node_advertises_the_promoted_models_that_it_holds(with_workers: Cluster) -> None:
@@ -64,8 +66,10 @@ def test_every_node_advertises_the_promoted_models_that_it_holds(with_workers: C
             }
 
         eventually(lambda at=at: len(at()) >= 3 and "w1" in at(), 60.0)
+        announced = at()  # Read first, because a further node may announce its copy at any time.
+        with_workers.catch_up("n2")
         (row,) = with_workers.get("n2", "/models").ok()["items"]
-        assert set(row["nodes"]) >= at()
+        assert set(row["nodes"]) >= announced
 
 
 def test_a_sync_item_runs_on_any_worker(with_workers: Cluster) -> None:
@@ -84,7 +88,7 @@ def age(cluster: Cluster, *names: str) -> None:
         store = node.data_dir / "files"
         os.utime(store / SINCE, (1_500_000_000, 1_500_000_000))
         for path in (store / name[:2] / name for name in names):
-            if path.exists():
+            with suppress(FileNotFoundError):
                 os.utime(path, (1_500_000_000, 1_500_000_000))
                 os.utime(path.parent)  # This makes the node scan the directory again.
     leader = cluster.leader()

@@ -60,7 +60,8 @@ def test_swim_marks_a_paused_node_dead_and_then_alive_again(tmp_path: Path) -> N
         cluster.start()
         eventually(lambda: states(cluster, "n1") == dict.fromkeys(("n1", "n2", "n3"), "alive"))
         eventually(lambda: _swim_status(cluster, "n1", 2))
-        assert b"\nringraft_local_health_score 0.0\n" in cluster.get("n1", "/metrics").raw
+        # A probe that timed out while the nodes started has raised the score, and later probes lower it again.
+        eventually(lambda: b"\nringraft_local_health_score 0.0\n" in cluster.get("n1", "/metrics").raw)
         cluster.nodes["n3"].signal(signal.SIGSTOP)
         eventually(lambda: states(cluster, "n1")["n3"] == "dead")
         cluster.nodes["n3"].signal(signal.SIGCONT)

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 from tests.integration.backup_kit import Load, address, ringraft
-from tests.integration.cluster import FAST, Cluster, Process, eventually, fresh
-from tests.node.processes import free_ports
+from tests.integration.cluster import Cluster, Process, eventually, fresh
+from tests.node.processes import STEADY, free_ports
 
 
 def start_again(cluster: Cluster, name: str) -> Process:
@@ -17,7 +17,7 @@ def start_again(cluster: Cluster, name: str) -> Process:
     old = cluster.nodes[name]
     node = Process(
         cluster.directory, "ringraft", name, "node", "--voter", "--node-id", name, "--bind", address(cluster, name),
-        "--data-dir", str(old.data_dir), *FAST,
+        "--data-dir", str(old.data_dir), *STEADY,
     )  # fmt: skip
     cluster.nodes[name] = node
     return node.start().wait_ready()
@@ -118,7 +118,7 @@ def test_a_worker_runs_on_through_a_recovery_and_its_result_counts(cluster: Clus
     added = f"127.0.0.1:{free_ports(1)[0]}"
     joining = Process(
         tmp_path, "ringraft", "n9", "node", "--voter", "--node-id", "n9", "--bind", added,
-        "--data-dir", str(tmp_path / "n9"), "--join", address(cluster, left), *FAST,
+        "--data-dir", str(tmp_path / "n9"), "--join", address(cluster, left), *STEADY,
     )  # fmt: skip
     cluster.nodes["n9"] = joining.start().wait_ready()
     answer = cluster.post(left, "/raft/members/n9?wait_s=20", {"address": added}).ok()

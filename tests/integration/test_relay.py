@@ -27,7 +27,8 @@ def with_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     secret = directory / "secret"
     secret.write_text(SECRET)
     secret.chmod(0o600)
-    cluster = Cluster(directory, "--set", f"auth.secret_file={secret}")
+    # No periodic replication, which would copy a worker's file to the voters while a test checks that they lack it.
+    cluster = Cluster(directory, "--set", f"auth.secret_file={secret}", "--set", "data.sync_s=3600")
     cluster.headers = {"Authorization": f"Bearer {SECRET}"}
     try:
         cluster.start()
