@@ -322,7 +322,7 @@ class Node:
         if not self._ended.done():
             self._ended.set_result(code)
 
-    def _founders(self) -> Mapping[str, str]:
+    def _initial_voters(self) -> Mapping[str, str]:
         """Return the configured voters that bootstrap the cluster. Empty on a voter that joins an existing cluster."""
         voters = self.settings.cluster.voters
         if list(voters) == [self.settings.node.node_id]:
@@ -331,7 +331,7 @@ class Node:
 
     def voter_addresses(self) -> Mapping[str, str]:
         """Return the voters' addresses by id, as far as this node knows them."""
-        return self.voter.addresses() if self.voter is not None else self._founders()
+        return self.voter.addresses() if self.voter is not None else self._initial_voters()
 
     async def _open(self, bound: socket.socket, host: str) -> None:
         settings = self.settings
@@ -343,8 +343,8 @@ class Node:
         directory.finish_reset()
         proposed = None
         if settings.node.is_voter and directory.cluster_id() is None:
-            if self._founders():
-                proposed = propose_cluster_id(self._founders())
+            if self._initial_voters():
+                proposed = propose_cluster_id(self._initial_voters())
             else:
                 cluster = await ask_cluster(settings, self.channel)
                 proposed, self._contacts = cluster.cluster_id, cluster.voters
@@ -446,7 +446,7 @@ class Node:
         voter = Voter(
             settings=self.settings,
             own=LocalNode(self.identity.node_id, self._address, self.identity.data_id, self.identity.incarnation),
-            founders=self._founders(),
+            initial_voters=self._initial_voters(),
             contacts=self._contacts,
             cluster_id=self.identity.cluster_id,
             data_dir=directory.path,

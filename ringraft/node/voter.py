@@ -89,7 +89,7 @@ class Voter:
         *,
         settings: Settings,
         own: LocalNode,
-        founders: Mapping[str, str],
+        initial_voters: Mapping[str, str],
         contacts: Mapping[str, str],
         cluster_id: str,
         data_dir: Path,
@@ -101,11 +101,11 @@ class Voter:
         channel: Channel,
         book: AddressBook,
     ) -> None:
-        """``founders`` are the configured voters that bootstrap the cluster.
+        """``initial_voters`` are the configured voters that bootstrap the cluster.
 
         A node that joins an existing cluster has none, and connects to the voters in ``contacts``.
         """
-        self._founders, self._contacts = dict(founders), dict(contacts)
+        self._initial_voters, self._contacts = dict(initial_voters), dict(contacts)
         self._table: VoterTable | None = None
         self._membership: VoterMembership | None = None
         self._node_id = settings.node.node_id
@@ -139,7 +139,9 @@ class Voter:
             waiters_max=settings.http.waiters_max,
         )
         self.local_adds = LocalAdds(data_dir / LOCAL_ADDS_DIRECTORY, clock)
-        self.consensus = self._make_log(settings, own, founders, contacts, cluster_id, data_dir, on_failure, on_removed)
+        self.consensus = self._make_log(
+            settings, own, initial_voters, contacts, cluster_id, data_dir, on_failure, on_removed
+        )
         self.replica.attach(self.consensus)
         self.elections = Elections(clock)
         self.replica.listen(self.elections.applied)
@@ -179,7 +181,7 @@ class Voter:
         self,
         settings: Settings,
         own: LocalNode,
-        founders: Mapping[str, str],
+        initial_voters: Mapping[str, str],
         contacts: Mapping[str, str],
         cluster_id: str,
         data_dir: Path,
@@ -189,7 +191,7 @@ class Voter:
         raft = settings.raft
         return RaftConsensus(
             own=own,
-            voters=founders,
+            voters=initial_voters,
             contacts=contacts,
             data_dir=data_dir,
             replicated=self.replica,
@@ -263,7 +265,7 @@ class Voter:
     def addresses(self) -> Mapping[str, str]:
         """Return the voters' addresses by id: from the log, or from the settings until the log has voters."""
         table = self.replica.voter_table.voters
-        return {record.node_id: record.address for record in table.values()} or self._founders or self._contacts
+        return {record.node_id: record.address for record in table.values()} or self._initial_voters or self._contacts
 
     def _follow_voters(self, _applied: Applied | None = None) -> None:
         """Point the heartbeats at the current voters. Warn once if these differ from the configured voters."""
@@ -276,7 +278,7 @@ class Voter:
         self._membership.follow(self.addresses())
 
     def _compare_with_configuration(self, known: set[str]) -> None:
-        configured = set(self._founders)
+        configured = set(self._initial_voters)
         if configured and known != configured:
             log.warning(
                 "the configured voters differ from those in the log; using the log's action=voters_differ "

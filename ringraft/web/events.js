@@ -109,7 +109,7 @@ const SENTENCES = {
     "red",
     (d) => ["Work that ", node(d), ` accepted while it was cut off was refused${why(d.detail)}`],
   ],
-  GANG_GATHERING: ["gray", (d) => [item(d), ` is gathering ${plural(d.size, "worker")}`]],
+  GANG_GATHERING: ["gray", (d) => [item(d), ` is reserving ${plural(d.size, "worker")}`]],
   GANG_FORMED: ["blue", (d) => [item(d), ` got the workers ${someOf(d.nodes, 7)}`]],
   GANG_TIMED_OUT: ["amber", (d) => [item(d), ` did not get ${plural(d.size, "worker")} in time`]],
   TRAINING_COMPLETE: ["green", (d) => ["The training ", item(d), " finished", on(d)]],

@@ -338,11 +338,11 @@ def check_cluster(call: Call) -> None:
         raise Problem("forbidden", message)
     target_founding_id, own_founding_id = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
     if target_founding_id is not None and own_founding_id is None and call.service.has_log:
-        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet; retry later")
+        raise Problem("starting", f"{call.service.node_id} has not yet joined its cluster; retry later")
     if target_founding_id is not None and own_founding_id is not None and target_founding_id != own_founding_id:
         message = (
-            f"foreign_cluster: this cluster {own} was founded as {own_founding_id}, "
-            f"and this request is for {shown(target_founding_id)}"
+            f"foreign_cluster: this request is for another cluster with the id {own} (bootstrap id "
+            f"{shown(target_founding_id)}, not {own_founding_id}); start the sender with a new data directory"
         )
         raise Problem("forbidden", message)
 

@@ -63,5 +63,5 @@ def write_grant(disk: Disk, directory: Path, stored: StoredGrant) -> None:
     name = stored.holder.encode()
     parts = (len(name), stored.epoch, stored.priority, stored.lease_ms, stored.number)
     body = GRANT.pack(GRANT_MAGIC, FORMAT_VERSION, *parts) + name
-    with disk_failure(directory / GRANT_NAME, "write the lease grant"):
+    with disk_failure(directory / GRANT_NAME, "writing the lease grant"):
         create_durably(disk, directory / GRANT_NAME, body + CRC.pack(crc32(body))).close()

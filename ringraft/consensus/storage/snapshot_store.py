@@ -257,7 +257,7 @@ class SnapshotStore:
 
     def remove_old(self, newest: int) -> None:
         """Delete all snapshots older than the latest ``SNAPSHOTS_KEPT`` intact ones."""
-        with disk_failure(self.directory, "remove old snapshots"):
+        with disk_failure(self.directory, "removing old snapshots"):
             indexes = [index for index in self._indexes() if index <= newest]
             intact = [index for index in indexes if self.path(index).name not in self._damaged]
             if len(intact) < SNAPSHOTS_KEPT:

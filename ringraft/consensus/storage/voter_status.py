@@ -78,5 +78,5 @@ def write_voter_status(disk: Disk, directory: Path, status: PersistedStatus) -> 
     formation = status.formation_id.encode()
     head = (MAGIC, FORMAT_VERSION, status.state, status.since_index, status.min_incarnation, len(formation))
     body = LAYOUT.pack(*head) + formation
-    with disk_failure(directory / VOTER_STATUS_NAME, "write the voter status"):
+    with disk_failure(directory / VOTER_STATUS_NAME, "writing the voter status"):
         create_durably(disk, directory / VOTER_STATUS_NAME, body + CRC.pack(crc32(body))).close()

@@ -400,12 +400,12 @@ class WriteAheadLog:
                 self._synced = written
                 self._synced_index = max(self._synced_index, min(self._writer.last_index, self._sync_bound))
             if is_change_due:
-                with self._writer.failing(self._directory, "write the commit index"):
+                with self._writer.failing(self._directory, "writing the commit index"):
                     write_committed(self._disk, self._directory, self._mark())
             if is_mark_due:
                 self._write_mark(with_sync=is_mark_sync_due)
             if is_floor_removal_due:
-                with self._writer.failing(self._directory, "remove the vote floor"):
+                with self._writer.failing(self._directory, "removing the vote floor"):
                     remove_floor(self._disk, self._directory)
             return written
 
@@ -423,7 +423,7 @@ class WriteAheadLog:
             vote = self._vote
             self._sync_bound = UNBOUNDED
         if vote != self._durable_vote:
-            with self._writer.failing(self._directory, "write the vote"):
+            with self._writer.failing(self._directory, "writing the vote"):
                 write_vote(self._disk, self._directory, vote)
             self._durable_vote = vote
         for write in writes:
@@ -449,7 +449,7 @@ class WriteAheadLog:
     def _write_mark(self, *, with_sync: bool = False) -> None:
         mark = self._mark()
         assert self._mark_file is not None
-        with self._writer.failing(self._directory, "write the commit mark"):
+        with self._writer.failing(self._directory, "writing the commit mark"):
             write_mark(self._mark_file, mark)
             if with_sync:
                 self._mark_file.sync()
@@ -463,7 +463,7 @@ class WriteAheadLog:
         if self._writer.synced_place == self._high_water_place:
             return
         assert self._high_water_file is not None
-        with self._writer.failing(self._directory, "write the high-water mark"):
+        with self._writer.failing(self._directory, "writing the high-water mark"):
             self._high_water_file.pwrite(encode_high_water(self._high_water()), 0)
         self._high_water_place = self._writer.synced_place
 

@@ -150,7 +150,7 @@ class SegmentWriter:
                 Kind.ENTRY, index, term, command, salt=header.salt, offset=len(content), synced=size
             )
         path = self._directory / segment_name(header.sequence)
-        with self.failing(path, "begin a segment"):
+        with self.failing(path, "starting a segment"):
             file = create_durably(self._disk, path, content)
         if self._active is not None:
             self._active.close()
@@ -163,14 +163,14 @@ class SegmentWriter:
         self._unwritten_from = self._synced_to = self._reserved_to = size
         self.size = sum(segment.size for segment in self._segments)
         if obsolete:
-            with self.failing(self._directory, "remove segments"):
+            with self.failing(self._directory, "removing segments"):
                 for segment in obsolete:
                     self._disk.remove(segment.path)
                 self._disk.sync_directory(self._directory)
 
     def drop_below(self, index: int) -> None:
         """Delete the oldest segments that have no valid entry at or after ``index``."""
-        with self.failing(self._directory, "remove segments"):
+        with self.failing(self._directory, "removing segments"):
             while len(self._segments) > 1 and self._segments[0].last_index < index:
                 segment = self._segments[0]
                 self._disk.remove(segment.path)
