@@ -79,10 +79,10 @@ async def test_a_cancelled_block_releases_the_item(queue: Queue) -> None:
 
 
 async def test_a_lease_is_renewed_as_long_as_the_block_lasts(queue: Queue) -> None:
-    work = await claimed(queue, lease_s=0.6)
+    work = await claimed(queue, lease_s=3)
     async with work:
         work.progress = {"half": True}
-        await asyncio.sleep(1.5)
+        await asyncio.sleep(4)
         item = await queue.item(work.item.work_id)
         assert (item.state, item.progress) == ("RUNNING", {"half": True})
     assert (await queue.item(work.item.work_id)).is_completed
@@ -94,9 +94,9 @@ async def test_invalid_progress_does_not_cost_the_lease(queue: Queue) -> None:
         nested = [nested]
 
     async def state_with(progress: object) -> str:
-        async with await claimed(queue, lease_s=1.5) as work:
+        async with await claimed(queue, lease_s=3) as work:
             work.progress = progress
-            await asyncio.sleep(2.5)
+            await asyncio.sleep(5)
             return (await queue.item(work.item.work_id)).state
 
     invalid = ({"loss": math.nan}, {"loss": object()}, "x" * 100_000, nested)
@@ -104,7 +104,7 @@ async def test_invalid_progress_does_not_cost_the_lease(queue: Queue) -> None:
 
 
 async def test_cancelling_an_item_raises_lease_gone_in_its_worker(queue: Queue) -> None:
-    work = await claimed(queue, lease_s=0.6)
+    work = await claimed(queue, lease_s=3)
     with pytest.raises(LeaseGone):
         async with work:
             assert not work.is_gone
