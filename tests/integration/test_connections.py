@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import time
 from collections.abc import Iterator
@@ -213,6 +214,9 @@ def test_a_full_node_answers_health_and_peers_only(node: Process) -> None:
             assert reserved.recv(65536).startswith(b"HTTP/1.1 200")
             reserved.sendall(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert b" 429 " in read_to_end(reserved)
+        pipelined = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\nGET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        with closing(dial(node, pipelined)) as reserved:
+            assert re.findall(rb"HTTP/1.1 (\d+)", read_to_end(reserved)) == [b"200", b"429"]
     finally:
         for connection in held:
             connection.close()

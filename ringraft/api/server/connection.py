@@ -17,7 +17,7 @@ import secrets
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
@@ -46,6 +46,8 @@ RESERVED_REQUESTS = (
 """The requests that are still served beyond the connection limit: health checks, Raft connections and heartbeats."""
 
 DETAIL_CHARS_MAX = 200
+
+Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 class ConnectionLimiter:
@@ -102,15 +104,19 @@ class ConnectionLimiter:
             headers["Retry-After"] = str(RETRY_AFTER_S)
         return strictjson.dump(document(problem, instance=request_id, where=self._service.leader_hint())), headers
 
-    def full(self) -> bytes:
-        """The complete HTTP response for a rejected connection."""
+    def limit_problem(self) -> tuple[bytes, dict[str, str]]:
+        """The body and headers of the error for a request beyond the connection limit."""
         settings = self._settings
         detail = (
             f"this node has reached its connection limit (http.connections_max {self._connections_max}, "
             f"http.connections_per_address_max {settings.connections_per_address_max}); use fewer connections or "
             "another node"
         )
-        body, headers = self.problem(Problem("rate_limited", detail))
+        return self.problem(Problem("rate_limited", detail))
+
+    def full(self) -> bytes:
+        """The complete HTTP response for a rejected connection."""
+        body, headers = self.limit_problem()
         headers |= {"Content-Length": str(len(body)), "Connection": "close"}
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         return f"HTTP/1.1 429 Too Many Requests\r\n{head}\r\n".encode() + body
@@ -149,8 +155,10 @@ class Connection(web.RequestHandler):
         self._is_reserved = self._limiter.acquire(self._address)
         if self._is_reserved is None:
             self._reject()
-        else:
-            self._start_header_timer()
+            return
+        if self._is_reserved and self._request_handler is not None:
+            self._request_handler = partial(self._serve_reserved, self._request_handler)
+        self._start_header_timer()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._cancel_header_timer()
@@ -210,6 +218,20 @@ class Connection(web.RequestHandler):
             problem = Problem("internal", "internal error; see the node's log")
         body, headers = self._limiter.problem(problem)
         response = web.Response(body=body, status=problem.kind.status, headers=headers)
+        response.force_close()
+        return response
+
+    async def _serve_reserved(self, handler: Handler, request: web.BaseRequest) -> web.StreamResponse:
+        """Check each parsed request of a reserved connection.
+
+        ``data_received`` rejects most requests sooner. It misses pipelined ones, and those that arrive while the
+        previous response is being finished.
+        """
+        if f"{request.method} {request.raw_path} ".encode(errors="replace").startswith(RESERVED_REQUESTS):
+            return await handler(request)
+        self._limiter.count("full")
+        body, headers = self._limiter.limit_problem()
+        response = web.Response(body=body, status=429, headers=headers)
         response.force_close()
         return response
 
