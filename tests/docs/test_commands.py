@@ -47,7 +47,7 @@ REFUSED = {
 UNTIL_CTRL_C = {
     r"ringraft(-voter|-worker| node) --": '"event":"ready"',
     r"ringraft status --watch": "leader",
-    r"ringraft events post": "made hook.secret",
+    r"ringraft events post": "created hook.secret",
     r"curl -N": "data:",
 }
 """Patterns of the commands that run until interrupted, each with the text that it prints once it is working."""
