@@ -242,7 +242,7 @@ def _contradictions(values: Values, environ: Mapping[str, str]) -> Iterator[str]
         if environ.get(name, "").strip().lower() in OFF and value in NEEDED_BY.get(name, ()):
             others = [str(one) for one in type(values.by_key[key]) if str(one) not in NEEDED_BY[name]]
             yield (
-                f"{name} is {environ[name].strip()}, and {key} {value} ({values.origins[key]}) needs it; "
+                f"{name}={environ[name].strip()} conflicts with {key} {value} ({values.origins[key]}); "
                 f"unset {name}, or set {key} to {' or '.join(others)}"
             )
 
@@ -261,7 +261,7 @@ def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_G
         else:
             # Compare without the prefix, which would make all names look similar.
             near = closest(name.removeprefix(ENV_PREFIX), [k.upper().replace(".", "__") for k in setting_types()])
-            hint = "; unset it, or use a name of your own without RINGRAFT_"
+            hint = "; unset it, or rename the variable without the prefix RINGRAFT_"
             if near is not None:
                 hint = f" (did you mean {ENV_PREFIX}{near}?)"
             values.faults.append(f"unknown setting {name} in the environment{hint}")

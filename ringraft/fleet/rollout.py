@@ -1,4 +1,4 @@
-"""Pure rules of a rolling restart: the order of the nodes, and when a voter may be stopped."""
+"""The rules of a rolling restart, as pure functions: the order of the nodes, and when a voter may be stopped."""
 
 from __future__ import annotations
 

@@ -32,8 +32,8 @@ async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
         return Result(host.name, "", facts=probed)
 
     found = await pool.each(hosts, query)
-    newest = newest_release(result.facts.get("current") for result in found)
-    return [replace(result, facts={**result.facts, "advice": advice(result, newest)}) for result in found]
+    usual = most_common_release(result.facts.get("current") for result in found)
+    return [replace(result, facts={**result.facts, "advice": advice(result, usual)}) for result in found]
 
 
 async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
@@ -44,8 +44,8 @@ async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
     return {**probed, "reached_at": remote.address}
 
 
-def newest_release(currents: Iterable[str | None]) -> str | None:
-    """Return the release that most hosts run. Ties go to the higher name."""
+def most_common_release(currents: Iterable[str | None]) -> str | None:
+    """Return the release that most hosts run. In a tie, the name that sorts last wins."""
     count: dict[str, int] = {}
     for current in currents:
         if current is not None:

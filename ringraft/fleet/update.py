@@ -253,7 +253,7 @@ class Update:
             await asyncio.sleep(POLL_S)
 
     async def _lock(self, seen: View) -> None:
-        """Take the cluster lock that excludes other updates. Without a leader, go on without it."""
+        """Take the cluster lock that excludes other updates. If there is no leader, proceed without the lock."""
         if seen.leader_id is not None:
             granted = await self._request_lock("/lease/request", {"ttl_s": self.lock_ttl_s, "lease_id": self.holder})
             self._lock_token = granted["token"]

@@ -159,7 +159,7 @@ class Gossip:
 
     @property
     def period_s(self) -> float:
-        """The interval for a cluster of this size."""
+        """The gossip interval, which is longer in a cluster of ``MEDIUM_NODES`` or more."""
         return self.interval_s * (MEDIUM_FACTOR if len(self._members) >= MEDIUM_NODES else 1)
 
     # Inputs.
@@ -190,7 +190,7 @@ class Gossip:
             self._publish(stored.entry.content, now_s, is_quick=True)
 
     def publish(self, content: Mapping[str, Any], now_s: float) -> None:
-        """Publish this node's state. A change goes out at once, and load with the next refresh.
+        """Publish this node's state. Changes are sent at once, but load figures only once per gossip interval.
 
         If the state exceeds ``ENTRY_BYTES_MAX``, fields are dropped, ``files`` first.
         """
@@ -253,7 +253,7 @@ class Gossip:
         self._awaited.pop(peer, None)
 
     def summary(self) -> str:
-        """Return a hash of all versions."""
+        """Return a hash of the versions of all stored entries."""
         if self._summary is None:
             lines = (f"{n}/{v.incarnation}/{v.sequence}" for n, v in sorted(self._versions().items()))
             self._summary = hashlib.sha256("\n".join(lines).encode()).hexdigest()[:32]
@@ -271,8 +271,9 @@ class Gossip:
         return seconds * (1 + JITTER * (self.rng.random() - 0.5))
 
     def _rumour_delay_s(self) -> float:
-        """Return the delay between rumour rounds: short for a change, otherwise such that all rounds fit in one
-        interval.
+        """Return the delay between rounds of rumour mongering.
+
+        It is short while a state change is spreading. For periodic load updates, all rounds fit in one gossip interval.
         """
         if any(rumour.is_quick for rumour in self._rumours.values()):
             return QUICK_S
@@ -289,7 +290,7 @@ class Gossip:
         return self.rng.sample(list(reachable), min(self.fanout, len(reachable)))
 
     def _is_from_member(self, entry: Entry) -> bool:
-        """Return True if the entry is another member's, and its incarnation matches or the member's is unknown."""
+        """Return True if the entry is from another member and has that member's incarnation, if one is known."""
         known = self._members.get(entry.node_id)
         return known is not None and known in (0, entry.version.incarnation) and entry.node_id != self.node_id
 

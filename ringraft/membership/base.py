@@ -110,7 +110,7 @@ class MemberChange:
 
 
 class Membership(Protocol):
-    """The set of known nodes and their status. It steers traffic and informs users."""
+    """The set of known nodes and their status. Used only to route requests and for display."""
 
     async def start(self) -> None: ...
 

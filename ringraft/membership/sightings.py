@@ -63,7 +63,7 @@ def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
         if not (text.isascii() and text.isdecimal() and len(text) <= INCARNATION_DIGITS_MAX):
             raise ForeignMember(f"{field} {text!r} is not a whole number")
     if meta.get("incarnation") != digits or not meta.get("data_id"):
-        raise ForeignMember(f"the metadata of SWIM member {name!r} has another incarnation or no data_id")
+        raise ForeignMember(f"the metadata of SWIM member {name!r} lacks a data_id, or the incarnation in that name")
     return Report(
         node_id=node_id,
         data_id=meta["data_id"],

@@ -106,7 +106,7 @@ def swim_key(secret: str) -> bytes:
 
 
 class Swim:
-    """This node's SWIM, from ``start`` to ``stop``."""
+    """Runs the SWIM failure detector on this node, between ``start`` and ``stop``."""
 
     def __init__(
         self,

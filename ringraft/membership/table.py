@@ -1,4 +1,4 @@
-"""The table of node reports and the statuses that follow from them. Pure: the time is an argument.
+"""The table of node reports and the statuses that follow from them. It reads no clock; callers pass the time.
 
 A report arrives directly, in a response, or through another voter. The newest report wins, so each node has one status.
 The failure detector decides that status. By default, silence makes a node suspect and then dead.
@@ -90,7 +90,7 @@ class MemberTable:
         """Counts the changes of the member list, except for ages and loads."""
 
     def follow(self, voters: Mapping[str, str]) -> None:
-        """Set the voters. A former voter is forgotten like any other node."""
+        """Set the voters. A former voter is dropped from the table after a long silence, like a worker."""
         for node_id in voters.keys() - self._voters.keys() - self._records.keys() - {self._own.node_id}:
             self._silent_voters[node_id] = MemberState.SUSPECT
         for node_id in self._voters.keys() - voters.keys():
@@ -159,7 +159,8 @@ class MemberTable:
     def take_reports(self, now_s: float) -> list[MemberChange]:
         """Merge the reports that the failure detector received.
 
-        For a known incarnation, only a departure is merged, because heartbeats have more detail.
+        If the table already has a node's incarnation, its report is kept, because heartbeats have more detail.
+        The detector's report can then only mark the node as having left.
         """
         changes = []
         for report in self.detector.reports():

@@ -176,7 +176,7 @@ class WorkerMembership:
         }
 
     def leader(self) -> Leader:
-        """Return the leader from the voter's last response. There is none after the peer timeout."""
+        """Return the leader named in a voter's last response, unless that response is older than the peer timeout."""
         silent_s = self.silent_s()
         if self._answer is None or silent_s is None or silent_s > self._timers.dead_s:
             return Leader(None, None, self._answer.term if self._answer is not None else 0)
@@ -190,7 +190,7 @@ class WorkerMembership:
             if theirs == ours:
                 theirs, ours = (
                     f"{theirs} with bootstrap id {refusal.founding_id}",
-                    f"the one with bootstrap id {self._founding_id}",
+                    f"the cluster with bootstrap id {self._founding_id}",
                 )
             return (
                 f"foreign_cluster: {refusal.node_id} belongs to {theirs}, but this data directory belongs to {ours}; "
@@ -252,7 +252,7 @@ class WorkerMembership:
             await asyncio.sleep(next_s - loop.time())
 
     def _next_target(self) -> str:
-        """Return the next possible voter, round robin."""
+        """Return the address to try next, round robin over the join addresses and the known voters."""
         voters = [
             member.addresses[0] for member in self._members.values() if "voter" in member.roles and member.addresses
         ]
@@ -320,9 +320,10 @@ class WorkerMembership:
             self._own = replace(self._own, incarnation=incarnation)
 
     def _check_holder(self, holder: Holder) -> None:
-        """Report a duplicate node id if the other node has sent a heartbeat since the first refusal.
+        """Report a duplicate node id if ``holder``, the node with the same id, is still sending heartbeats.
 
-        If the other node stays silent, this machine may be its replacement, so this node keeps trying.
+        Only heartbeats since this node was first refused count. If ``holder`` stays silent, this machine may be its
+        replacement, so this node keeps trying.
         """
         now_s = self._clock.monotonic_s()
         if self._in_use_since_s is None:

@@ -1,4 +1,4 @@
-"""A circuit breaker for one address. Pure: the time is an argument, seconds of any monotonic clock."""
+"""A circuit breaker for one address. Callers pass the time, in seconds of any monotonic clock."""
 
 from __future__ import annotations
 

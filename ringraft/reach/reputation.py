@@ -19,7 +19,7 @@ SLOW_LOSS: Final = 0.3
 
 
 class Reputation:
-    """An exponential moving average of request outcomes that decays to neutral. Pure: the time is an argument."""
+    """An exponential moving average of request outcomes that decays to a neutral score. Callers pass the time."""
 
     __slots__ = ("_at_s", "_score")
 

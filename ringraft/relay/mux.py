@@ -1,4 +1,4 @@
-"""Multiplexes many requests over one connection. Pure: frames in, frames out.
+"""Multiplexes many requests over one connection. It does no I/O: callers pass frames in and take frames out.
 
 Each direction of a stream has a flow-control window, which is replenished as the reader consumes bytes. So a slow
 reader slows only its own writer. Control frames go first, and bodies are sent round robin by chunk, so a small response

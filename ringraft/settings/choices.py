@@ -41,7 +41,10 @@ class RelayMode(StrEnum):
 
 
 class GroupUse(StrEnum):
-    """Whether each item gets its own cgroup. ``auto``: if cgroups are available. ``required``: do not start without."""
+    """Whether each item gets its own cgroup.
+
+    ``auto``: only if cgroups are available. ``required``: the worker does not start without cgroups.
+    """
 
     AUTO = "auto"
     REQUIRED = "required"

@@ -128,7 +128,7 @@ def _secret(value: str) -> Secret:
 
 
 def _as_typed(raw: Any) -> Any:
-    """Return a number or boolean as it was typed, for a string field. Other values are unchanged."""
+    """Convert a number or boolean to its YAML text, for a string setting. Other values are unchanged."""
     return str(raw).lower() if isinstance(raw, int | float) else raw
 
 
@@ -313,7 +313,7 @@ def _nodes(raw: Any) -> dict[str, NodeEntry]:
 
 
 def is_note(name: Any) -> bool:
-    """Return True if a field or section name marks a user's own note."""
+    """Return True if a field or section name marks custom data that ringraft ignores."""
     return str(name).lower() in NOTE_NAMES or str(name).startswith(("x-", "_"))
 
 
@@ -335,7 +335,7 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
             # Users write notes such as cost_per_day, which must not count as typos of cost_per_hour.
             absent = [one for one in hints if one not in given and one != "cost_per_hour"]
             if meant := get_close_matches(str(field).lower(), absent, n=1, cutoff=TYPO_SIMILARITY):
-                advice = f"(did you mean {meant[0]}?); start the name with x- if it is a note of your own"
+                advice = f"(did you mean {meant[0]}?); if it is a custom field, prefix it with x-"
                 if not is_note(field):
                     raise Fault(f"entry {name} has an unknown field {field} {advice}")
             continue

@@ -38,7 +38,7 @@ DERIVED_SETTINGS = {
 
 
 class Values:
-    """Converted values by ``section.key``, with their origin and rank.
+    """Converted values by ``section.key``, with each value's source and that source's precedence (its rank).
 
     An invalid value leaves the previous value in place, so that the other settings can still be checked.
     """
@@ -52,11 +52,11 @@ class Values:
         self._uncertain: set[str] = set()
 
     def put(self, key: str, value: Any, origin: str, rank: int) -> None:
-        """Set one value. The caller sets values in order of rising rank."""
+        """Set one value. ``rank`` is its source's precedence; the caller applies the lowest precedence first."""
         self.by_key[key], self.origins[key], self.ranks[key] = value, origin, rank
 
     def derive(self, key: str, value: Any, origin: str) -> None:
-        """Set a derived value. The rank is unchanged, because the user did not set it."""
+        """Set a value computed from other settings. It keeps its precedence, because the user did not set it."""
         self.by_key[key], self.origins[key] = value, origin
 
     def mark_uncertain(self, name: str) -> None:
@@ -134,9 +134,9 @@ def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
     if any(len(key) < SECRET_CHARS_ADVISED for key in keys):
         found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; use a longer one")
     if any(re.search(r"\s#", key) for key in keys):
-        found.append("a # and the text after it are part of the cluster secret; put a comment on its own line")
+        found.append("the text from # on counts as part of the cluster secret; put a comment on its own line")
     if len(keys) > 1 and any(" " in key for key in keys):
-        found.append("both lines of the cluster secret are admin credentials; if one is a note, start it with #")
+        found.append("the cluster secret has two lines, and both give admin access; start a comment line with #")
     return found
 
 

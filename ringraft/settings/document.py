@@ -131,7 +131,7 @@ def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], do
         document.faults.append(f"{form} {fault}")
         return
     if ignored:
-        advice = "; start a name with x- to mark it as your own" if form == "nodes" else ""
+        advice = "; prefix custom fields with x- to silence this warning" if form == "nodes" else ""
         document.warnings.append(f"{form} entry {name}: {', '.join(ignored)} not used{advice}")
 
 

@@ -185,7 +185,7 @@ def _broken_transport(settings: Settings) -> Iterator[str]:
         yield (
             f"{remote[0]} {remote[1]} is not on this machine, and without TLS the credential would be sent in "
             f"clear text; make certificates (ringraft tls ca, ringraft tls cert {node.node_id} --host …) and set "
-            "tls.cert_file, tls.key_file and tls.ca_file, or accept it with --insecure-transport"
+            "tls.cert_file, tls.key_file and tls.ca_file, or allow clear text with --insecure-transport"
         )
 
 

@@ -1,7 +1,7 @@
-"""YAML's safe subset, with no repeated keys and with values as they were typed.
+"""A safe YAML parser that refuses repeated keys and does not reinterpret values.
 
 YAML 1.1 reads ``022`` as 18, ``1:30`` as 90, ``3.10`` as 3.1 and ``no`` as false. Here a value is a number only if
-that number is spelled the same way, and a truth value only if it is ``true`` or ``false``. Everything else stays
+printing that number gives the same text, and a boolean only if it is ``true`` or ``false``. Everything else stays
 text, and ``convert`` turns it into the type of its field.
 """
 

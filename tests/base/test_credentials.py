@@ -194,7 +194,9 @@ def test_a_note_without_a_comment_marker_causes_a_warning(tmp_path):
     titled = settings_with(
         "auth.secret_file", written(tmp_path / "a", f"Secret of the night cluster\n{SECRET}".encode())
     )
-    assert "both lines of the cluster secret are admin credentials" in titled.warnings[0]
-    assert "two cluster secrets are accepted as admin" in [finding.observed for finding in _secrets(titled)]
+    assert "the cluster secret has two lines, and both give admin access" in titled.warnings[0]
+    assert "two cluster secrets are set, and both give admin access" in [
+        finding.observed for finding in _secrets(titled)
+    ]
     inline = settings_with("auth.secret_file", written(tmp_path / "b", b"0123456789abcdef # night"))
     assert "put a comment on its own line" in inline.warnings[0]

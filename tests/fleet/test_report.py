@@ -16,7 +16,7 @@ from ringraft.cli.fleet.commands import fleet
 from ringraft.cli.fleet.report import SURVEY, print_results, survey_row
 from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
-from ringraft.fleet.survey import advice, differences, newest_release
+from ringraft.fleet.survey import advice, differences, most_common_release
 from ringraft.settings.tree import NodeEntry
 
 ROOT = Path(__file__).parents[2]
@@ -58,8 +58,8 @@ def test_advice_for_a_host_whose_probe_failed(kind: str, expected: str) -> None:
 
 
 def test_the_reference_release_is_the_one_that_most_hosts_run() -> None:
-    assert newest_release(["a", "b", "b", None]) == "b"
-    assert newest_release([None]) is None
+    assert most_common_release(["a", "b", "b", None]) == "b"
+    assert most_common_release([None]) is None
 
 
 def host(name: str) -> Host:

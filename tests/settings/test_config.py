@@ -248,7 +248,7 @@ def test_swim_switch() -> None:
     assert load({}, {"RINGRIFT_SWIM_ENABLED": "1", "RINGRIFT_MEMBERSHIP_MODE": "hybrid"}).membership.mode == "hybrid"
     assert load({}, {"RINGRIFT_SWIM_ENABLED": "false"}).membership.mode == "http"
     message = faults({"membership.mode": "hybrid"}, {"RINGRIFT_SWIM_ENABLED": "false"})
-    assert "membership.mode hybrid (command line) needs it" in message
+    assert "conflicts with membership.mode hybrid (command line)" in message
 
 
 def test_membership_timeouts_scale_with_the_heartbeat() -> None:
@@ -298,7 +298,7 @@ def test_raft_switch() -> None:
     off = {"RINGRIFT_RAFT_ENABLED": "false"}
     assert load({}, off | {"RINGRIFT_CONSENSUS_MODE": "bully"}).consensus.mode == "bully"
     assert "set consensus.mode to bully" in faults({}, off)
-    assert "consensus.mode hybrid (command line) needs it" in faults({"consensus.mode": "hybrid"}, off)
+    assert "conflicts with consensus.mode hybrid (command line)" in faults({"consensus.mode": "hybrid"}, off)
 
 
 def test_a_node_without_peers_is_a_single_node_cluster() -> None:

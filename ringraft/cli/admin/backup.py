@@ -223,8 +223,8 @@ def restore(
         print_json({name: _plain(getattr(done, name)) for name in done.__slots__})
         return
     echo_err(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
-    echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived, log begins at index {done.index}")
-    echo_err("  leases continue: workers that still run can report their items, and the other leases expire")
+    echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived items; the log begins at index {done.index}")
+    echo_err("  leases stay valid: workers that are still running can report results, and the other leases expire")
     echo_err("  writes made after the backup are lost")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)

@@ -86,7 +86,7 @@ async def status(target: Target) -> int:
     fault = f" ({own['last_fault']})" if own["last_fault"] else ""
     echo_err(f"{found['node_id']} is reached: {own['reachable_via']}{through}{fault}")
     if found["is_holder"]:
-        echo_err(f"it relays for {len(found['holds'])} of at most {found['connections_max']} nodes")
+        echo_err(f"this voter relays requests to {len(found['holds'])} of at most {found['connections_max']} nodes")
         rows = [
             (row["node_id"], row["incarnation"], format_duration(row["age_s"]), row["requests"], row["under_way"])
             for row in found["holds"]

@@ -45,7 +45,9 @@ COMMON = (
         help="Settings file. Repeatable; later files win. Default: /etc/ringraft, config/, ./ringraft.yaml.",
     ),
     click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Override a setting. Repeatable."),
-    click.option("--end-with-parent", type=int, metavar="PID", hidden=True, help="Exit when this parent does."),
+    click.option(
+        "--end-with-parent", type=int, metavar="PID", hidden=True, help="Exit when the parent process PID exits."
+    ),
 )
 
 

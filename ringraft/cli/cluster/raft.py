@@ -31,14 +31,15 @@ LOG = get_command(
                    "COMMANDS~": _kinds}),
     example="raft log --limit 5",
     options=(
-        click.option("--from", "from_", type=click.IntRange(1), metavar="INDEX", help="Default: the newest entries."),
+        click.option("--from", "from_", type=click.IntRange(1), metavar="INDEX",
+                     help="The first log index to list. Default: list the newest entries."),
         click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True, help="Maximum entries."),
     ),
 )  # fmt: skip
 DIGEST = get_command(
     "digest", "/raft/digest", "Show the digest of a node's state.\n\nAll voters have the same one at the same index.",
     example="raft digest --addr 127.0.0.1:8771",
-    options=(click.option("--index", type=click.IntRange(1), help="Wait until this entry is applied."),),
+    options=(click.option("--index", type=click.IntRange(1), help="First wait until this log index is applied."),),
 )  # fmt: skip
 SNAPSHOT = post_command(
     "snapshot", "/raft/snapshot", "Take a snapshot of a node's state now.",

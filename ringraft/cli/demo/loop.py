@@ -71,7 +71,7 @@ class LoopReport:
 
     @property
     def rated(self) -> int:
-        """The number of games behind the ratings. Each game is counted for both of its players."""
+        """The number of rated games: half the sum over all agents, because each game has two players."""
         return int(sum(row["games"] for row in self.ratings)) // 2
 
     @property

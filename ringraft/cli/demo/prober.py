@@ -65,7 +65,7 @@ class Prober:
         await self.client.post("/work/cancel", {"group": self.group})
 
     def gap_s(self, from_s: float, to_s: float) -> float | None:
-        """The longest time without an acknowledgement that overlaps the interval, or None without measurements."""
+        """The longest gap between acknowledged writes that overlaps ``from_s`` to ``to_s``. None if unmeasured."""
         return longest_gap_s(self.acknowledged_s, from_s, to_s)
 
 

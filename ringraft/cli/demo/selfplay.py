@@ -108,7 +108,7 @@ class Report:
         if counts.strangers:
             rows.append(("games that belong to no item", str(counts.strangers)))
         if counts.repeated:
-            rows.append(("played again, not counted", str(counts.repeated)))
+            rows.append(("games played again, not counted", str(counts.repeated)))
         if self.kill is not None:
             killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {plural(self.kill.games_done, 'game')}"
             rows.append(("leader killed with -9", killed))

@@ -229,13 +229,18 @@ async def _digests(client: Client, voters: Sequence[str]) -> Finding:
             return fail("digest", "cluster", f"the voters' states differ at the same log index: {by_index}", fix)
         if len(by_index) == 1:
             return ok("digest", "cluster", f"the state is the same on {plural(len(voters), 'voter')}")
-    return warn("digest", "cluster", "too many writes to compare the voters", "run this again under less load")
+    return warn(
+        "digest",
+        "cluster",
+        "the voters' states were not compared: they were never at the same log index",
+        "run this again when the cluster has fewer writes",
+    )
 
 
 async def _secrets(client: Client) -> Finding:
     """Check whether the cluster answers requests without a credential.
 
-    If it allows such reads, it also allows writes.
+    Only a read is tried: a cluster that allows anonymous reads also allows anonymous writes.
     """
     refusal: str | None = None
     async with Client(client.addresses, tls=client.tls) as anonymous:
@@ -281,7 +286,10 @@ def _workers(peers: Sequence[Answer], work: Answer) -> Iterator[Finding]:
     gone = [peer["node_id"] for peer in peers if "worker" in peer["roles"] and peer["state"] in ("suspect", "dead")]
     if gone:
         yield warn(
-            "workers", "cluster", f"{len(gone)} not responding, among them {', '.join(gone[:5])}", "restart them"
+            "workers",
+            "cluster",
+            f"{plural(len(gone), 'worker')} not responding, including {', '.join(gone[:5])}",
+            "restart them",
         )
     for demand in work["demands"]:
         observed = f"{plural(demand['count'], 'item')} waiting: {readable(demand['detail'])}"

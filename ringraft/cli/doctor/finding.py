@@ -25,7 +25,7 @@ class Finding:
     fix: str = ""
 
     def view(self) -> dict[str, str]:
-        """Return the finding as JSON. ``observed`` and ``fix`` keep their released key names, ``saw`` and ``mend``."""
+        """Return the finding as JSON. For compatibility, ``observed`` has the key ``saw``, and ``fix`` has ``mend``."""
         return {
             "check": self.check,
             "subject": self.subject,

@@ -82,8 +82,8 @@ def _secrets(settings: Settings) -> Iterator[Finding]:
         else:
             yield ok("secrets", str(path), f"only its owner can read it (mode {mode:03o})")
     if len(settings.auth.keys()) > 1:
-        fix = "remove the old secret when the rotation is finished; a comment must start with #"
-        yield warn("secrets", settings.node.node_id, "two cluster secrets are accepted as admin", fix)
+        fix = "remove the old secret when the rotation is finished; if a line is a comment, start it with #"
+        yield warn("secrets", settings.node.node_id, "two cluster secrets are set, and both give admin access", fix)
 
 
 def disk_findings(directory: Path) -> Iterator[Finding]:
@@ -101,7 +101,10 @@ def disk_findings(directory: Path) -> Iterator[Finding]:
                    "mount it read-write, and make the node's user its owner")  # fmt: skip
         return
     observed = f"the slowest of {SYNCS} syncs took {slowest_ms:.1f} ms"
-    fix = "put node.data_dir on a local SSD, away from training data; ringraft_raft_fsync_seconds shows it over time"
+    fix = (
+        "put node.data_dir on a local SSD, away from training data; "
+        "the metric ringraft_raft_fsync_seconds tracks sync times"
+    )
     if slowest_ms > SYNC_FAIL_MS:
         yield fail("disk speed", str(directory), observed, fix)
     elif slowest_ms > SYNC_WARN_MS:
@@ -144,7 +147,7 @@ def port_finding(settings: Settings) -> Finding:
             return warn(
                 "ports",
                 subject,
-                "free: no node listens here",
+                "the port is free: no node is listening on it",
                 "start the node; with systemd: systemctl start ringraft-node",
             )
     holder = _listening_node(host, port, settings.tls.ca_file)
@@ -179,6 +182,6 @@ def _files_finding(settings: Settings) -> Finding:
     if soft != resource.RLIM_INFINITY and soft < needed:
         return warn(
             "limits", "open files", f"the limit is {soft}, but http.connections_max needs {needed}",
-            f"LimitNOFILE={needed} in the unit (ulimit -n {needed}), or lower http.connections_max",
+            f"set LimitNOFILE={needed} in the systemd unit (or run ulimit -n {needed}), or lower http.connections_max",
         )  # fmt: skip
     return ok("limits", "open files", str(soft))

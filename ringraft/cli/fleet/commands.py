@@ -401,7 +401,9 @@ async def start(shared: FleetOptions, check: bool, restart: bool, health_s: floa
 @click.option("--skip-non-voters", is_flag=True, help="Update only voters.")
 @click.option("--convergence-timeout", "settle_s", type=click.FloatRange(1, 3600), default=120.0, show_default=True,
               metavar="S", help="Seconds that the voters may take to catch up.")  # fmt: skip
-@click.option("--sync-config/--no-sync-config", "configures", default=True, help="Also write the settings.")
+@click.option(
+    "--sync-config/--no-sync-config", "configures", default=True, help="Also update the settings files on the machines."
+)
 @options(LEGACY, RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def update(

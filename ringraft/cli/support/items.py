@@ -133,7 +133,7 @@ async def within(seconds: float | None) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def explaining_delay(client: Reader, work_ids: Sequence[str]) -> AsyncIterator[None]:
-    """Print why the first item has not started, if the block takes longer than ``EXPLAIN_AFTER_S``.
+    """Print why the first item has not started, if the ``with`` block takes longer than ``EXPLAIN_AFTER_S``.
 
     Without this message, a long wait would look like a hang.
     """

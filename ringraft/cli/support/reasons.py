@@ -1,4 +1,4 @@
-"""Rewords two terse explanations from the cluster for display.
+"""Rewords two cluster messages for display: why no worker can run an item, and that an item quota is reached.
 
 Both texts are part of the replicated state, so the cluster cannot change them. JSON output shows them unchanged.
 """

@@ -111,9 +111,17 @@ def _score(row: dict[str, Any]) -> str:
 @click.option("--wins", type=click.IntRange(0), default=None, help="Wins of the first of two agents.")
 @click.option("--draws", type=click.IntRange(0), default=None, help="Draws between two agents.")
 @click.option("--losses", type=click.IntRange(0), default=None, help="Losses of the first of two agents.")
-@click.option("--points", default=None, metavar="P,P,…", help="Record one game instead, with each player's points.")
 @click.option(
-    "--simulations", type=click.IntRange(1), default=None, help="Simulations per move of models that have no @N."
+    "--points",
+    default=None,
+    metavar="P,P,…",
+    help="Each agent's points in a single game, instead of --wins, --draws and --losses.",
+)
+@click.option(
+    "--simulations",
+    type=click.IntRange(1),
+    default=None,
+    help="Search simulations per move, for models given without @SIMULATIONS.",
 )
 @click.option("--id", "result_id", default=None, help="Idempotency key: a result with this id is recorded only once.")
 @cluster_command

@@ -34,8 +34,8 @@ def campaign() -> None:
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
 @click.option("--target", type=click.IntRange(1), help="Total units of work. Default: no limit.")
-@click.option("--unit", help="The config field with an item's amount of work. Default: num_games.")
-@click.option("--item-units", type=click.IntRange(1), help="Units per item. Default: as many as take ten minutes.")
+@click.option("--unit", help="The config field that holds an item's units of work. Default: num_games.")
+@click.option("--item-units", type=click.IntRange(1), help="Units of work per item. Default: enough for ten minutes.")
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @click.option(
     "--share", type=click.IntRange(1, 1000), help="Weight among campaigns of the same game config. Default: 10."
@@ -101,7 +101,7 @@ def _sprt(text: str) -> dict[str, float]:
 async def list_campaigns(target: Target) -> int:
     """List campaigns.
 
-    DONE counts completed units, OPEN the units in unfinished items, and LIVE those items.
+    DONE is the completed units of work, such as games. LIVE is the number of unfinished items, and OPEN is their units.
 
     \b
     Examples:
@@ -165,7 +165,9 @@ async def show(target: Target, campaign_id: str) -> int:
         echo_err("held: enough other work is queued, so campaigns create items only for idle nodes")
     rule = found["training"]
     if rule is not None:
-        echo_err(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")
+        echo_err(
+            f"training has {rule['new_games']} of the {rule['min_games']} new games it needs, and {rule['files']} files"
+        )
     return ExitCode.OK
 
 

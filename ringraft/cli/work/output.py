@@ -23,7 +23,9 @@ RANK = click.option("--rank", type=click.IntRange(0), default=0, help="Which nod
 
 @click.command()
 @WORK_ID
-@click.option("--attempt", type=click.IntRange(1), metavar="N", help="The Nth attempt, from 1; default the newest.")
+@click.option(
+    "--attempt", type=click.IntRange(1), metavar="N", help="The attempt to show, counted from 1. Default: the newest."
+)
 @RANK
 @click.option("-f", "--follow", is_flag=True, help="Keep printing until the item or the given --attempt ends.")
 @cluster_command

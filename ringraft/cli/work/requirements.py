@@ -34,7 +34,10 @@ OPTIONS = (
 
 
 def with_requirements(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options. ``function`` receives ``requirements`` in the API's format, empty if none was given."""
+    """Add the options for an item's GPUs, CPUs, memory and labels to a command.
+
+    ``function`` receives them as ``requirements``, in the API's format. It is empty if no such option was given.
+    """
 
     @wraps(function)
     def run(

@@ -54,14 +54,22 @@ LINE_CHARS_MAX = 65_536
 @click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable.")
 @click.option("--secret", "secrets", multiple=True, metavar="NAME",
               help="Set the variable NAME from the worker's worker.secrets. Repeatable.")  # fmt: skip
-@click.option("--array", metavar="1-100", help="One item per index, as {index}. Also 0-90:10 or 1,3,5-7.")
-@click.option("--each", metavar="FILE", help="One item per row of a CSV or JSON Lines file, as {COLUMN}; - for stdin.")
+@click.option(
+    "--array",
+    metavar="1-100",
+    help="Add one item per number, which replaces {index}. Other forms: 0-90:10 (step 10) and 1,3,5-7.",
+)
+@click.option(
+    "--each",
+    metavar="FILE",
+    help="Add one item per row of a CSV or JSON Lines file (- for stdin). Cells replace {COLUMN}.",
+)
 @from_file.COMMAS
 @with_scheduling
 @click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
 @click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
 @click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Wait, then save the files written to {out} in DIR (an array: DIR/WORK_ID).")  # fmt: skip
+              help="Wait, then download the files in {out} to DIR, or for a job array to DIR/WORK_ID.")  # fmt: skip
 @cluster_command
 async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
     """Run a command on the workers.
