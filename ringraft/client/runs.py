@@ -172,7 +172,7 @@ def _indexes(array: str | Iterable[int]) -> list[int]:
 
 def _rows(each: Each, commas: Commas | None) -> Rows:
     if commas not in (None, "decimal", "text"):
-        raise ValueError(f"commas is {commas!r}; give 'decimal' or 'text'")
+        raise ValueError(f"commas is {commas!r}; give 'decimal' to read 0,5 as a number, or 'text' to keep it as it is")
     if isinstance(each, Rows):
         return each
     if isinstance(each, str | Path):
@@ -291,7 +291,7 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     warnings = [*submission.warnings, *(warning for answer in answers for warning in answer.get("warnings") or ())]
     if existing := [answer["work_id"] for answer in answers if answer["status"] == "exists"]:
         others = f" and {len(existing) - 1} more" if len(existing) > 1 else ""
-        warnings.append(f"not added again, because the id or unique key is in use: {existing[0]}{others}")
+        warnings.append(f"items not added again, because their id or unique key is in use: {existing[0]}{others}")
     work_ids = tuple(answer["work_id"] for answer in answers)
     return Job(group, work_ids, is_array=bool(suffixes[0]), warnings=tuple(dict.fromkeys(warnings)))
 

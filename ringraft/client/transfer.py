@@ -171,7 +171,7 @@ async def _replicate(transfer: _Transfer, sha256: str, name: FileName | None) ->
         answer = await transfer.send("POST", "/data/replicate", body, headers, REPLICATE_TIMEOUT_S)
     except ApiError as error:
         if error.status == 404 and sha256 not in error.detail:
-            old = "its version cannot replicate an upload; upgrade the node, or upload to an upgraded one"
+            old = "runs a release that cannot replicate uploads; upgrade the node, or upload to an upgraded one"
             raise TransferError(f"the node has stored file {sha256}, but {old}") from None
         raise
     return bool(answer.body["is_replicated"])

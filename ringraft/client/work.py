@@ -186,7 +186,7 @@ class Work:
                 errors.append(str(error))  # A node closes the connection if the body is far too large.
         if answer is not None and answer.get("code") == "too_large":
             answer = None
-            errors.append("it is too large")
+            errors.append("the progress is too large")
         if errors:
             why = "; ".join(errors)
             logger.warning(

@@ -260,6 +260,6 @@ def files_of(
 
 
 def by_copies(rows: Iterable[tuple[str, Entry]]) -> dict[str, int]:
-    """The number of files for each number of copies."""
+    """A histogram: for each number of copies, the number of files that have that many."""
     counted = Counter(len(known.holders) for _, known in rows)
     return {str(copies): counted[copies] for copies in sorted(counted)}

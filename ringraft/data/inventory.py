@@ -50,7 +50,8 @@ class Inventory:
     def _since_s(self) -> float:
         """Return the time of the store's first scan.
 
-        No file counts as older than that, because earlier releases had no expiry, so their users have pinned nothing.
+        A file's age is counted from this time at the earliest. Earlier releases never expired files, so their users
+        have pinned none, and an upgrade must not delete their old files at once.
         """
         path = self.store.root / SINCE
         if not path.exists():

@@ -134,7 +134,10 @@ class OutputStore:
         return [Stream.of(row) for row in rows]
 
     def cursor(self, node_id: str = OWN) -> tuple[str, int]:
-        """Return the id of a voter's store and the last change copied from it. By default, return this store's own."""
+        """Return the id of voter ``node_id``'s store, and the number of the last change copied from that store.
+
+        By default, return this store's own id and the number of its last change.
+        """
         rows = self._select("SELECT store_id, seq FROM cursors WHERE node_id = ?", node_id)
         return (rows[0][0], rows[0][1]) if rows else ("", 0)
 

@@ -35,11 +35,11 @@ _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 _USES: Final = (
     ("selfplay", {"seed"}, "items may all play the same games"),
     ("selfplay", {"num_games"}, "each item is counted as num_games games unless its result reports 'games'"),
-    ("train", {"files", "files_dir"}, "it cannot read the games"),
-    ("match", {"candidate", "agents"}, "it does not know which player is the candidate"),
-    ("match", {"opponent", "agents"}, "it does not know which player is the opponent"),
-    ("match", {"num_games", "agents"}, "it does not know how many games to play"),
-    ("tune", {"weights"}, "it does not know which weights to score"),
+    ("train", {"files", "files_dir"}, "the trainer cannot find the self-play files"),
+    ("match", {"candidate", "agents"}, "the program does not know which player is the candidate"),
+    ("match", {"opponent", "agents"}, "the program does not know which player is the opponent"),
+    ("match", {"num_games", "agents"}, "the program does not know how many games to play"),
+    ("tune", {"weights"}, "the program does not know which weights to score"),
 )
 """Each entry: a stage, the placeholders of which its command should use one, and the consequence if it uses none."""
 
@@ -114,7 +114,7 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
     if max(game.players) > 2:
         uses.append(("match", {"agents"}, "tournaments of more than two players fail"))
     if len(game.players) > 1:
-        effect = "it does not know the number of players"
+        effect = "the program does not know the number of players"
         uses += [(name, {"num_players", "agents"}, effect) for name in ("selfplay", "match")]
     for name, wanted, effect in uses:
         if name in game.stages and not wanted & game.stages[name].placeholders:
@@ -169,7 +169,9 @@ class _Trial:
             model = trained["model"]
             more = self._selfplay("selfplay with a model", {"model": model})
             if more == files:
-                self._report.warnings.append("selfplay wrote the same bytes with another {seed} and a {model}")
+                self._report.warnings.append(
+                    "selfplay wrote identical files in two runs, so it may ignore {seed} and {model}"
+                )
             if more and "model" in stages["train"].placeholders:
                 self._run("train from a model", "training", {"files": files + more, "model": model})
         if "match" in stages:
@@ -209,7 +211,8 @@ class _Trial:
             step = Step(name, "failed", self._explained(error, declared.command))
             if stage_name == "tune" and declared.weights is None and isinstance(error, ProgramFailed):
                 guess = (
-                    f"it was given {len(GUESSED_WEIGHTS)} zeros, so set tune.weights to a vector of the right length"
+                    f"the check passed {len(GUESSED_WEIGHTS)} zeros as weights; "
+                    "set tune.weights to a vector of the right length"
                 )
                 step = Step(name, "skipped", f"{step.detail}; {guess}")
         else:

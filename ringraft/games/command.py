@@ -41,7 +41,9 @@ def placeholders(argument: str) -> list[str]:
     """Return the names of the placeholders in one argument. Raises ValueError for an unmatched ``{``."""
     matches = list(_BRACES.finditer(argument))
     if any(found[0] == "{" for found in matches):
-        raise ValueError(f"{shown(argument)} has a {{ that opens no placeholder; write {{{{ and }}}} for braces")
+        raise ValueError(
+            f"{shown(argument)} has a {{ that opens no placeholder; write {{{{ and }}}} for literal braces"
+        )
     return [found[1] for found in matches if found[1]]
 
 

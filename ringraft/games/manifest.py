@@ -195,7 +195,7 @@ class _Reader:
         params = {key: _parameter(value) for key, value in self.map("params", fields.get("params")).items()}
         for key in params:
             if not PARAMETER.fullmatch(key):
-                self.fault("params", f"{shown(key)} is not a name; use letters, digits, _, . and -")
+                self.fault("params", f"{shown(key)} is not a valid parameter name; use letters, digits, _, . and -")
         agents = self.agents(fields.get("agents", "random"))
         stages = {stage: self.stage(stage, fields[stage], params, players) for stage in PLACEHOLDERS if stage in fields}
         if not stages:
@@ -216,9 +216,9 @@ class _Reader:
             if key not in known and len(self.faults) < FAULTS_MAX:
                 near = nearest(key.lower(), known)
                 if not field and key in _STAGE_KEYS:
-                    fix = "it belongs to a stage, so indent it under one"
+                    fix = "this key belongs to a stage; indent it under that stage"
                 else:
-                    fix = f"did you mean {near!r}?" if near else f"the keys here are {', '.join(known)}"
+                    fix = f"did you mean {near!r}?" if near else f"the valid keys here are {', '.join(known)}"
                 self.fault(f"{field}.{key[:64]}".lstrip("."), f"unknown key {shown(key)}; {fix}")
         return {key: each for key, each in found.items() if key in known and not is_null(each)}
 
@@ -252,8 +252,10 @@ class _Reader:
             self.fault("agents", f"has {len(names)} names; give 1 to {AGENTS_MAX}, or leave it out for [random]")
         for index, name in enumerate(names[:AGENTS_MAX]):
             if not isinstance(name, str) or not AGENT.fullmatch(name) or len(name) > AGENT_CHARS_MAX:
-                rule = f"up to {AGENT_CHARS_MAX} letters, digits, _, . and -, and not 64 hex digits, which name a model"
-                self.fault("agents", f"{shown(name)} is not a name; use {rule}")
+                rule = (
+                    f"up to {AGENT_CHARS_MAX} letters, digits, _, . and -; 64 hex digits would mean a model's SHA-256"
+                )
+                self.fault("agents", f"{shown(name)} is not a valid agent name; use {rule}")
             elif name in names[:index]:
                 self.fault("agents", f"{shown(name)} is listed twice; keep one")
         return tuple(map(str, names))
@@ -299,7 +301,7 @@ class _Reader:
         if is_warm := str(warm).lower() in ("true", "yes"):
             for each in sorted(placeholders.intersection(PER_ITEM)):
                 fix = f'a warm command reads "{each}" from the JSON line on its standard input'
-                self.fault(f"{name}.command", f"{{{each}}} differs for each item; {fix}")
+                self.fault(f"{name}.command", f"{{{each}}} differs for each item, so it cannot be an argument; {fix}")
             placeholders |= {each for each in PLACEHOLDERS[name] if each != "agents" or max(players, default=0) > 2}
         return Stage(
             command=command,
@@ -327,11 +329,17 @@ class _Reader:
                 if name not in known and name not in used and len(self.faults) < FAULTS_MAX:
                     self.fault(field, f"unknown placeholder {{{name[:64]}}}; {_placeholder_fix(stage, name, known)}")
                 elif name in LISTS and argument != f"{{{name}}}":
-                    self.fault(field, f"{{{name}}} becomes several arguments; take it out of {shown(argument)}")
+                    self.fault(
+                        field,
+                        f"{{{name}}} expands to several arguments, so it cannot be part of {shown(argument)}; "
+                        "write it as a separate argument",
+                    )
                 used.add(name)
         if command and commands.PLACEHOLDER.search(command[0].replace("{{", "")):
             # A submitter sets the values, and must not be able to choose the program.
-            self.fault(field, f"the program {shown(command[0])} has a placeholder; use them only in its arguments")
+            self.fault(
+                field, f"the program {shown(command[0])} has a placeholder; only arguments may have placeholders"
+            )
         return frozenset(used)
 
     def weights(self, value: Value) -> tuple[float, ...]:
@@ -358,7 +366,9 @@ class _Reader:
             # Read as a name, "gpu: 1" would wait forever for a GPU model called "1".
             count = _number(value)
             if (count is not None and count <= GPUS_MAX) or value.lower() in ("true", "false", "yes", "no"):
-                self.fault(field, f"{shown(value)} is not a GPU's name; write gpu: {{count: {count or 1}}}, or no gpu")
+                self.fault(
+                    field, f"{shown(value)} is not a GPU model; write gpu: {{count: {count or 1}}}, or leave gpu out"
+                )
             self.check(field, str(value), schema.NAME)
             return str(value)
         fields = self.fields(field, value, ("names", "count", "min_vram_gb"))
@@ -405,6 +415,6 @@ def _placeholder_fix(stage: str, name: str, known: Sequence[str]) -> str:
     if name.startswith("params."):
         names = [each.removeprefix("params.") for each in known if each.startswith("params.")]
         near = nearest(name.removeprefix("params."), names)
-        return f"did you mean {{params.{near}}}?" if near else "give it a default under params"
+        return f"did you mean {{params.{near}}}?" if near else "declare the parameter with a default under params"
     near = nearest(name.lower(), known)
-    return f"did you mean {{{near}}}?" if near else f"{listed}; write {{{{ and }}}} for braces"
+    return f"did you mean {{{near}}}?" if near else f"{listed}; write {{{{ and }}}} for literal braces"

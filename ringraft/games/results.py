@@ -172,7 +172,7 @@ class Run:
 
 
 def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the part of ``result`` that the cluster can store: the contract's keys, then the smallest others that fit.
+    """Return the part of ``result`` that the cluster can store: the known keys, then the smallest others that fit.
 
     A program's last line may contain a whole game record or a 64-bit seed. That must not fail finished work.
     """

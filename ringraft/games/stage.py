@@ -89,7 +89,10 @@ def run(task: Task, host: Host | None = None) -> Outcome:
         result = _RUNNERS[task.work_type](item)
     kept = storable_keys(result | {"board_type": game.name, "num_players": players, "seed": item.seed})
     if dropped := sorted(result.keys() - kept.keys()):
-        warning = f"warning: the result is stored without {schema.shown(dropped)}; write such data to {{out}}\n"
+        warning = (
+            f"warning: the result is stored without {schema.shown(dropped)}, which the cluster cannot store; "
+            "write such data to a file in {out}\n"
+        )
         item.host.stderr(warning.encode())
     return Outcome(kept)
 

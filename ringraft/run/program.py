@@ -32,7 +32,10 @@ def run(task: Task) -> Outcome:
     result = Run("the command", task.directory, out, result_file, output).optional()
     stored = storable_keys(result)
     if dropped := sorted(result.keys() - stored.keys()):
-        warning = f"warning: the result is stored without {schema.shown(dropped)}; write such data to {{out}}\n"
+        warning = (
+            f"warning: the result is stored without {schema.shown(dropped)}, which the cluster cannot store; "
+            "write such data to a file in {out}\n"
+        )
         host.stderr(warning.encode())
     return Outcome(stored)
 

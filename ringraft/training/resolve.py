@@ -88,7 +88,10 @@ async def evaluation(cluster: Cluster, item: Item) -> Resolved:
 
 
 async def tournament(cluster: Cluster, item: Item) -> Resolved:
-    """Without ``seats``, the item starts a round robin among the newest models and completes with its id."""
+    """Turn a tournament item without ``seats`` into a round robin among the newest models.
+
+    Such an item plays no game. It adds the tournament's plan item and completes with that plan's id.
+    """
     config = item["config"]
     if "seats" in config:
         return Resolved(config)

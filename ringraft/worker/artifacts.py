@@ -137,7 +137,7 @@ def _target(path: Path, name: str, sources: Sources) -> Path:
 
 
 def _entry_bytes(artifact: Artifact) -> int:
-    """An upper bound on the entry's size in the list: its JSON is never shorter than its MessagePack."""
+    """An upper bound on the stored (MessagePack) size of an artifact list entry: its size as JSON."""
     entry = artifact.entry
     if artifact.path is not None:
         entry = entry | {"sha256": "0" * 64, "bytes": artifact.size_bytes}

@@ -196,7 +196,10 @@ class Packer:
             raise Changed
 
     def _link_target(self, name: str) -> str:
-        """Return a link's target, made relative if it is in the directory. The next attempt has another path."""
+        """Return a symbolic link's target, made relative if it is inside the checkpoint directory.
+
+        An absolute target would break, because the next attempt restores the directory at another path.
+        """
         link = self.directory / name
         target = os.readlink(link)
         if os.path.isabs(target) and Path(target).is_relative_to(self.directory):

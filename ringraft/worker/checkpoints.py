@@ -4,7 +4,8 @@ A checkpoint is valid only once the Raft log records it. That happens after all 
 the item's newest fencing token. So an interrupted save, or one from a replaced worker, is never restored.
 
 A program may also be interrupted while it writes. A running program's directory is stored only when no file in it is
-open for writing and nothing has changed for ``QUIET_S``. For a program that has ended, see ``_why_torn``.
+open for writing and nothing has changed for ``QUIET_S``. After the program has ended, the directory is stored unless a
+signal may have interrupted a write.
 """
 
 from __future__ import annotations
@@ -187,7 +188,10 @@ class Checkpoints:
                 running.cancel()
 
     def hold(self) -> None:
-        """Ask the cluster not to grant the item again until ``finish``. Call it when the lease has ended."""
+        """Ask the cluster not to grant the item again until ``finish`` has stored the last checkpoint.
+
+        Call this method when the lease has ended.
+        """
         if self._holding is None and self._may_save:
             self._holding = asyncio.create_task(self._hold())
 

@@ -80,7 +80,11 @@ def find_program(program: str, declared: Mapping[str, str]) -> str | None:
 
 
 def python_path(declared: Mapping[str, str], from_worker: Mapping[str, str]) -> str:
-    """A program's ``PYTHONPATH``: the declared one, the worker's if it is passed on, then ``ringraft`` alone."""
+    """A program's ``PYTHONPATH``.
+
+    It has the executor's declared entries, then the worker's if they are inherited, and last a directory that provides
+    only the ``ringraft`` package.
+    """
     passed = map(os.path.abspath, filter(None, from_worker.get("PYTHONPATH", "").split(os.pathsep)))
     return os.pathsep.join(filter(None, (declared.get("PYTHONPATH"), *passed, str(RINGRAFT_ONLY))))
 

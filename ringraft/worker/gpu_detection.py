@@ -113,7 +113,8 @@ def _visible(devices: Sequence[Device]) -> Detection:
                 chosen += [device for device in lost if device not in chosen]
             case _:
                 message = (
-                    f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: CUDA ignores it and the rest"
+                    f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: "
+                    "CUDA ignores it and all later entries"
                 )
                 (found.differences if re.match(r"\d|GPU-|MIG-", entry) else found.notes).append(message)
                 break
@@ -191,7 +192,7 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
                 and gpu.vram_gb
                 and all(abs(declared_gb - (size or 0)) > SAME_MEMORY_GB for size in sizes_gb)
             ):
-                message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g}"
+                message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g} GB"
                 found.differences += [] if message in found.differences else [message]
     if unmatched and (not all_gpus or not kept):
         # The machine does not match the settings, so its cards are offered under their real names.

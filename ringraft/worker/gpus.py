@@ -56,7 +56,11 @@ class Gpus:
         self._freed.set()
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
-        """Assign GPUs to the items of one claim: first to those that request them, then to those that may borrow."""
+        """Assign GPUs to the items of one claim.
+
+        Items that request GPUs come first. An item that requests none may then borrow a free GPU, if its executor
+        allows that. The loan ends when another item leases the GPU.
+        """
         self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
         for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
             self.reserve(*_request(item))
@@ -67,7 +71,10 @@ class Gpus:
                 self._lent[item["lease"]["token"]] = max(free, key=self._size)
 
     def not_lent(self) -> list[Mapping[str, Any]] | None:
-        """Return the GPUs that are not lent, for the next claim to offer. Return None if no GPU is lent."""
+        """Return the GPUs to offer in the next claim: all except those in use by items that requested no GPU.
+
+        Return None if no item has borrowed a GPU in this way.
+        """
         return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
 
     async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:

@@ -103,7 +103,10 @@ def _device(nvml: Any, index: int) -> Device | None:
 
 
 def _slices(nvml: Any, parent: Any, card: Gpu) -> Iterator[tuple[str, Gpu]]:
-    """Yield each MIG slice with its old-style id. Temperature and memory errors are those of the card."""
+    """Yield each MIG slice with its id in the legacy form ``MIG-<card UUID>/<GPU instance>/<compute instance>``.
+
+    A slice reports the temperature and memory errors of its card.
+    """
     for index in range(_optional(nvml, "nvmlDeviceGetMaxMigDeviceCount", parent) or 0):
         handle = _optional(nvml, "nvmlDeviceGetMigDeviceHandleByIndex", parent, index)
         if handle is None:
@@ -131,8 +134,10 @@ def _gpu(nvml: Any, handle: Any) -> Gpu:
 
 
 def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
-    """Return the total and used memory, or None for a GB10 (which has none of its own) or a card seen from a MIG
-    container.
+    """Return the total and used memory in GiB. Both are None if NVML does not report them.
+
+    That happens for NVIDIA's GB10, which shares the host's memory, and for a whole card inside a container that has
+    only a MIG slice of it.
     """
     try:
         memory = nvml.nvmlDeviceGetMemoryInfo(handle)

@@ -110,7 +110,7 @@ class RunContext:
 
     @property
     def collects(self) -> bool:
-        """Whether the output directory is the attempt's own."""
+        """Whether the output directory is private to the attempt, so that its files are collected as artifacts."""
         return str(self.output) == f"{self.run}/{COLLECTED_DIRECTORY}"
 
     @property
@@ -470,7 +470,10 @@ def file_variables(context: RunContext) -> dict[str, str]:
 
 
 def input_variables(executor: Executor, config: Mapping[str, Any], context: RunContext) -> dict[str, str]:
-    """``RINGRAFT_INPUT_<FIELD>`` for each input field that names one file. A list may be too long for a variable."""
+    """Return a variable ``RINGRAFT_INPUT_<FIELD>`` with the path of each input field that names one file.
+
+    Fields that list files get no variable, because the list may exceed the size limit of a variable.
+    """
     return {
         f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(context.inputs[value[:64]])
         for name in executor.inputs
@@ -544,7 +547,10 @@ def read_progress(directory: Path) -> Any:
 
 
 def fatal_signal(directory: Path, code: int | None) -> int | None:
-    """The signal that ended an attempt's program, if any. A shell reports its child's as 128 plus the number."""
+    """The signal that ended an attempt's program, if any.
+
+    The exit code 128 + N counts as signal N, because a shell exits with that code when the signal kills its child.
+    """
     if not code:
         return None
     if code < 0:
@@ -610,7 +616,7 @@ def note_finished(directory: Path, finished: Finished) -> None:
 
 
 def noted_finish(directory: Path) -> Finished | None:
-    """The outcome that ``note_finished`` recorded during the current boot, if any."""
+    """The outcome that ``note_finished`` recorded, or None if there is none or the machine has rebooted since."""
     match read_json(directory / FINISHED_FILE, os.geteuid()):
         case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
             return Finished(**body)

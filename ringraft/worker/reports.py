@@ -191,7 +191,7 @@ class Reports:
         await self._idle.wait()
 
     async def deliver(self) -> None:
-        """Deliver the spooled reports. Returns when each one is answered or set aside."""
+        """Deliver the spooled reports. Returns when each one is answered or cannot succeed without an operator."""
         while self._has_pending():
             for spooled in self._due():
                 with serving(spooled.report.trace):
@@ -207,7 +207,7 @@ class Reports:
                     await self._wait_for_change()
 
     def _has_pending(self) -> bool:
-        """Whether any report is due now or has not been set aside."""
+        """Whether any report is due now, or may still succeed without an operator."""
         return bool(self._due()) or len(self._spool) > sum(1 for held in self._held.values() if held.is_aside)
 
     def _due(self) -> list[Spooled]:

@@ -282,7 +282,11 @@ class Run:
         self._reported = verb or ""
 
     async def _is_for_another_worker(self) -> bool:
-        """Whether this worker allows no code, or has failed the item's setup while another worker has not tried it."""
+        """Whether to release the item so that another worker runs it.
+
+        That is so if the item has uploaded code and this worker runs none, or if the item's setup has failed here and
+        another capable worker has not tried it.
+        """
         if self._bundle is None:
             return self._executor is None and bool(self._item.get("runs_code"))
         if self._executor is None or self._executor.setup is None:

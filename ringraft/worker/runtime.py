@@ -365,7 +365,10 @@ class Worker:
             await asyncio.sleep(self._poll_s)
 
     async def _is_lost(self, leftover: Leftover) -> bool:
-        """Whether the cluster confirms that the leftover's lease has ended. False if the cluster is unreachable."""
+        """Whether the cluster confirms that the lease of a result from before the restart has ended.
+
+        Returns False if the cluster is unreachable.
+        """
         try:
             item = await self._client.get(f"/work/item/{leftover.work_id}")
         except ApiError as error:
@@ -462,14 +465,14 @@ class Worker:
             self._begin(item, executor, claimed.asked_s + self._config.lease_s / RENEWALS_PER_LEASE)
 
     def _release_items(self, items: list[dict[str, Any]]) -> None:
-        """Return items that were claimed ahead to the queue."""
+        """Return prefetched items, which have not started, to the queue."""
 
         async def release() -> None:
             for item in items:
                 await self._batches.report("release", item["work_id"], item["lease"]["token"], {})
             self._batches.flush()
 
-        logger.info("releasing items that were claimed ahead action=backlog_released items=%d", len(items))
+        logger.info("releasing prefetched items action=backlog_released items=%d", len(items))
         task = asyncio.create_task(release(), name="release")
         self._releasing.add(task)
         task.add_done_callback(self._releasing.discard)
@@ -575,7 +578,7 @@ class Worker:
         run.task.add_done_callback(lambda task: self._ended(token, task))
 
     def _recall_gpu(self, token: int) -> None:
-        """Release the item that borrowed a GPU which a lease now needs."""
+        """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""
         self._runs[token].stop("gpu_leased", release=True)
 
     def _ended(self, token: int, task: asyncio.Task[None]) -> None:

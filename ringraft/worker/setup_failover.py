@@ -60,7 +60,10 @@ class SetupFailover:
 
 
 def _tried_by(item: Mapping[str, Any]) -> set[str]:
-    """The workers that released the item or failed its setup. Releases have no reason, so every release counts."""
+    """The workers that released the item or failed its setup.
+
+    The item's history does not record why it was released, so every release counts as a failed setup.
+    """
     return {
         entry["node_id"].lower()
         for entry in item.get("history") or ()

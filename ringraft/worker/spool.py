@@ -72,7 +72,7 @@ class Report:
                 "at_wall_ms": int(at_wall_ms),
             } if verb in VERBS:
                 return cls(verb, work_id, token, body, at_wall_ms, str(value.get("trace", "")))
-        raise ValueError("not a report of version 1")
+        raise ValueError("the data is not a report in version 1 of the spool format")
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,10 @@ class Spool:
         sync_directory(self._directory)
 
     def replace(self, spooled: Spooled, report: Report) -> None:
-        """Replace a report in memory. After a restart the original is sent, refused and replaced again."""
+        """Replace a report that the cluster refused with a corrected one, in memory only.
+
+        After a restart the worker sends the original, which is refused and replaced again.
+        """
         self._held[spooled.number] = dataclasses.replace(spooled, report=report)
 
     def remove(self, spooled: Spooled) -> None:

@@ -430,7 +430,10 @@ class WarmPool:
 
 
 def _reuse_directory(process: _Process, context: RunContext) -> bool:
-    """Rename the process's spare directory to the item's. That fails if the item's inputs are already there."""
+    """Reuse the empty run directory of the process's previous item by renaming it. Returns whether that worked.
+
+    The rename fails if the new item's run directory already holds its inputs.
+    """
     spare, process.spare = process.spare, None
     if spare is None:
         return False

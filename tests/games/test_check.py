@@ -100,7 +100,7 @@ def test_check_gives_stages_the_same_environment_as_a_worker(cli, tmp_path, monk
     )
     code, _, err = cli("check", tmp_path)
     assert code == 0 and "== selfplay\nengine [] []\n== train\nengine [] [3]\n" in err
-    assert "selfplay.command has no {seed}" in err and "wrote the same bytes" in err
+    assert "selfplay.command has no {seed}" in err and "wrote identical files" in err
     assert not (tmp_path / "built").exists()
 
 

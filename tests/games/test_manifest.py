@@ -119,7 +119,7 @@ def test_placeholder_values_are_inserted_literally():
         ("{num_games}", "{simulations}", ["did you mean {params.simulations}"]),
         ("{num_games}", "{params.depth}", ["{params.depth}", "default under params"]),
         ("{num_games}", "{num_games", ["'{num_games'", "{{"]),
-        ("python3, train.py", "'{params.simulations}'", ["train.command", "only in its arguments"]),
+        ("python3, train.py", "'{params.simulations}'", ["train.command", "only arguments may have placeholders"]),
         ('"{files}"', '"--data={files}"', ["train.command", "several arguments"]),
         ("[sh, setup.sh]", "make && make install", ["setup:", "'&&'", "script"]),
         ("[sh, setup.sh]", "make >log", ["setup:", "'>'"]),

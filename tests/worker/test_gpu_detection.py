@@ -140,7 +140,7 @@ def host(tmp_path, entry):
         ("gpu: H100, gpu_count: 4", [H100] * 2, [H100] * 2, f"4 × H100 declared, but the driver lists 2 × {H100}"),
         ("gpu: H100", [RTX_4090] * 2, [RTX_4090] * 2, f"1 × H100 declared, but the driver lists 2 × {RTX_4090}"),
         ("gpu: H100", [], [], "1 × H100 declared, but the driver lists no GPU"),
-        ("gpu: H100, gpu_vram_gb: 94", [H100] * 2, [H100] * 2, f"{H100} is declared with 94 GB and has 80"),
+        ("gpu: H100, gpu_vram_gb: 94", [H100] * 2, [H100] * 2, f"{H100} is declared with 94 GB and has 80 GB"),
         ("gpu: MI300X", [], ["MI300X"], None),
     ],
 )

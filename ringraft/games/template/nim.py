@@ -82,7 +82,7 @@ def match(args: argparse.Namespace) -> None:
 
 
 def tune(args: argparse.Namespace) -> None:
-    """Score a player whose weights are the values of piles by their remainder, against the greedy agent."""
+    """Score a player against the greedy agent. The player values a pile at ``weights[pile % len(weights)]``."""
     weights = json.loads(args.weights)
     wins = count_wins(lambda pile: weights[pile % len(weights)], AGENTS["greedy"], args.games, args.seed)
     print(json.dumps({"fitness": wins / args.games}))
