@@ -1,4 +1,4 @@
-"""Training progress from the archive: the games that self-play made, and the models that trainings made."""
+"""Training progress from the archive: the games from self-play items, and the models from training items."""
 
 from __future__ import annotations
 

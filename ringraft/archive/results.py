@@ -143,7 +143,7 @@ class Results:
     """Reads results for the API, and computes and caches ratings."""
 
     def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
-        """``anchor_of`` returns the agent whose rating is fixed in a config, or None for ``random``."""
+        """``anchor_of`` returns the agent whose rating is fixed in a config, or None to use the agent ``random``."""
         self._anchor_of = anchor_of
         self._anchors: dict[str, Mapping[str, float]] = {}
         self._archive = archive

@@ -184,7 +184,10 @@ class Archive:
         return [self._render_body(body) for body in bodies], following
 
     async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[dict[str, Any]], str | None]:
-        """The first steps of the plans of one planner, paged like ``history``. Raises ArchiveBusy, BadCursor."""
+        """The first ``plan`` item of each plan that ``planner`` (such as ``gauntlet``) ran, paged like ``history``.
+
+        Raises ArchiveBusy, BadCursor.
+        """
         after = parse_cursor(cursor) if cursor is not None else None
         marker = msgpack.packb("planner") + msgpack.packb(planner)
         condition = (IS_FIRST_STEP, marker, marker)
@@ -211,7 +214,7 @@ class Archive:
         await self.write(lambda connection: self._add(connection, rows))
 
     async def filled(self) -> None:
-        """Record that no items are missing any more. Raises ArchiveBusy, sqlite3.Error."""
+        """Record that the archive has copied all items that it lacked. Raises ArchiveBusy, sqlite3.Error."""
         await self.write(lambda connection: _set_meta(connection, (("is_lacking", 0),)))
         self.is_lacking = False
 

@@ -169,9 +169,9 @@ class MembershipDriver:
     def _start_first_election(self) -> None:
         """Start a new cluster's first election without waiting for the election timeout.
 
-        The election waits, for at most that timeout, for connected initial voters that are about to bootstrap. A first
-        term would turn them into learners, and the cluster could not survive the loss of its leader until they were
-        promoted.
+        The election waits, for at most that timeout, for connected initial voters that are about to bootstrap. Once a
+        term has begun they could join only as learners, and the cluster could not survive the loss of its leader until
+        they were promoted.
         """
         voters, own = self._voter_set.voters(), self._voter_set.own.node_id
         ready = sum(1 for peer_id in voters if peer_id == own or self._voter_set.counts(peer_id))

@@ -271,10 +271,10 @@ class VoterSet:
         self._set_status(self.status._replace(state=VoterState.LEARNER, min_incarnation=known + 1), reason)
 
     def _accept_promotion(self, peer_id: str, intro: Introduce) -> None:
-        """Accept a promotion that was committed before an earlier incarnation of this directory could apply it.
+        """Become a voter if a peer reports a committed promotion that this node did not apply before it restarted.
 
-        The peer has applied the promotion, so a majority without this directory has it. Waiting for the log could take
-        forever, because the first of two voters needs the other's vote to become the leader.
+        The peer has applied the promotion, so a majority that excludes this node has stored it. Waiting to receive the
+        entry could take forever: with two voters, the other one needs this node's vote to become the leader.
         """
         status, own = self.status, self.own
         if status.state != VoterState.LEARNER or not intro.you_vote or intro.your_data_id != own.data_id:
@@ -294,8 +294,8 @@ class VoterSet:
         """Adopt the voter table as of applied entry ``index``. Raises ProgramTooOld."""
         if table.version > self.own.command_version:
             raise ProgramTooOld(
-                f"the voters have agreed on version {table.version} of the log format, and this program knows "
-                f"{self.own.command_version} at most: upgrade this node to their release"
+                f"the voters have agreed on version {table.version} of the log format, but this release supports "
+                f"up to {self.own.command_version}: upgrade this node to the release that the voters run"
             )
         before, self.table, self.index = self.table.voters.get(self.own.node_id), table, index
         self._counted.clear()

@@ -13,7 +13,7 @@ ELECTIONS_MAX = 16
 
 
 class Elections:
-    """Built from ``LEADER_ELECTED`` events. The reasons and durations are this node's own observations."""
+    """Recent elections, built from ``LEADER_ELECTED`` events. Reasons and durations are as this node observed them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -39,7 +39,7 @@ class Elections:
         self._match()
 
     def applied(self, applied: Applied) -> None:
-        """Called during apply. Does not block or raise."""
+        """Record the elections in an applied entry. Does not block or raise."""
         for event in applied.events:
             if event.type == "LEADER_ELECTED":
                 winner = event.data["leader_id"]
@@ -52,7 +52,7 @@ class Elections:
         return [dict(past) for past in self._past]
 
     def _match(self) -> None:
-        """Join the event and the observed leader change, which can arrive in either order."""
+        """Add the observed reason and duration to the newest election. Its event may arrive before or after them."""
         if self._seen is None or not self._past:
             return
         newest, (winner, reason, duration_s) = self._past[0], self._seen

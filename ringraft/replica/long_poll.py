@@ -78,7 +78,7 @@ class WaitingClaim:
         return self._wake.done()
 
     def claiming(self) -> None:
-        """Use up the wake-up, because the claim is being proposed."""
+        """Mark the claim as being proposed, which clears its pending wake-up."""
         self._wake = None
 
 

@@ -33,7 +33,7 @@ DIRECTORY_MODE: Final = 0o700
 
 
 class LocalState(StrEnum):
-    """The state of a local add. An add that the cluster accepted is deleted."""
+    """The state of an add request queued on this node. A request that the cluster accepted is deleted."""
 
     QUEUED = "queued"
     REFUSED = "refused"
@@ -41,7 +41,7 @@ class LocalState(StrEnum):
 
 
 class LocalFull(Exception):
-    """The queue of local adds is full."""
+    """This node's queue of add requests that wait for a quorum is full."""
 
 
 class KeyTaken(Exception):
@@ -83,15 +83,18 @@ class LocalAdd:
         """Parse a file's content. Raises ValueError if it is not valid."""
         parts = json.loads(data)
         if not isinstance(parts, dict) or parts.pop("version", None) != 1:
-            raise ValueError("not a local add of version 1")
+            raise ValueError("the file is not a queued add request of format 1")
         try:
             return cls(**{**parts, "state": LocalState(parts["state"])})
         except (TypeError, KeyError) as error:
-            raise ValueError(f"not a local add: {error}") from error
+            raise ValueError(f"the file is not a valid queued add request: {error}") from error
 
 
 class LocalAdds:
-    """The queue. Changes are serialised, and each is written to disk before it is visible in memory."""
+    """The disk queue of add requests that this node accepted while the cluster had no quorum.
+
+    Changes are serialised, and each is written to disk before it is visible in memory.
+    """
 
     def __init__(self, directory: Path, clock: Clock) -> None:
         self._directory = directory
@@ -147,8 +150,8 @@ class LocalAdds:
                 return self._held[known]
             if len(self) >= QUEUED_MAX or self._bytes + add.size_bytes > QUEUED_BYTES_MAX:
                 raise LocalFull(
-                    f"{len(self)} adds of {self._bytes} bytes are already queued on this node; the limit is "
-                    f"{QUEUED_MAX} adds or {QUEUED_BYTES_MAX} bytes"
+                    f"{len(self)} add requests ({self._bytes} bytes) are already queued on this node; the limit is "
+                    f"{QUEUED_MAX} requests or {QUEUED_BYTES_MAX} bytes"
                 )
             numbered = replace(add, number=self._last + 1)
             await self._write(numbered)
@@ -216,11 +219,13 @@ def _read(directory: Path) -> list[LocalAdd]:
         try:
             add = LocalAdd.decoded(path.read_bytes())
             if path.stem != f"{add.number:016d}":
-                raise ValueError(f"its name does not match its number {add.number}")
+                raise ValueError(f"the file name does not match the request's number {add.number}")
         except ValueError as error:
             # Keep the file for inspection. It was written atomically, so this is not a torn write.
             path.rename(path.with_suffix(".damaged"))
-            log.error("a local add is damaged action=local_damaged file=%s error=%s", path.name, error)
+            log.error(
+                "the file of a queued add request is damaged action=local_damaged file=%s error=%s", path.name, error
+            )
             continue
         found.append(add)
     sync_directory(directory)

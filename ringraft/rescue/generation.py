@@ -54,7 +54,9 @@ def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterR
     """
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:
-        raise RescueRefused(f"index {machine.index} + {gap} is not below {INDEX_MAX}: choose a smaller --index-gap")
+        raise RescueRefused(
+            f"log index {machine.index} plus the gap of {gap} must be below {INDEX_MAX}: choose a smaller --index-gap"
+        )
     epoch = Epoch(machine.epoch.generation + 1, 0)
     entry = Entry(machine.log_ms, machine.wall_ms, epoch, (Command(Refound(tuple(voters), formation_id)),))
     (outcome,) = machine.apply(index, entry).outcomes

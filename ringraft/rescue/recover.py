@@ -164,8 +164,9 @@ class StoppedNode:
                 self.machine.apply(index, entry)
                 if self.machine.voter_table.version > COMMAND_VERSION:
                     raise RescueRefused(
-                        f"{data_dir}: its voters have agreed on version {self.machine.voter_table.version} of the log "
-                        f"format, and this program knows {COMMAND_VERSION} at most: use their release"
+                        f"{data_dir}: the cluster uses version {self.machine.voter_table.version} of the log "
+                        f"format, but this release supports up to {COMMAND_VERSION}: run the command with the "
+                        "release that the voters ran"
                     )
                 if index > commit_index:
                     uncertain.update(TAGS[type(one.op)] for one in entry.commands)

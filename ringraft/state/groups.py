@@ -33,7 +33,10 @@ class Group:
 
 
 class GroupCounts:
-    """An index for listings only. A restore may change a group's position, so no decision may depend on it."""
+    """Item counts by group and state, for listings only.
+
+    A restore may change the order of the groups, so no decision of the state machine may depend on it.
+    """
 
     def __init__(self) -> None:
         self.by_name: dict[str, Group] = {}

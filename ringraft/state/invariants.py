@@ -61,12 +61,12 @@ def check_item(tables: Tables, item: Item) -> None:
     elif grant is not None:
         assert grant.verdict != "", f"{name} is {item.state} but its lease is active"
     if item.members:
-        assert grant is not None, f"{name} has members without a grant"
+        assert grant is not None, f"{name} has gang members but no lease"
         assert len(item.members) == item.spec.new.gang_size, f"{name} has an incomplete gang"
         assert len({member.node_id.lower() for member in item.members}) == len(item.members), (
             f"{name} has a node twice in its gang"
         )
-        assert item.members[0].token == grant.token, f"{name} has a grant that is not rank 0's"
+        assert item.members[0].token == grant.token, f"the lease of gang item {name} is not that of its rank 0 member"
     assert bool(item.members) or not item.spec.new.gang_size or grant is None, (
         f"{name} is a gang item granted without members"
     )
@@ -78,8 +78,10 @@ def check_item(tables: Tables, item: Item) -> None:
     if item.state is WorkState.BLOCKED:
         assert item.spec.dependencies, f"{name} is BLOCKED but has no dependencies"
     if grant is not None:
-        assert grant.token // TOKENS_PER_ENTRY <= tables.index, f"{name} has a token from an unapplied entry"
-        assert all(entry.token <= grant.token for entry in item.history), f"{name} has a newer token in its history"
+        assert grant.token // TOKENS_PER_ENTRY <= tables.index, f"{name} has a fencing token from an unapplied entry"
+        assert all(entry.token <= grant.token for entry in item.history), (
+            f"the history of {name} has a fencing token newer than its current one"
+        )
     if item.state is WorkState.BLOCKED and not tables.agenda:
         state = unblocked_state(item.spec, tables.dependency_state)
         assert state is WorkState.BLOCKED, f"{name} is BLOCKED where it should be {state}"
@@ -123,9 +125,11 @@ def check_keys(tables: Tables) -> None:
     for key_id, record in tables.keys.items():
         assert key_id == (record.principal, record.key), f"{key_id} is stored under the wrong key"
         if record.births:
-            assert seqs.intersection(record.births), f"{key_id} has outlived all of its items"
+            assert seqs.intersection(record.births), f"idempotency key {key_id} outlived the items that it added"
             first, last = record.births[0], record.births[-1]
-            assert record.births == tuple(range(first, last + 1)), f"{key_id} has items whose seqs are not consecutive"
+            assert record.births == tuple(range(first, last + 1)), (
+                f"the items of idempotency key {key_id} do not have consecutive sequence numbers"
+            )
         else:
             assert record.until_log_ms is not None, f"{key_id} never expires"
 
@@ -134,7 +138,9 @@ def check_locks(tables: Tables) -> None:
     tokens = {item.grant.token for item in tables.items.values() if item.grant is not None}
     for name, record in tables.locks.items():
         assert name == record.name, f"the lock {record.name} is stored under the wrong key"
-        assert record.token // TOKENS_PER_ENTRY <= tables.index, f"the lock {name} has a token from an unapplied entry"
+        assert record.token // TOKENS_PER_ENTRY <= tables.index, (
+            f"the lock {name} has a fencing token from an unapplied entry"
+        )
         assert record.token not in tokens, f"the lock {name} has the token of another grant"
         tokens.add(record.token)
 
@@ -161,7 +167,7 @@ def check_record_tables(tables: Tables) -> None:
     assert len(tables.pins) <= PINS_MAX, "too many pins"
     assert len(tables.lineages) <= LINEAGES_MAX, "too many configs with models"
     assert all(0 < len(one.models) <= MODEL_HISTORY_MAX for one in tables.lineages.values()), (
-        "a lineage has too few or too many models"
+        "a config's model history is empty or too long"
     )
     assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
@@ -201,7 +207,7 @@ def check_configs(tables: Tables) -> None:
 
 def check_campaigns(tables: Tables) -> None:
     """Check each campaign's progress counters against its items."""
-    assert tables.campaigns.keys() == tables.tallies.keys(), "a campaign without a tally, or the reverse"
+    assert tables.campaigns.keys() == tables.tallies.keys(), "campaigns and their progress counters do not match"
     assert len(tables.campaigns) <= tables.limits.campaigns_max or not tables.is_configured, "too many campaigns"
     is_open, done = dict.fromkeys(tables.campaigns, 0), dict.fromkeys(tables.campaigns, 0)
     for item in tables.items.values():
@@ -213,8 +219,12 @@ def check_campaigns(tables: Tables) -> None:
         done[name] += units if item.state is WorkState.COMPLETED else 0
     for name, record in tables.campaigns.items():
         tally = tables.tallies[name]
-        assert tally.open == is_open[name], f"{name} counts {tally.open} units open, its items have {is_open[name]}"
-        assert tally.done >= done[name], f"{name} counts {tally.done} units done, its items have {done[name]}"
+        assert tally.open == is_open[name], (
+            f"campaign {name} counts {tally.open} unfinished units of work, but its items have {is_open[name]}"
+        )
+        assert tally.done >= done[name], (
+            f"campaign {name} counts {tally.done} completed units of work, but its items have {done[name]}"
+        )
         assert tally.completed <= tally.minted, f"{name} has more completed items than it created"
         is_reached = record.target is not None and tally.done >= record.target
         assert record.has_ended or not is_reached, f"{name} has reached its target but has not ended"
@@ -240,10 +250,10 @@ def check_indexes(tables: Tables) -> None:
         for name, stored in records.items():
             fresh.follow(kind, name, None, stored)
     current = tables.indexes
-    assert not current.changed_classes, "an installation was not finished"
+    assert not current.changed_classes, "the fair-share records of changed classes were not updated"
     for name in ("log_timers", "wall_timers", "key_timers", "lock_timers", "node_timers"):
         assert list(getattr(current, name).walk()) == list(getattr(fresh, name).walk()), (
-            f"{name} differs from its records"
+            f"the index {name} differs from one rebuilt from the records"
         )
     by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys")
     for name in (
@@ -256,14 +266,18 @@ def check_indexes(tables: Tables) -> None:
         "open_campaigns",
         "rules",
     ):
-        assert getattr(current, name) == getattr(fresh, name), f"{name} differs from its records"
+        assert getattr(current, name) == getattr(fresh, name), (
+            f"the index {name} differs from one rebuilt from the records"
+        )
     counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (current, fresh))
-    assert counted == recounted, "the counts of groups differ from their records"
-    assert _shapes(current) == _shapes(fresh), "the ready items differ from their records"
+    assert counted == recounted, "the item counts by group differ from those rebuilt from the records"
+    assert _shapes(current) == _shapes(fresh), "the index of ready items differs from one rebuilt from the records"
     ready_gangs = {key for key, shape in current.shapes.items() if key[5] and shape.ready}
-    assert current.gangs.keys() == ready_gangs, "gangs that are ready differ from their shapes"
+    assert current.gangs.keys() == ready_gangs, "the index of ready gangs does not match the ready items"
     ready = sum(1 for item in tables.items.values() if substate_of(item) == "Ready")
-    assert ready == sum(len(shape.ready) for shape in current.shapes.values()), "ready items are not all in a shape"
+    assert ready == sum(len(shape.ready) for shape in current.shapes.values()), (
+        "the scheduling index has the wrong number of ready items"
+    )
 
 
 def _shapes(indexes: Indexes) -> dict[Any, Any]:

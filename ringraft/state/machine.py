@@ -97,7 +97,8 @@ class StateMachine:
     def _run(self, command: Command, at: EntryContext) -> Outcome:
         op, key = command.op, command.key
         if at.events > EVENTS_ROOM:
-            return Rejected("queue_full", "the log entry has caused too many events already: send the request again")
+            message = "the requests batched into this log entry emitted too many events: send this request again"
+            return Rejected("queue_full", message)
         if isinstance(op, ops.CompleteBatch):
             return self._complete_batch(op, at)
         if key is None or type(op) not in KEYED:
@@ -114,7 +115,7 @@ class StateMachine:
         if key is not None and decision.key_lifetime is not None:
             limit = self._tables.limits.keys_max
             if len(self._tables.keys) >= limit and (key.principal, key.key) not in self._tables.keys:
-                message = f"keys_max of {limit} idempotency keys is reached: wait, or send without a key"
+                message = f"the limit of {limit} idempotency keys (keys_max) is reached: wait, or send without a key"
                 return Rejected("queue_full", message)
             decision.keys = {(key.principal, key.key): idempotency.key_record(decision, key)}
         self._install(decision, at)
@@ -137,7 +138,7 @@ class StateMachine:
     def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max
         if not 0 < len(op.items) <= limit:
-            message = f"items has {len(op.items)} items; send 1 to {limit} at once"
+            message = f"the batch has {len(op.items)} items; send 1 to {limit} at once"
             return Rejected("invalid_field", message, (("/items", f"1 to {limit} items"),))
         answers: list[dict[str, Any]] = []
         for one in op.items:

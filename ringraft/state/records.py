@@ -291,7 +291,10 @@ KeyId = tuple[str, str]
 
 @record
 class ItemSpec:
-    """The part of an item that is fixed when it is added. Only a game registered later is filled in, at the grant."""
+    """The part of an item that is fixed when it is added.
+
+    There is one exception: an item added before its game was registered gets the game's version when it is granted.
+    """
 
     work_id: str
     """As submitted or generated. Lookups use the lower-case form."""

@@ -270,7 +270,7 @@ class Reader:
             self._take_record(record_from_list(value, where))
 
     def _take_items(self) -> None:
-        """Install the complete (spec, item) pairs. Running each stage over all of them takes half the time."""
+        """Decode and store the (spec, item) pairs read so far. Doing so in batches is twice as fast as one by one."""
         halves, self._halves = self._halves, []
         if len(halves) % 2:
             self._halves.append(halves.pop())
@@ -324,7 +324,7 @@ class Reader:
 def _check_version(version: Any, what: str) -> None:
     """Accept every version since ``BASELINE``. Records have only gained trailing fields since then."""
     if type(version) is int and version > COMMAND_VERSION:
-        message = f"{what} has version {version}, and this program knows {COMMAND_VERSION} at most"
+        message = f"{what} has version {version}, but this release supports up to {COMMAND_VERSION}"
         raise CodecError(f"{message}: start a release at least as new as the one that wrote it")
     if type(version) is not int or version < BASELINE:
         raise CodecError(f"{what} has version {version!r}; this program reads {BASELINE} to {COMMAND_VERSION}")

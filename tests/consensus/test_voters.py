@@ -350,7 +350,7 @@ async def test_command_is_refused_until_every_voter_supports_it() -> None:
         patch.setitem(SINCE, AddLearner, COMMAND_VERSION)
         refused = await change(c, lambda basis: AddLearner("n4", "n4:1", basis))
         assert isinstance(refused, Rejected) and refused.code == "upgrading"
-        assert f"AddLearner came with version {COMMAND_VERSION}" in refused.detail
+        assert f"AddLearner needs command version {COMMAND_VERSION}" in refused.detail
         assert "upgrade n3" in refused.detail
         await c.write("known kinds go on")
         c.kill("n3")

@@ -113,7 +113,7 @@ async def test_new_limits_are_written_once_the_voters_support_them(code, monkeyp
     async with leader() as (replica, log, _):
         await eventually(lambda: replica.machine.is_configured)
         replica.machine.is_configured = False
-        log.refusals = [Rejected(code, "it came with version 5")] * 2
+        log.refusals = [Rejected(code, "it needs command version 5")] * 2
         log.lead("n1", 2)
         await eventually(lambda: replica.machine.is_configured)
 

@@ -92,7 +92,10 @@ class Grants:
     """The configuration in which a majority granted the current lease."""
 
     def since_ms(self, voters: tuple[str, ...]) -> int | None:
-        """The latest request time from which a majority has granted ``epoch``; None without a majority."""
+        """The start of the lease; None unless a majority has granted ``epoch``.
+
+        This is the latest time such that a majority granted a request that was sent at or after it.
+        """
         quorum = quorum_size(voters)
         agreeing = [ms + 1 for voter, (epoch, ms) in self.granted.items() if voter in voters and epoch == self.epoch]
         return quorum_value(agreeing, quorum) - 1 if self.epoch and len(agreeing) >= quorum else None
@@ -267,7 +270,7 @@ class LeaseCandidate:
         if may_win and (not self._unanswered or now_ms >= self._until_ms):
             self._ask(now_ms, view)
         elif now_ms >= self._until_ms:
-            self._release(now_ms, view, "no majority answered the inquiry")
+            self._release(now_ms, view, "no majority answered the pre-vote for the lease")
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
         """Answer another candidate's inquiry."""

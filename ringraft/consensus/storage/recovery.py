@@ -231,7 +231,7 @@ def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *,
         if not is_newest:
             raise WalDamaged(path, end, f"{fault}, and a later segment exists")
         if has_bit_flip(data, header.salt, end):
-            raise WalDamaged(path, end, f"{fault} by a single bit, which a crash cannot cause")
+            raise WalDamaged(path, end, f"{fault} because of a single flipped bit, which a crash cannot cause")
         found.cut = TornTail(path, end, len(data), fault)
     found.tail = data[scanned.synced : end]
     segment = Segment(path, header, end, header.base - 1)
@@ -266,7 +266,7 @@ def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
     if mark.sequence > newest.header.sequence:
         raise WalDamaged(directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}")
     if mark.sequence == newest.header.sequence and mark.offset > newest.size:
-        reason = found.cut.reason if found.cut is not None else "the file ends there"
+        reason = found.cut.reason if found.cut is not None else "the file ends at this offset"
         raise WalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {mark.offset}")
 
 

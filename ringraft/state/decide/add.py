@@ -242,7 +242,10 @@ class NewItems:
         return None
 
     def _freed(self, planned: Set[Any]) -> int:
-        """1 if the item being completed is the last of its shape or class (the kind of key in ``planned``), else 0."""
+        """The number of shapes or classes (0 or 1) that the item being completed frees by being their last live item.
+
+        ``planned`` holds either the shapes or the classes of the new items, and so selects which are counted.
+        """
         if self._finishing is None:
             return 0
         indexes, shape = self._tables.indexes, self._finishing.spec.shape
@@ -295,16 +298,16 @@ BROKEN = (WorkState.FAILED, WorkState.CANCELLED)
 def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
     """The names that are on a cycle or between two cycles. Names that are not keys are ignored."""
     below = {name: [one for one in names if one in dependencies] for name, names in dependencies.items()}
-    left = _without_ends(below)
+    left = _nodes_reaching_cycle(below)
     above: dict[str, list[str]] = {name: [] for name in left}
     for name in left:
         for one in below[name]:
             if one in left:
                 above[one].append(name)
-    return _without_ends(above)
+    return _nodes_reaching_cycle(above)
 
 
-def _without_ends(edges: dict[str, list[str]]) -> set[str]:
+def _nodes_reaching_cycle(edges: dict[str, list[str]]) -> set[str]:
     """The nodes of a directed graph from which a cycle can be reached."""
     predecessors: dict[str, list[str]] = {}
     open_count = {name: len(targets) for name, targets in edges.items()}

@@ -137,7 +137,7 @@ def _fault(tables: Tables, order: CampaignOrder) -> Rejected | None:
     if order.games is not None and not order.class_key:
         faults.append(("/config", "needs a board_type: a training campaign waits for the games of one config"))
     if order.sprt is not None and not _is_test(*order.sprt):
-        faults.append(("/stop/sprt", "elo0 must be below elo1, alpha and beta between 0 and 0.5"))
+        faults.append(("/stop/sprt", "elo0 must be below elo1, and alpha and beta must be between 0 and 0.5"))
     why = requirements_fault(order.requirements) if order.requirements else None
     if why is not None:
         faults.append(("/requirements", why))
@@ -191,7 +191,7 @@ def set_target(tables: Tables, op: ops.SetTarget, at: EntryContext) -> Decision 
     if isinstance(found, Rejected):
         return found
     if op.target is not None and not 1 <= op.target <= UNITS_MAX:
-        message = f"{op.target} is not from 1 to {UNITS_MAX}, nor null"
+        message = f"the target must be from 1 to {UNITS_MAX} or null, not {op.target}"
         return Rejected("invalid_field", message, (("/target", message),))
     name = op.campaign_id.lower()
     changed = replace(found, target=op.target, changed_wall_ms=at.wall_ms)

@@ -111,7 +111,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
 
 
 def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether gangs of this shape may be scheduled: their reservation would be binding, and no other one is."""
+    """Whether a gang of this shape may keep workers from other work (``is_binding``), and no gang does so already."""
     if not is_binding(tables, shape):
         return False
     found = current_gang_reservation(tables)

@@ -1,8 +1,8 @@
 """State per config (a game with its number of players): the newest game files and the promoted model.
 
-The completion of the plan that evaluated a model promotes it in the same log entry, so no crash can separate the two.
-The plan names the model that was beaten. If another model was promoted meanwhile, the completion is rejected and the
-next attempt evaluates against that model.
+A ``plan`` item evaluates a new model. The log entry that completes the item also promotes the model, so no crash can
+separate the two. The item's result names the model that was beaten. If another model was promoted meanwhile, the
+completion is rejected and the next attempt evaluates against that model.
 """
 
 from __future__ import annotations
@@ -59,7 +59,10 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
 
 
 def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:
-    """The changes that store ``record``, evicting another if necessary; empty if every other config has a model."""
+    """The changes that store ``record``.
+
+    A full table evicts a config that has no model. If there is none, the result is empty and nothing is stored.
+    """
     changed: dict[RecordId, ConfigRecord | None] = {("config", record.class_key): record}
     if record.class_key in tables.configs or len(tables.configs) < CONFIGS_MAX:
         return changed

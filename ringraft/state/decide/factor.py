@@ -53,7 +53,7 @@ def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: EntryContext) -> D
     changed = {key: record for key, record in given.items() if tables.factors.get(key) != record}
     count = sum(1 for of, _ in tables.factors.keys() | changed.keys() if of == "curriculum")
     if count > WEIGHTS_MAX:
-        return Rejected("conflict", f"there would be {count} configs in the curriculum: at most {WEIGHTS_MAX}")
+        return Rejected("conflict", f"there would be {count} configs in the curriculum; the limit is {WEIGHTS_MAX}")
     answer = Done({"status": "set", "count": len(changed)})
     return Decision(answer, records=_named(changed), key_lifetime=key_lifetime(tables, at))
 

@@ -119,7 +119,7 @@ def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None
 
 
 def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
-    """Complete the share of a gang member other than rank 0. The member's lease ends and the item continues."""
+    """Handle the completion of a gang member other than rank 0. The member's lease ends and the item continues."""
     if op.spawn or op.then is not None:
         message = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
         return Rejected("conflict", message)

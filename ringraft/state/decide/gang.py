@@ -84,7 +84,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_
 def open_gang_reservation(
     tables: Tables, item: Item, at: EntryContext
 ) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
-    """The item's gang reservation, started now if necessary, and the removal of any other (non-binding) one."""
+    """Return the item's gang reservation, created if necessary, and the changes that remove any other reservation."""
     found = tables.gang_reservations.get(item.spec.id)
     if found is not None:
         return found, {}

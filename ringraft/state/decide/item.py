@@ -51,7 +51,7 @@ def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkStat
 
 
 def place(item: Item, state: WorkState, at: EntryContext) -> Item:
-    """The item as PENDING or BLOCKED. A PENDING item waits for its ``not_before`` if that is in the future."""
+    """Return the item in ``state``, PENDING or BLOCKED. A PENDING item waits for a future ``not_before``."""
     wake_wall_ms = None
     if state is PENDING:
         not_before_ms = item.spec.new.not_before_wall_ms
@@ -95,7 +95,10 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
 
 
 def attempt_number(item: Item) -> int:
-    """The attempt number of the newest grant, from 1. A lease that expired after its start is already counted."""
+    """The attempt number of the newest grant, from 1.
+
+    ``item.attempt`` counts the used attempts. It already includes this one if its lease expired after it started.
+    """
     grant = item.grant
     assert grant is not None
     is_spent = grant.verdict == "expired" and grant.started_log_ms is not None

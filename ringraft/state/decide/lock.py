@@ -23,9 +23,12 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
         return _replay_by_lease_id(tables, held, op, at)
     limit = tables.limits.locks_max
     if len(tables.locks) >= limit:
-        return Rejected("queue_full", f"locks_max of {limit} is reached: wait until some are released")
+        return Rejected(
+            "queue_full", f"the limit of {limit} locks (locks_max) is reached: wait until some are released"
+        )
     if at.grants >= TOKENS_PER_ENTRY:
-        return Rejected("queue_full", "the log entry has reached its limit of grants: send the request again")
+        message = "the requests batched into this log entry used all of its fencing tokens: send this request again"
+        return Rejected("queue_full", message)
     token = at.index * TOKENS_PER_ENTRY + at.grants
     lock = LockRecord(op.name, op.holder, token, op.ttl_ms, at.log_ms + op.ttl_ms, op.lease_id, at.wall_ms)
     events = (_event("LOCK_GRANTED", lock),)
@@ -64,7 +67,7 @@ def replay(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Re
     """
     held = tables.locks.get(name)
     if held is None or held.token != token:
-        message = f"the grant of {name} for this idempotency key has ended: request the lock with a new key"
+        message = f"the lock {name} acquired with this idempotency key is no longer held: request it with a new key"
         return Rejected("conflict", message)
     return _granted(held, at)
 

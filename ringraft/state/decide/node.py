@@ -9,7 +9,6 @@ from dataclasses import replace
 from itertools import islice
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.add import full
 from ringraft.state.decide.item import after_failed_attempt, lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
@@ -67,10 +66,10 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
-    return _known(tables, record, Done(answer), items, events)
+    return _store_node(tables, record, Done(answer), items, events)
 
 
-def _known(
+def _store_node(
     tables: Tables, record: NodeRecord, answer: Done, items: dict[str, Item | None], events: list[PendingEvent]
 ) -> Decision | Rejected:
     """Store a node's record. If the table is full, evict a node that is down."""
@@ -79,7 +78,8 @@ def _known(
         return Decision(answer, items, events, nodes={name: record})
     gone = _longest_down(tables)
     if gone is None:
-        return full("nodes_max", limit, "no known node is down and can be forgotten")
+        message = f"the limit of {limit} nodes (nodes_max) is reached, and no down node can be evicted: raise the limit"
+        return Rejected("queue_full", message)
     nodes, paces, event = _forgotten(tables, gone)
     return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=paces)
 
@@ -163,7 +163,7 @@ def node_status(tables: Tables, op: ops.NodeStatus, at: EntryContext) -> Decisio
             return Decision(Done({}), nodes={name: record})
     kind = "HOST_ONLINE" if op.up else "HOST_OFFLINE"
     data = {"node_id": record.node_id, "incarnation": op.incarnation}
-    return _known(tables, record, Done({}), {}, [(kind, data)])
+    return _store_node(tables, record, Done({}), {}, [(kind, data)])
 
 
 def _was_reported_online(old: NodeRecord | None) -> bool:
@@ -215,7 +215,7 @@ def set_membership(tables: Tables, op: ops.SetMembership, at: EntryContext) -> D
     if op.mode == before:
         return Decision(Done({"status": "exists", "mode": op.mode}))
     if op.before != before:
-        return try_again(f"the change expected membership {op.before or 'none'}, but it is {before or 'none'}")
+        return try_again(f"the change expected membership mode {op.before or 'none'}, but it is {before or 'none'}")
     events = (("MEMBERSHIP_MODE_CHANGED", {"mode": op.mode, "before": before}),) if before else ()
     answer = Done({"status": "set", "mode": op.mode})
     return Decision(answer, events=events, membership=op.mode, records=changed_settings(tables, at))

@@ -86,7 +86,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
     return has_type and spare.has(other.spec.shape)
 
 
-def _lowest_for_one(
+def _victim_for_single_item(
     tables: Tables, node: NodeRecord, running: list[Item], at: EntryContext
 ) -> tuple[Item, Item] | None:
     """The node's lowest-priority running item that blocks a more urgent single-worker item, and that waiting item."""
@@ -102,7 +102,8 @@ def _lowest_for_one(
 def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> list[Item]:
     """The waiting items that may preempt work on this node, highest priority first.
 
-    These are the first item of each shape that suits the node, if it has ``priority_min`` and has waited long enough.
+    Only the first item of each shape that suits the node is considered. It must have a priority of at least
+    ``priority_min``, and must have waited long enough.
     """
     found: list[tuple[int, str]] = []
     for _, of_class in offered_classes(tables, node.work_types):
@@ -162,7 +163,7 @@ def make_room(
     running = preemptible(renewed.values())
     if not running or (place is not None and place.until_log_ms > at.log_ms):
         return None
-    found = _lowest_for_one(tables, node, running, at)
+    found = _victim_for_single_item(tables, node, running, at)
     gang = _gang_for(tables, node, running[0].priority + margin, at)
     if gang is not None and (found is None or gang.priority >= found[1].priority):
         planned = _plan_preemption(tables, node, running, gang, at)

@@ -30,7 +30,7 @@ def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
     if at.epoch != tables.epoch or at.index <= tables.begun_index:
         return try_again("the leader has not yet committed the first entry of its term")
     if at.index == tables.voters_index:
-        return try_again("this entry has changed the voters already: one change at a time")
+        return try_again("this log entry already has a membership change, and only one is allowed")
     if basis != tables.voters_index:
         message = f"the change was based on the voters at entry {basis}, but entry {tables.voters_index} changed them"
         return try_again(message)
@@ -77,7 +77,7 @@ def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decisio
     if fault is not None:
         return fault
     if record.data_id not in ("", op.data_id):
-        message = f"{op.node_id} is known with another data directory: it must catch up and be admitted"
+        message = f"{op.node_id} is registered with another data directory: it must catch up and be promoted to voter"
         return Rejected("conflict", message)
     given = _announced(record, op, at)
     if given == record:
@@ -159,7 +159,7 @@ def _announced(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: 
 def _older(record: VoterRecord, op: ops.AnnounceVoter) -> Rejected | None:
     if op.data_id != record.data_id or op.incarnation >= record.incarnation:
         return None
-    message = f"{record.node_id} is known with incarnation {record.incarnation}, and {op.incarnation} is older"
+    message = f"{record.node_id} is registered with the newer incarnation {record.incarnation}, not {op.incarnation}"
     return Rejected("conflict", message)
 
 

@@ -143,7 +143,9 @@ def _command_from_list(value: Any, where: Place) -> Command:
         raise CodecError(f"{path_of(where)} is not a list of opcode, fields and key")
     form = _OP_FORMS.get(value[0]) if type(value[0]) is str else None
     if form is None:
-        raise CodecError(f"{path_of(where)} has the unknown verb {value[0]!r}: it is from a newer version, or damaged")
+        raise CodecError(
+            f"{path_of(where)} has the unknown opcode {value[0]!r}: it is from a newer version, or damaged"
+        )
     key = _KEY.from_list(value[2], (where, "key")) if len(value) == 3 else None
     return Command(form.from_map(value[1], (where, value[0])), key)
 

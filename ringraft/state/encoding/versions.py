@@ -132,7 +132,7 @@ def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
     since = max(newer.values())
     rows = table.voters.values()
     behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)
-    message = f"{', '.join(newer)} came with version {since}, but the voters have agreed on {table.version}"
+    message = f"using {', '.join(newer)} needs command version {since}, but the cluster is at version {table.version}"
     if not behind:
         return Rejected("starting", f"{message}: the cluster is being formed")
     return Rejected("upgrading", f"{message}: upgrade {', '.join(behind)}, then send it again")

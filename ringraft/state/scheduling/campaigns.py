@@ -148,7 +148,10 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
 
 
 def has_shape(tables: Tables, order: CampaignOrder) -> bool:
-    """Whether the limit ``shapes_max`` leaves room for the campaign's items. Their class always exists already."""
+    """Whether the campaign's items fit within ``shapes_max``, the limit on distinct requirements of live items.
+
+    The limit on classes needs no check, because a campaign's class exists as long as the campaign.
+    """
     shapes = tables.indexes.shapes
     return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 

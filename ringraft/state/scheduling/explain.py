@@ -83,8 +83,9 @@ NODE_CHECKS_MAX = 2_000
 def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY) -> dict[str, int]:
     """Count the waiting items by the first reason why they wait, using only the indexes.
 
-    A campaign that no worker can run counts as one item. Of the items that a worker could take now, one in the class
-    that is due counts as Ready. Shapes beyond ``NODE_CHECKS_MAX`` count as if workers were free.
+    A campaign that no worker can run counts as one item. Of the items that a worker could take now, only the next in
+    fair-share order counts as Ready. After ``NODE_CHECKS_MAX`` checks of workers, the remaining items are assumed to
+    have a free worker.
     """
     found = dict.fromkeys(REASON_ORDER[1:], 0)
     substates = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
@@ -338,7 +339,7 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
     elif cooldown_ms > 0:
         message += f": a gang timed out, and workers can be reserved again in {cooldown_ms / 1000:g} s"
     elif yields_to_others(tables, one.spec.shape):
-        message += ": a gang like it timed out before, so another gang goes first"
+        message += ": a gang with the same requirements timed out before, so another gang goes first"
     yield "GangWait", message
 
 
@@ -478,7 +479,8 @@ def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
     """The number of ready items ahead of the item in its class; None above ``POSITION_SCAN_MAX``.
 
-    Items that none of its suitable workers can run are not counted, unless there are no such workers or too many.
+    Only items that one of the ``fitting`` workers can run are counted. If ``fitting`` is empty or checking would
+    exceed ``PAIR_CHECKS_MAX``, all items are counted.
     """
     own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes

@@ -205,7 +205,7 @@ class FairQueue:
             heapify(account.waiting)
 
     def _may_take(self, tables: Tables, node_id: str, work_type: str) -> bool:
-        """Whether the node's limit allows another item of this type. Records the remaining count."""
+        """Whether the node's limit allows another item of this type. Caches how many more it allows."""
         if not tables.node_limits:
             return True
         if work_type not in self._left:

@@ -199,7 +199,7 @@ def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
 
 
 def is_same_request(stored: NewItem, asked: NewItem) -> bool:
-    """Whether ``stored`` results from adding ``asked``, with whichever game version was current then."""
+    """Whether ``stored`` is the same request as ``asked``, apart from the version and defaults that its game added."""
     if stored.game is None:
         return stored == asked
     return stored == replace(

@@ -75,9 +75,9 @@ def valid_planned_preemptions(tables: Tables, record: GatheringRecord, log_ms: i
 
 
 def is_needed_for_gang(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
-    """Whether the gang reservation can use this node: it has already offered, it is free, or workers are missing.
+    """Whether to reserve this node for the gang: the node has already offered, is free, or the gang lacks workers.
 
-    While the submitter's quota blocks the gang, a free node is used only if free workers are missing.
+    While the submitter's quota blocks the gang, a free node is reserved only if the gang has too few free workers.
     """
     item = tables.items[record.work_id]
     if has_offered(record, spare.node_id):

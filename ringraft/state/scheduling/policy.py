@@ -169,7 +169,7 @@ def last_timeout_of(tables: Tables, shape: ShapeKey) -> GangTimeout | None:
 
 
 def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether this shape timed out and must yield to a gang that can form and has waited longer.
+    """Whether a gang of this shape timed out and must yield to another that can form and has waited longer.
 
     The shape yields only for a limited time, because the other gang's workers might never claim.
     """
@@ -238,7 +238,7 @@ def limit_of(tables: Tables, node_id: str, work_type: str) -> int | None:
 
 
 def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
-    """Whether its limit for a type allows a node (lower-case id) one more item."""
+    """Whether a node (lower-case id) is below its limit on items of this work type."""
     limit = limit_of(tables, node_id, work_type) if tables.node_limits else None
     return limit is None or tables.indexes.held_types.get((node_id, work_type), 0) < limit
 

@@ -1,8 +1,8 @@
 """Scheduling of ``ringraft run`` items: which workers may execute them.
 
-The API marks an authorised item with ``code`` and ``secrets`` in its packed requirements. No request can name these
-two, in this release or an earlier one. So an item of the same work type that an older voter accepted from a submitter
-has no mark, and is never executed.
+The API marks an authorised item with ``code`` and ``secrets`` in its packed requirements. No request can set these
+two keys, in this release or an earlier one. So an item of the same work type that a voter of an older release accepted
+from a submitter has no mark, and is never executed.
 """
 
 from __future__ import annotations

@@ -321,7 +321,7 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
 def test_the_error_for_an_unreadable_snapshot_names_the_cause() -> None:
     snapshot = b"".join(every_record().snapshot())
     for old, new, message in (
-        (b"\xaeringraft state\x04", b"\xaeringraft state\x63", "version 99, and this program knows"),
+        (b"\xaeringraft state\x04", b"\xaeringraft state\x63", "version 99, but this release supports"),
         (b"\xaeringraft state\x04", b"\xaeringraft state\x03", "version 3; this program reads 4"),
         (b"\xa5class", b"\xa5klass", "unknown kind 'klass'"),
         (b"COMPLETED", b"COMPLETEE", "not a WorkState"),
@@ -387,7 +387,7 @@ def test_default_values_take_no_space() -> None:
     ("value", "message"),
     [
         ([2, 0, 0, [1, 1], []], "version 2"),
-        ([1, 0, 0, [1, 1], [["explode", {}]]], "verb 'explode'"),
+        ([1, 0, 0, [1, 1], [["explode", {}]]], "opcode 'explode'"),
         ([1, 0, 0, [1, 1], [["begin", {"leader_id": "n1", "mood": 1}]]], "unknown field 'mood'"),
         ([1, 0, 0, [1, 1], [["begin", {}]]], "lacks leader_id"),
         ([1, 0, 0, [1, 1], [["add", {"item": {"work_type": 7, "config": b""}}]]], "item.work_type is int, not str"),

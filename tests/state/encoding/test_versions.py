@@ -40,7 +40,7 @@ def test_a_nested_field_that_a_voter_does_not_support_rejects_its_command() -> N
     command = Command(Lay((Lane("a"), Lane("b", 2))), KEY)
     refused = fit_to_version(command, table(OLD))
     assert isinstance(refused, Rejected) and refused.code == "upgrading"
-    assert refused.detail.startswith(f"Lane.width came with version {COMMAND_VERSION}")
+    assert refused.detail.startswith(f"using Lane.width needs command version {COMMAND_VERSION}")
     assert refused.detail.endswith("upgrade n2, then send it again")
     assert fit_to_version(command, table(COMMAND_VERSION)) is command
 
@@ -59,7 +59,7 @@ def test_a_hint_is_dropped_until_every_voter_supports_it() -> None:
 def test_a_command_type_that_a_voter_does_not_support_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(SINCE, ops.PauseType, COMMAND_VERSION)
     refused = fit_to_version(Command(ops.PauseType("selfplay")), table(OLD))
-    assert isinstance(refused, Rejected) and "PauseType came with" in refused.detail
+    assert isinstance(refused, Rejected) and "PauseType needs command version" in refused.detail
 
 
 def test_the_agreed_version_rises_when_the_last_voter_has_announced_it_and_never_falls() -> None:
