@@ -19,7 +19,7 @@ _RENAMES: Final = "; rename=true"
 
 @dataclass(frozen=True, slots=True)
 class FileName:
-    """A file name without a directory. A stored file keeps its first name, unless a later name sets ``renames``."""
+    """A file name without a directory. It replaces a stored file's earlier name only if ``renames`` is True."""
 
     text: str
     renames: bool = False

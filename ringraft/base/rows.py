@@ -294,7 +294,7 @@ def _row(line: int, cells: list[str], names: list[str], delimiter: str, header_l
     width = max(number for number, name in enumerate(names, 1) if name)
     header = f"the header in line {header_line} has {width}"
     if len(cells) < width:
-        raise RowsError(f"line {line} has {len(cells)} of the columns, but {header}; fill the row in, or delete it")
+        raise RowsError(f"line {line} has only {len(cells)} column(s), but {header}; fill the row in, or delete it")
     if any(cell.strip() for cell in cells[width:]):
         fix = f"put a cell that contains {DELIMITERS[delimiter]} in quotes, and delete any title above the header"
         raise RowsError(f"line {line} has {len(cells)} columns, but {header}; {fix}")
@@ -317,7 +317,7 @@ def _odd_rows(rows: list[tuple[int, dict[str, str]]]) -> Iterator[str]:
 
 
 def _read_commas(rows: list[tuple[int, dict[str, str]]], delimiter: str, commas: Commas | None) -> None:
-    """Convert or refuse the columns of numbers with a comma, which a spreadsheet writes in many locales."""
+    """Convert or refuse numbers with a decimal comma (``0,5``), which spreadsheets write in many locales."""
     if not rows or commas == "text" or (commas is None and delimiter not in ";\t"):
         return
     for name in rows[0][1]:

@@ -21,19 +21,22 @@ SECRETS_MAX: Final = 64
 TEXT: Final = String(TEXT_CHARS_MAX, 0, r"^[^\x00]*$", "text without a NUL character")
 SHA256: Final = String(64, 64, r"^[0-9a-f]{64}$", "a SHA-256")
 VARIABLE: Final = String(
-    128, 1, r"^(?!RINGRAFT_)[A-Za-z_][A-Za-z0-9_]*$", "a variable name of letters, digits and _, without RINGRAFT_"
+    128,
+    1,
+    r"^(?!RINGRAFT_)[A-Za-z_][A-Za-z0-9_]*$",
+    "a variable name of letters, digits and _ that does not start with RINGRAFT_",
 )
 FILE_NAME: Final = String(255, 1, r"^(?!\.\.?$)[^/\x00]+$", "a file name without a directory")
 CONFIG: Final = Object(
     {
         "command": Field(Array(TEXT, ARGUMENTS_MAX, 1), "The program and its arguments.", required=True),
-        "bundle": Field(SHA256, "The bundle that fills the working directory."),
+        "bundle": Field(SHA256, "The bundle (packed code) to unpack into the working directory."),
         "setup": Field(TEXT, "A shell command that runs once per worker in the bundle's directory."),
         "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "Files in the working directory, by name."),
         "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The inputs that may be executed."),
         "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
         "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Variables to set from the worker's `worker.secrets`."),
-        "index": Field(Integer(), "The item's index in its array."),
+        "index": Field(Integer(), "The item's index in its job array."),
         "values": Field(Map(TEXT, MEMBERS_MAX, String(128, 1)), "The value of each `{NAME}` in `command` and `env`."),
     }
 )

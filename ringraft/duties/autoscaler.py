@@ -133,7 +133,7 @@ class Autoscaler:
         """Demand by GPU model in the last round. Empty unless this node is the leader."""
 
     def applied(self, applied: Applied) -> None:
-        """Called during apply. Does not block or raise."""
+        """Update the measured run times from an entry. Called during apply; does not block or raise."""
         self._runs.applied(self._replica.machine.tables, applied)
 
     async def run(self) -> None:

@@ -55,7 +55,7 @@ class RunTimes:
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
 
     def applied(self, tables: Tables, applied: Applied) -> None:
-        """Called during apply. Does not block or raise."""
+        """Record the run times of the items that an entry completed. Called during apply; does not block or raise."""
         for event in applied.events:
             if event.type == "WORK_COMPLETED":
                 item = tables.item(event.data["work_id"])
@@ -120,7 +120,8 @@ class GpuClass:
     def size(self, need: Need) -> float:
         """Return the capacity that one item takes.
 
-        A fractional GPU counts for more if the busy workers lack the slots or CPUs to fill a GPU.
+        An item that needs a fraction of a GPU counts for more than that fraction if the busy workers lack the slots or
+        CPUs to fill a GPU.
         """
         filled = min(1.0, self.leases / self.busy) if self.busy else 1.0
         return min(1.0, _size(need.requirements) / filled)

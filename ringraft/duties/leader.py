@@ -199,9 +199,9 @@ class Duties:
     async def _configure(self) -> None:
         """Write this node's limits to a log that has none. Otherwise warn about differences.
 
-        Default limits are written too, so that a later leader's limits do not count as the first. A proposal without an
-        outcome may still be applied, so the state is read again before each retry. Limits of a newer command version
-        wait until all voters support it, as happens during bootstrap.
+        Default limits are written too; otherwise a later leader would find none and write its own. A proposal with an
+        unknown outcome may still be applied, so the state is read again before each retry. Limits that need a newer
+        command version wait until all voters have announced it. That wait also occurs during bootstrap.
         """
         outcome = None
         while outcome is None or (isinstance(outcome, Rejected) and outcome.code in UNSUPPORTED_CODES):
@@ -274,7 +274,7 @@ class Duties:
             await asyncio.sleep(STATUS_GAP_S)
 
     async def _propose(self, op: Op) -> Outcome | None:
-        """Return the outcome of a proposal. If it has none, pause and return None."""
+        """Propose ``op`` and return its outcome. If the proposal fails, wait ``RETRY_S`` and return None."""
         try:
             return await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:

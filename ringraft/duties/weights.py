@@ -28,12 +28,12 @@ TYPE_WEIGHT_MOST: Final = 100
 
 
 def velocity(elo_a_day: float | None) -> float:
-    """Return the factor for a rising best rating. It is 0 until two models are rated."""
+    """Return the weight factor (0 to 1) for how fast a config's best Elo rises. It is 0 until two models are rated."""
     return 0.0 if elo_a_day is None or elo_a_day <= 0 else 1 - math.exp(-elo_a_day / VELOCITY_ELO)
 
 
 def staleness(age_s: float | None) -> float:
-    """Return the factor for a config whose newest data is old. It is 1 if there is no data."""
+    """Return the weight factor (0 to 1) that grows with the age of a config's newest data. It is 1 without data."""
     if age_s is None:
         return 1.0
     return min(1.0, max(0.0, (age_s - FRESH_S) / (STALE_S - FRESH_S)))

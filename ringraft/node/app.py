@@ -554,7 +554,7 @@ class Node:
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:
-        """Durably raise this node's incarnation above ``known``, which it reached with an earlier data directory."""
+        """Durably raise this node's incarnation above ``known``, its incarnation with an earlier data directory."""
         await self._store_identity(replace(self.identity, incarnation=known + 1))
         return self.identity.incarnation
 

@@ -81,7 +81,7 @@ async def _run(node: Node) -> int:
     end_on_signals(end)
     await asyncio.wait({starting})
     if starting.cancelled():
-        log.info("stopped before it was ready action=start_cancelled")
+        log.info("the node was stopped before it was ready action=start_cancelled")
         return EXIT_DONE
     starting.result()
     print_ready(node.identity.node_id, node.url)

@@ -86,7 +86,7 @@ def test_a_decimal_comma_needs_the_commas_option(tmp_path):
         ("a,b\n", "needs a header and a row"),
         ("0.1,2\n0.2,3\n", "add a header line"),
         ("a,a\n1,2\n", "'a' twice"),
-        ("a,b\n1,2\n3\n", "line 3 has 1 of the columns"),
+        ("a,b\n1,2\n3\n", "line 3 has only 1 column"),
         ("a,b\n1,2,3\n", "line 2 has 3 col"),
         ("lr\n0,5\n", "contains commas in quotes"),
         ("a,b;c\n1,2;3\n", "by commas or by semicolons"),

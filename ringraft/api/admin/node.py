@@ -116,7 +116,9 @@ def _voter_faults(call: Call) -> list[str]:
     others = reached_voters(status, call.node.membership.members()) - {status.node_id}
     voters = voter_ids(status)
     if status.standing == "member" and (not status.has_quorum or 2 * len(others) <= len(voters)):
-        faults.append(f"without it {len(others)} of the {len(voters)} voters would be left, which is not a majority")
+        faults.append(
+            f"without this node {len(others)} of the {len(voters)} voters would be left, which is not a majority"
+        )
     if call.node.local_adds is not None and len(call.node.local_adds):
         faults.append("the node holds offline adds that are not submitted yet; see /work/local")
     return faults

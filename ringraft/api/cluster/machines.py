@@ -153,7 +153,9 @@ def routes() -> list[Route]:
         "since": AT,
         "series": [{"at_s": 1767225600, "gpus": 1, "busy": 0.75}],
     }
-    span = Field(Integer(1, SPAN_MAX_S), f"Seconds of usage to sum, from the start of that hour. Default: {SPAN_S}.")
+    span = Field(
+        Integer(1, SPAN_MAX_S), f"Seconds of usage to sum; the start is rounded down to a full hour. Default: {SPAN_S}."
+    )
     return [
         Route("GET", "/machines", machines, (Role.READER,), "List machines with their GPU usage and cost", "nodes",
               doc=f"A GPU is idle below {IDLE_PERCENT} % load or, where the driver reports no load, while no item "

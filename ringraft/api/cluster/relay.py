@@ -159,7 +159,8 @@ def routes() -> list[Route]:
                      "incarnation": Field(Integer(), "The node's incarnation.", required=True),
                      "always": Field(Boolean(), "Keep the connection even if the node is directly reachable.")}),
         Route("GET", "/relay/status", status, (Role.READER,), "Get this node's relay status", "relay", is_local=True,
-              answers=[Answer(200, "The connections of other nodes, and this node's own.", fields, example)]),
+              answers=[Answer(200, "The relay connections that this node holds for others, and its own outgoing one.",
+                              fields, example)]),
         *(replace(forwarded, method=method, problems=(*forwarded.problems, *(writes if method != "GET" else ())))
           for method in sorted(METHODS)),
     ]  # fmt: skip

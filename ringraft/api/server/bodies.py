@@ -150,7 +150,8 @@ GANG = Object(
     {
         "size": Field(Integer(1, GANG_SIZE_MAX), "The number of workers needed at the same time.", required=True),
         "timeout_s": Field(
-            Nullable(Number(1, 3600)), f"Initial time for reserving the workers. Default: {GANG_TIMEOUT_S}."
+            Nullable(Number(1, 3600)),
+            f"Seconds allowed for reserving all workers; doubled after a timeout. Default: {GANG_TIMEOUT_S}.",
         ),
     }
 )
@@ -174,7 +175,9 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "priority": Field(Nullable(Integer(0, 100)), "Higher runs first. Default: 50."),
         "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "Default: 3."),
         "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
-        "grace_s": Field(Nullable(Number(0, GRACE_S_MAX)), "The time between SIGTERM and SIGKILL when it is stopped."),
+        "grace_s": Field(
+            Nullable(Number(0, GRACE_S_MAX)), "Seconds between SIGTERM and SIGKILL when the item is stopped."
+        ),
         "depends_on": Field(Nullable(Array(ID, limits.depends_on_max)), "Items that must finish first.", refers=True),
         "on_dependency_failure": Field(Nullable(Choice(("cancel", "run", "wait"))), "Default: cancel."),
         "not_before": Field(Nullable(TIME), "The item is not leased before this time."),
@@ -261,7 +264,9 @@ def bodies(limits: Limits) -> dict[str, Object]:
         "checkpoint": _by_token(
             checkpoint=Field(Nullable(CHECKPOINT), "The checkpoint. Its files must be replicated already."),
             progress=Field(Anything(), "At most 64 KiB."),
-            hold_s=Field(Nullable(AMOUNT), "Seconds to delay the next attempt while a checkpoint is saved; 0 ends it."),
+            hold_s=Field(
+                Nullable(AMOUNT), "Seconds to delay the next attempt while a checkpoint is saved; 0 ends the delay."
+            ),
         ),
         "cancel": Object(choice, one_of=("work_id", "group")),
         "retry": Object(choice, one_of=("work_id", "group")),
@@ -271,7 +276,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
         ),
         "local_refused": Object(
             {
-                "node_id": Field(NODE_ID, "The node that stored the add.", required=True),
+                "node_id": Field(NODE_ID, "The node that stored the offline add request.", required=True),
                 "verb": Field(ID, required=True),
                 "key": Field(NAME, required=True),
                 "code": Field(ID, required=True),
@@ -293,7 +298,9 @@ REGISTRATION = Object(
             "The games that the node plays, by work type. An absent type means any game.",
         ),
         "allow_code": Field(Nullable(Boolean()), "The node runs the bundles of registered games."),
-        "secrets": Field(Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of its secrets."),
+        "secrets": Field(
+            Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of the node's secrets."
+        ),
         "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "The addresses of the node's API."),
         "version": Field(Nullable(String(64))),
     }

@@ -222,9 +222,9 @@ class Connection(web.RequestHandler):
         return response
 
     async def _serve_reserved(self, handler: Handler, request: web.BaseRequest) -> web.StreamResponse:
-        """Check each parsed request of a reserved connection.
+        """Allow only ``RESERVED_REQUESTS`` on a connection that was admitted beyond the connection limit.
 
-        ``data_received`` rejects most requests sooner. It misses pipelined ones, and those that arrive while the
+        ``data_received`` rejects most others sooner. It misses pipelined ones, and those that arrive while the
         previous response is being finished.
         """
         if f"{request.method} {request.raw_path} ".encode(errors="replace").startswith(RESERVED_REQUESTS):

@@ -41,7 +41,7 @@ class LeaderLease(Protocol):
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
 
     def left_s(self) -> float:
-        """Seconds until the leader lease expires: by the holder's clock on the holder, else by this voter's grant."""
+        """Seconds left of the leader lease if this voter holds it, or else of the grant that this voter gave."""
         ...
 
     def handle_announcement(self, body: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -2,8 +2,9 @@
 
 Requests cost CPU time. With first come, first served, one submitter with a thousand requests in flight would delay
 everyone else by all of them. Each submitter therefore has a few slots of its own, and a request is not parsed until it
-has a slot. The shared slots are available only while every active submitter has a backlog, because a light submitter
-has to wait for everything that is in flight. Workers and voters bypass the queue: leases and elections cannot wait.
+has a slot. Further, shared slots are available only while every active submitter has a backlog; otherwise the extra
+requests in flight would delay a submitter that sends few. Workers and voters bypass the queue, because leases and
+elections cannot wait.
 """
 
 from __future__ import annotations

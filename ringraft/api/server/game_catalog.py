@@ -80,7 +80,7 @@ def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> GameInfo 
     """Look up a game by name.
 
     A registered game comes first, then a worker's own executor for one of ``work_types``, then the built-in game. A
-    worker's own executor does not shadow the reserved names.
+    worker's own executor does not override the built-in games in ``RESERVED``.
     """
     record = tables.games.get(name)
     if record is not None:
@@ -104,7 +104,7 @@ def why_unknown(tables: Tables, name: str) -> str:
 def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> str | None:
     """The known game whose name is most similar to ``name``.
 
-    The result is cached, because the search is slow and runs for each added item of a game that only REST workers know.
+    The result is cached, because the search is slow and runs for every added item that names an unknown game.
     """
     return nearest(name, sorted({*built_in(), *added, *offered}))
 

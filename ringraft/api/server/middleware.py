@@ -341,7 +341,7 @@ def check_cluster(call: Call) -> None:
         raise Problem("starting", f"{call.service.node_id} has not yet joined its cluster; retry later")
     if target_founding_id is not None and own_founding_id is not None and target_founding_id != own_founding_id:
         message = (
-            f"foreign_cluster: this request is for another cluster with the id {own} (bootstrap id "
+            f"foreign_cluster: this request is for a different cluster that also has the id {own} (bootstrap id "
             f"{shown(target_founding_id)}, not {own_founding_id}); start the sender with a new data directory"
         )
         raise Problem("forbidden", message)

@@ -46,5 +46,5 @@ def admit(
         raise Problem("forbidden", why)
     if tables is not None and tables.version < RUN_SINCE:
         # Refused here and not only at the leader, since a leader of the previous release would accept it unmarked.
-        raise Problem("upgrading", "commands can be run once every voter is upgraded; see ringraft node members")
+        raise Problem("upgrading", "`ringraft run` works once every voter is upgraded; see `ringraft node members`")
     return run_requirements(requirements, config.get("secrets", ()))

@@ -402,7 +402,7 @@ def capabilities(offered: Body) -> bytes:
 def games_offer(
     by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False, secrets: Iterable[str] = ()
 ) -> bytes:
-    """Encode the games that a worker plays as the log stores them (``state.scheduling.games``). May be empty."""
+    """Encode a worker's supported games in the log's format (``state.scheduling.games``). The result may be empty."""
     if by_type is None and not allow_code:
         return b""
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}

@@ -64,7 +64,7 @@ AGENT: Final = String(
     NAME_CHARS_MAX,
     1,
     "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$",
-    what="an agent: a model by its SHA-256, random, mcts-64, or a name; a model may end in @ and its simulations",
+    what="an agent: a model's SHA-256 (optionally followed by @SIMULATIONS), random, mcts-64, or another name",
 )
 CONFIG: Final = Field(
     String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a config such as hex8_2p"),
@@ -99,7 +99,10 @@ BODY: Final = Object(
             "The score of each seat; higher is better.",
             refers=True,
         ),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), f"For models without an @ suffix. Default: {SIMULATIONS}."),
+        "simulations": Field(
+            Integer(1, SIMULATIONS_MAX),
+            f"Search simulations per move of the models that have no `@SIMULATIONS` suffix. Default: {SIMULATIONS}.",
+        ),
     },
 )
 """The body of ``/elo/result``."""

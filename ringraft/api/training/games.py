@@ -147,7 +147,8 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
 def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
     """Warn if a new game will inherit games or models from an earlier game of the same name, such as OpenSpiel's."""
     return [
-        f"{key} already has games or models, and this game will get them; if another program made them, rename the game"
+        f"{key} already has games or models, which the new game will inherit; "
+        "if another program made them, rename the new game"
         for key in (f"{game.name}_{players}p" for players in game.players)
         if key in tables.lineages or ((known := tables.configs.get(key)) is not None and (known.files or known.model))
     ]
@@ -216,7 +217,7 @@ def routes() -> list[Route]:
     )
     return [
         Route("POST", "/games", add, (Role.DEVELOPER,), "Register a game, or a new version of it", "training",
-              answers=[Answer(200, "New items use this version.", added,
+              answers=[Answer(200, "The game is registered. New items use this version.", added,
                               {"status": "added", "name": "nim", "version": 1, "bundle": "0f" * 32, "warnings": []})],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True, body=ADD,
               body_example={"bundle": "0f" * 32},
@@ -231,7 +232,8 @@ def routes() -> list[Route]:
                               EXAMPLE)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
-              answers=[Answer(200, "Existing items still run.", shape({"status": enum("removed"), "name": TEXT}),
+              answers=[Answer(200, "The game was removed. Its existing items still run.",
+                              shape({"status": enum("removed"), "name": TEXT}),
                               {"status": "removed", "name": "nim"})],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
               doc="Refused while a campaign or a schedule uses the game. Its models and ratings stay."),

@@ -51,7 +51,7 @@ IS_ID = Checker(ID)
 BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
 """Options that only the built-in search and trainer have. A registered game declares its own in ``params``."""
 NEEDS = {
-    "requirements": Field(REQUIREMENTS, "Resources that a worker needs for any of the games and trainings."),
+    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the plan's games and trainings."),
     "stage_requirements": Field(
         Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
         "Requirements for single stages. They override `requirements`, and both override the game's own.",
@@ -251,7 +251,7 @@ def _as_params(game: game_catalog.GameInfo, config: dict[str, Any]) -> list[Faul
         elif name in config:
             known = ", ".join(game.params) or "none"
             faults.append(
-                Fault(f"/{name}", f"is for built-in games; {game.name} takes params instead (it has {known})")
+                Fault(f"/{name}", f"applies only to built-in games; use params for {game.name} (declared: {known})")
             )
     return faults
 
@@ -312,7 +312,7 @@ def routes() -> list[Route]:
                   problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
                   body_example=EXAMPLES[kind.name], writes=True),
             Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
-                  answers=[Answer(200, "The newest step's report, updated with the items that have finished since.",
+                  answers=[Answer(200, "The plan's latest report, updated with the items that have finished since.",
                                   report,
                                   {"id": name, "error": None, **done})],
                   problems=("not_found", "rate_limited"), consistency=Consistency.STALE,

@@ -92,10 +92,10 @@ async def progress(call: Call) -> Reply:
 
 
 def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None, dict[str, Rating]]:
-    """Return a number of search simulations, and the ratings by model at that number.
+    """Choose one simulation count, and return it with each model's rating at that count.
 
-    Ratings at different numbers are not comparable. The number at which ``best`` is rated is preferred, then the one
-    with the most models.
+    Ratings at different counts of search simulations are not comparable. The count at which ``best`` is rated is
+    preferred, then the one with the most models.
     """
     by_simulations: dict[int | None, dict[str, Rating]] = {}
     for rating in ratings:
@@ -184,7 +184,8 @@ def routes() -> list[Route]:
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
                   "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
                   "at `simulations`, and `error` is half of its 95 % interval. `games` counts self-play.",
-              query={"config": Field(NAME, "A game and its players, such as `hex8_2p`.", required=True),
-                     "span_s": Field(Integer(3600, SPAN_MAX_S), f"Count games this far back. Default: {SPAN_S}.")},
+              query={"config": Field(NAME, "A game and its number of players, such as `hex8_2p`.", required=True),
+                     "span_s": Field(Integer(3600, SPAN_MAX_S),
+                                     f"Seconds of history in which games are counted. Default: {SPAN_S}.")},
               answers=[Answer(200, "The progress; empty for an unknown config.", PROGRESS, example)]),
     ]  # fmt: skip

@@ -109,7 +109,7 @@ def _body(limits: Limits) -> Object:
             "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
             "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
             "stop": Field(Nullable(stop), "Rules that end the campaign before its target.", refers=True),
-            "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: the settings.",
+            "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: as configured.",
                               refers=True),
         }
     )  # fmt: skip
@@ -203,7 +203,7 @@ class Campaigns:
 def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
     """Return a campaign's item config, and whether its items get the promoted model.
 
-    They do if the work type's stage takes a model and the config has no ``model`` key.
+    Items get it if their work type takes a model and the config has no ``model`` key.
     """
     known = STAGES.get(work_type)
     takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
@@ -219,7 +219,7 @@ def _unit_field(
     """The config field that gives an item's amount of work (empty if none), and the executor's maximum for it."""
     if work_type == RUN_TYPE:
         if unit is not None or item_units not in (None, 1):
-            faults.append(Fault("/unit", "each run of a command counts as one; leave out unit and item_units"))
+            faults.append(Fault("/unit", "each run of a command counts as one unit; leave out unit and item_units"))
         return "", None
     known = STAGES.get(work_type)
     if known is None or work_type == TRAINING:
@@ -229,7 +229,7 @@ def _unit_field(
     counted = fields[unit].type if unit in fields else None
     most = counted.maximum if isinstance(counted, Integer) else None
     if item_units is not None and item_units > (1 if not unit else most or item_units):
-        message = f"is {item_units}, but an item of {work_type} has at most {most if unit else 1}"
+        message = f"is {item_units}, but the maximum for {work_type} is {most if unit else 1}"
         faults.append(Fault("/item_units", f"{message}; leave it out to size items by the speed of their node"))
     if "seed" in fields and "seed" in config:
         faults.append(Fault("/config/seed", "would make every item play the same games; leave it out"))
@@ -244,17 +244,17 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     found = [unsatisfiable_because(tables, shape_of(tables, order))]
     found += [
         item_warnings.as_text(fault)
-        + ("" if fault.code == "unsatisfiable" else f": each item would be refused by {order.work_type}")
+        + ("" if fault.code == "unsatisfiable" else f": the {order.work_type} executor would refuse every item")
         for fault in faults
     ]
     if order.games is not None and config.get("judge", {}) is not None and found[0] is None:
         for work_type in ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
-            found.append(why and f"its models cannot be evaluated, because {work_type} items cannot run: {why}")
+            found.append(why and f"the trained models cannot be evaluated, because {work_type} items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and game.stages and "match" not in game.stages:
-            found.append(f"its models cannot be evaluated: game {game.name} has no match stage")
+            found.append(f"the trained models cannot be evaluated: game {game.name} has no match stage")
     return [warning for warning in found if warning]
 
 
@@ -425,7 +425,7 @@ def routes(submission: Submission) -> list[Route]:
         control("pause", "paused", "Pause a campaign", "No new items are created. Leased items continue and count."),
         control("resume", "resumed", "Resume a campaign",
                 "This also resumes a campaign that paused itself because its items fail."),
-        control("cancel", "cancelled", "Cancel a campaign", "Its live items are cancelled too."),
+        control("cancel", "cancelled", "Cancel a campaign", "The campaign's unfinished items are cancelled too."),
         control("target", "set", "Change a campaign's target",
                 "The campaign ends if it has already reached the new target.",
               body=Object({"target": Field(TARGET, "The total number of units; null means no limit.", required=True)}),

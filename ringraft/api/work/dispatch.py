@@ -147,7 +147,7 @@ class Dispatcher:
         future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
 
     def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
-        """Handle the first outcome. A claim that found nothing and may wait continues in its own task."""
+        """Handle the outcome of a call's proposal. A long-polling claim that got no item continues in its own task."""
         if done.cancelled() or done.exception() is not None or not may_wait(done.result()):
             self._on_outcome(call, done)
         elif not call.is_forgotten:

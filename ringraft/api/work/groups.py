@@ -62,7 +62,7 @@ def routes() -> list[Route]:
     }  # fmt: skip
     query = {
         "group": Field(NAME, "Only this group."),
-        "arrays": Field(Boolean(), "Only arrays, or only the other groups."),
+        "arrays": Field(Boolean(), "true: only job arrays; false: only the other groups."),
         "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
         "cursor": Field(String(18, 1, r"^[0-9]+$", "a next_cursor"), "The previous page's cursor.", refers=True),
     }
@@ -71,7 +71,8 @@ def routes() -> list[Route]:
             "GET", "/work/groups", groups, (Role.READER,), "List groups with their counts by state", "work",
             answers=[Answer(200, "A page, newest first.", page(row), {"items": [example], "next_cursor": None})],
             query=query, consistency=Consistency.STALE,
-            doc="Retired items are not counted. `work_type` is that of the group's first item. An array is a group of "
+            doc="Items that finished more than `queue.retention_s` ago are not counted. "
+                "`work_type` is that of the group's first item. An array is a group of "
                 f"several `{RUN_TYPE}` items, or of at least {ARRAY_ITEMS_MIN} others. `POST /work/cancel` and "
                 "`POST /work/retry` take a `group`.",
         )

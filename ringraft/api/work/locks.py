@@ -42,7 +42,7 @@ def leader_lease(call: Call) -> LeaderLease:
     if lease is None:
         mode = call.node.consensus_mode
         message = f"mode {mode} has no leader lease; use POST /election/start to change the leader"
-        raise Problem("not_in_this_mode", f"{message}, or another name for a lock")
+        raise Problem("not_in_this_mode", f"{message}, or choose another name if you want a lock")
     return lease
 
 

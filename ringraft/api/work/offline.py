@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 LOCAL = {
     "local": Field(
         Boolean(),
-        "Store the add on this node if there is no quorum. Requires an idempotency key or a work_id.",
+        "Store the request on this node if there is no quorum. Requires an idempotency key or a work_id.",
         refers=True,
     )
 }
@@ -65,7 +65,7 @@ class OfflineAdds:
         call.key = call.key or _key_by_ids(call.body)
         if call.key is None:
             message = (
-                "local=1 needs an Idempotency-Key, or a work_id in each item; otherwise the add could be applied twice"
+                "local=1 needs an Idempotency-Key, or a work_id in each item; otherwise items could be added twice"
             )
             raise Problem("invalid_field", message)
         if not is_cut_off(service.status(), service.node.membership.members()):
@@ -91,7 +91,7 @@ class OfflineAdds:
         except KeyTaken as error:
             raise Problem("idempotency_mismatch", str(error)) from None
         except OSError as error:
-            raise Problem("disk_full", f"the add could not be stored on this node: {error.strerror}") from None
+            raise Problem("disk_full", f"the request could not be stored on this node: {error.strerror}") from None
         log.info(
             "stored an offline add action=local_taken key=%s verb=%s by=%s", taken.key, taken.verb, taken.principal
         )
@@ -245,7 +245,7 @@ STORED = shape(
 )  # fmt: skip
 QUEUED = Answer(
     202,
-    "With `local=1` and no quorum: the add is stored durably on this node only. It is not acknowledged yet.",
+    "With `local=1` and no quorum: the request is stored durably on this node only. It is not acknowledged yet.",
     shape({"status": enum("queued_locally"), "outcome": enum("unknown"), "key": TEXT}),
     {"status": "queued_locally", "outcome": "unknown", **EXAMPLE},
 )
@@ -253,7 +253,8 @@ QUEUED = Answer(
 
 def routes() -> list[Route]:
     return [
-        Route("GET", "/work/local", local, (Role.READER,), "List this node's offline adds", "work",
+        Route("GET", "/work/local", local, (Role.READER,),
+              "List the add requests stored on this node while it had no quorum", "work",
               answers=[Answer(200, "A page, oldest first.", page(STORED), {"items": [EXAMPLE], "next_cursor": None})],
               query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
                      "cursor": Field(String(16, 1, r"^[0-9]+$", "a cursor"), "`next_cursor` from the previous page.",

@@ -153,7 +153,7 @@ async def _forward(call: Call, node_id: str, upload: Forwarded) -> bool:
 
 
 async def upload(call: Call) -> Reply:
-    """Store the output that a worker uploads. The response has null for an attempt that was not leased to it."""
+    """Store the output that a worker uploads. The response has null for an attempt that this worker was not granted."""
     sync, bodies = call.request.app[OUTPUT_SYNC], call.body["updates"]
     call.body = None  # The call is freed only by a garbage collection, and an upload can be large.
     for body in bodies:
@@ -256,7 +256,8 @@ def routes() -> list[Route]:
               "work", problems=("disk_full",),
               query={"after": Field(Integer(0), "`last` of the previous page."),
                      "store_id": Field(ID, "`store_id` of the previous page.")},
-              answers=[Answer(200, "Rows of work id, token, size, points and is_closed.",
+              answers=[Answer(200,
+                              "One row per attempt: work id, lease token, output size, metric point count, is_closed.",
                               shape({"store_id": TEXT, "items": array(ANY), "last": COUNT}),
                               {"store_id": "5f0c", "items": [["train-1", 8192, 3, 0, True]], "last": 7})]),
         Route("GET", "/work/output/stream", stream, (Role.PEER,), "Read this voter's copy of one attempt's output",

@@ -33,8 +33,8 @@ ASK_VOTERS_S = 2.0
 
 ITEM_FILTERS = {
     "prefix": Field(ID, "A prefix of the item's id."),
-    "grouped": Field(Boolean(), "Only items with a group, or only those without one."),
-    "arrays": Field(Boolean(), "Only the items of arrays, or only the others. See `/work/groups`."),
+    "grouped": Field(Boolean(), "true: only items with a group; false: only those without one."),
+    "arrays": Field(Boolean(), "true: only the items of job arrays; false: only the others. See `/work/groups`."),
 }
 FILTERS = {
     "state": Field(Choice(tuple(WorkState))),
@@ -392,7 +392,8 @@ def _lease_routes(submission: Submission) -> list[Route]:
              Answer(200, "The item will be retried, or has failed permanently.", FAILED,
                     {"status": "retry", "state": "PENDING", "not_before": AT}), *of_lease),
         verb("checkpoint", "Record an item's checkpoint or last progress", BY_TOKEN | {"progress": {"step": 10}},
-             Answer(200, "It is recorded.", shape({"status": enum("saved")}), {"status": "saved"}),
+             Answer(200, "The checkpoint or progress is recorded.", shape({"status": enum("saved")}),
+                    {"status": "saved"}),
              "not_found", "stale_token", "already_final",
              doc="The item's newest token is accepted even after its lease has ended, until the next grant."),
         verb("release", "Return an item to the queue without spending an attempt", BY_TOKEN,
@@ -425,7 +426,7 @@ def _queue_routes() -> list[Route]:
         {"node_id": "w1", "work_items": [ITEM_EXAMPLE], "count": 1},
     )
     return [
-        _read_route("/work/items", items, "List items that are not yet retired", listing,
+        _read_route("/work/items", items, "List unfinished and recently finished items", listing,
                     query={**FILTERS, **ITEM_FILTERS, **PAGING}),
         _read_route("/work/history", history, "List final items, newest first", listing, "rate_limited",
                     query={**FILTERS, **PAGING}),

@@ -72,7 +72,9 @@ class Schedules:
                 "overlap": Field(
                     Nullable(Choice(OVERLAPS)), "The policy while the previous item is still live. Default: skip."
                 ),
-                "catch_up_s": Field(Nullable(Number(0, span_s)), "The longest delay of a missed run. Default: 0."),
+                "catch_up_s": Field(
+                    Nullable(Number(0, span_s)), "Seconds for which a missed run may still start. Default: 0."
+                ),
                 "item": Field(_item_object(submission.limits), "The item to add.", required=True),
             },
             one_of=("cron", "every_s"),
@@ -219,10 +221,11 @@ def routes(submission: Submission) -> list[Route]:
               answers=[Answer(200, "The schedule.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
         control("POST", "/schedules/{id}/pause", "paused", "Pause a schedule",
-                "Runs that are due while it is paused are skipped."),
+                "Runs that are due while the schedule is paused are skipped."),
         control("POST", "/schedules/{id}/resume", "resumed", "Resume a schedule",
-                "It fires again from its next scheduled time."),
+                "The schedule fires again at its next scheduled time."),
         control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add a schedule's item now",
               "The overlap policy applies. The scheduled times do not change."),
-        control("DELETE", "/schedules/{id}", "deleted", "Delete a schedule", "Items that it has added are kept."),
+        control("DELETE", "/schedules/{id}", "deleted", "Delete a schedule",
+                "Items that the schedule has added are kept."),
     ]  # fmt: skip

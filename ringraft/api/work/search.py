@@ -180,7 +180,7 @@ SEARCH_QUERY = {
     "span_s": SPAN,
     "fold": Field(Boolean(), "Show each group as one row."),
     "limit": PAGING["limit"],
-    "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "The number of rows to skip: `next_cursor`."),
+    "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "`next_cursor` from the previous page."),
 }
 ITEM_ROW = shape(
     {

@@ -117,7 +117,7 @@ async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
         ("loop", {"board_type": "mnie"}, "did you mean 'mine'"),
         ("loop", {"board_type": "kuhn_poker"}, "it has hidden information"),
         ("loop", {"board_type": "mine", "num_players": 4}, "mine is for 2 players"),
-        ("loop", {"board_type": "mine", "epochs": 4}, "mine takes params instead"),
+        ("loop", {"board_type": "mine", "epochs": 4}, "use params for mine"),
         ("loop", {"board_type": "mine", "params": {"simulation": 4}}, "did you mean 'simulations'"),
         ("loop", {"board_type": "go", "params": {"size": 9}}, "go has no parameter 'size'"),
         ("loop", {"board_type": "mine", "model": "best.pt"}, "'best.pt' is not a file's whole SHA-256"),

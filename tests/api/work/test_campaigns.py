@@ -104,7 +104,7 @@ async def test_campaign_items_fit_their_executor_and_invalid_configs_get_warning
         _, made, _ = await api.post(
             "/campaigns", {"work_type": "selfplay", "config": {"board_type": "chess", "sims": 1}}
         )
-        assert "/config/sims" in made["warnings"][1] and "refused by selfplay" in made["warnings"][1]
+        assert "/config/sims" in made["warnings"][1] and "selfplay executor would refuse" in made["warnings"][1]
         _, claimed, _ = await api.post("/work/claim", {"node_id": "w1", "unit_s": {"selfplay/chess_2p": 0.001}})
         assert claimed["work"]["config"]["num_games"] == GAMES_MAX
 
