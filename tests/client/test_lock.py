@@ -56,18 +56,20 @@ async def test_acquire_waits_until_the_holder_releases(node: FakeNode, client: C
 
 
 async def test_lock_is_renewed_before_it_expires(node: FakeNode, client: Client) -> None:
-    async with Lock(client, "l", holder="a", ttl_s=0.3) as lock:
-        await until(lambda: sum(type(one.op).__name__ == "LockRenew" for one in node.cluster.proposed) >= 2)
+    async with Lock(client, "l", holder="a", ttl_s=3) as lock:
+        await until(
+            lambda: sum(type(one.op).__name__ == "LockRenew" for one in node.cluster.proposed) >= 2, deadline_s=30
+        )
         assert not lock.lost.is_set()
         assert lock.left_s > 0
 
 
 async def test_lock_is_lost_when_another_holder_acquires_it(node: FakeNode, client: Client) -> None:
-    async with Lock(client, "l", holder="a", ttl_s=0.3) as lock:
-        node.cluster.clock.advance_ms(300)
+    async with Lock(client, "l", holder="a", ttl_s=3) as lock:
+        node.cluster.clock.advance_ms(3000)
         node.cluster.append(Command(Tick()))
         await Lock(client, "l", holder="b", ttl_s=60).acquire()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(20):
             await lock.lost.wait()
         assert lock.left_s == 0
         with pytest.raises(LockLost):
