@@ -196,7 +196,7 @@ def _hint(members: Sequence[tarfile.TarInfo]) -> str:
     tops = [member.name.partition("/")[0] for member in members if "/" in member.name]
     if len(tops) > BUNDLE_FILES_MAX // 2:
         hint += f"Most files are in {Counter(tops).most_common(1)[0][0]}/. "
-    return hint + "List what the programs do not need in .ringraftignore."
+    return hint + "To leave files out of the bundle, list them in .ringraftignore."
 
 
 def _size(size_bytes: int) -> str:
@@ -219,7 +219,7 @@ def unpack(archive: Path, to: Path) -> None:
             if name in directories or name in files or name in links:
                 raise BundleError(f"the bundle holds {name!r} twice")
             if (posixpath.dirname(name) or ".") not in directories:
-                raise BundleError(f"the bundle holds {name!r} without its directory")
+                raise BundleError(f"the bundle holds {name!r} but no earlier entry for its parent directory")
             if member.issym():
                 links[name] = member
             elif member.isdir():
@@ -267,7 +267,7 @@ def _find(tar: tarfile.TarFile, name: str) -> tarfile.TarInfo | None:
 
 
 class _Header(tarfile.TarInfo):
-    """Refuses the headers that ``tarfile`` would read into memory without a limit."""
+    """A tar header that refuses the entries which ``tarfile`` would read into memory without a size limit."""
 
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:

@@ -10,7 +10,7 @@ class Clock(Protocol):
     """Monotonic time and wall-clock time."""
 
     def monotonic_s(self) -> float:
-        """Return monotonic seconds. Timeouts and log time use this clock."""
+        """Return monotonic seconds. Timeouts and the timestamps of Raft log entries use this clock."""
         ...
 
     def monotonic_ms(self) -> int:
@@ -52,7 +52,7 @@ class ManualClock:
         return self._wall_ms
 
     def advance_ms(self, ms: float) -> None:
-        """Let ``ms`` milliseconds pass on both clocks."""
+        """Advance both the monotonic and the wall clock by ``ms`` milliseconds."""
         assert ms >= 0, f"cannot advance the clock by a negative time: {ms} ms"
         self._monotonic_s += ms / 1000
         self._wall_ms += round(ms)

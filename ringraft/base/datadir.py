@@ -113,9 +113,9 @@ class DataDirectory:
         self._write(RESET_FILE, {})
 
     def finish_reset(self) -> None:
-        """Carry out a pending reset. After a crash in the middle, the next start repeats it.
+        """Empty the directory if ``reset_at_start`` marked it. After a crash, the next start does it again.
 
-        The node id, the incarnation and the stored files stay. A new data id tells the cluster that the log is gone.
+        The node id, the incarnation and the file store stay. A new data id tells the cluster that the Raft log is gone.
         """
         if not (self.path / RESET_FILE).exists():
             return
@@ -130,13 +130,14 @@ class DataDirectory:
         log.warning("emptied the data directory, as requested action=reset_done path=%s", self.path)
 
     def close(self) -> None:
-        """Release the lock."""
+        """Release the lock on the data directory."""
         os.close(self._lock)
 
     def cluster_id(self) -> str | None:
-        """Return the id of the cluster that this directory is bound to, or None. Raises StartRefused.
+        """Return the id of the cluster that this directory belongs to, or None. Raises StartRefused.
 
-        A voter is bound once it has joined (``log/seat``), so a wrong list of voters can be corrected before that.
+        A voter's directory belongs to a cluster only once the voter has joined it and written the file ``log/seat``.
+        Until then a wrong list of voters can be corrected.
         """
         stored = self._read()
         is_bound = not (self.path / LOG_DIRECTORIES[0]).exists() or (self.path / VOTER_STATUS_FILE).exists()
@@ -152,7 +153,7 @@ class DataDirectory:
         if stored is None:
             if any((self.path / name).exists() for name in LOG_DIRECTORIES):
                 raise StartRefused(
-                    f"data directory {self.path} holds a log but no {IDENTITY_FILE}, so its owner is unknown; "
+                    f"data directory {self.path} holds a Raft log but no {IDENTITY_FILE}, so its owner is unknown; "
                     f"restore that file, or name an empty directory with --data-dir"
                 )
             return Identity(cluster_id or proposed, node_id, secrets.token_hex(16), 1)

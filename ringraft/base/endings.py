@@ -32,7 +32,10 @@ class ProgramFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The return value of an entry point. A plain dict is a result without artifacts."""
+    """The return value of a task function: its result, artifacts and new work items.
+
+    A function that has only a result may return a plain dict instead.
+    """
 
     result: Mapping[str, Any]
     artifacts: tuple[Mapping[str, Any], ...] = ()

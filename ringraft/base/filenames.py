@@ -19,7 +19,10 @@ _RENAMES: Final = "; rename=true"
 
 @dataclass(frozen=True, slots=True)
 class FileName:
-    """A file name without a directory. It replaces a stored file's earlier name only if ``renames`` is True."""
+    """The original name of an uploaded file, without a directory.
+
+    If the file store already has a name for the same content, this one replaces it only if ``renames`` is True.
+    """
 
     text: str
     renames: bool = False

@@ -169,7 +169,7 @@ def _json_rows(text: str) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def _refuse_constant(name: str) -> None:
-    raise ValueError(f"{name} is not JSON; put it in quotes")
+    raise ValueError(f"{name} is not a valid JSON value; put it in quotes")
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -218,7 +218,10 @@ def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[i
 
 
 def _is_header(comment: str, rest: str) -> bool:
-    """Return True if the last leading ``#`` line is the header. That is assumed if the next row has a number."""
+    """Return True if ``comment``, the last ``#`` line at the top of a CSV file, holds the column names.
+
+    That is assumed if the next row has a number.
+    """
     cells = re.split(r"[,;\t|]", rest.partition("\n")[0])
     return bool(comment) and any(_NUMBER.fullmatch(cell.strip()) for cell in cells)
 
@@ -259,7 +262,7 @@ def _delimiter(text: str) -> str:
                 fits.append(delimiter)
     if len(fits) > 1:
         both = " or by ".join(DELIMITERS[delimiter] for delimiter in fits)
-        raise RowsError(f"its columns may be separated by {both}; add a first line that says which: sep={fits[0]}")
+        raise RowsError(f"its columns could be separated by {both}; add a first line that says which: sep={fits[0]}")
     return (*fits, *splits, *errors, ",")[0]
 
 
@@ -327,6 +330,7 @@ def _read_commas(rows: list[tuple[int, dict[str, str]]], delimiter: str, commas:
             if "," in row[name] and commas is None:
                 raise RowsError(
                     f"line {line} has {shown(row[name])} in the column {shown(name)}, which may be a decimal comma or "
-                    f"a list; pass --commas decimal to read it as {row[name].replace(',', '.')}, or --commas text"
+                    f"a list; pass --commas decimal to read it as {row[name].replace(',', '.')}, or --commas text "
+                    "to keep it as written"
                 )
             row[name] = row[name].replace(",", ".")

@@ -32,10 +32,10 @@ CONFIG: Final = Object(
         "command": Field(Array(TEXT, ARGUMENTS_MAX, 1), "The program and its arguments.", required=True),
         "bundle": Field(SHA256, "The bundle (packed code) to unpack into the working directory."),
         "setup": Field(TEXT, "A shell command that runs once per worker in the bundle's directory."),
-        "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "Files in the working directory, by name."),
-        "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The inputs that may be executed."),
+        "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "The SHA-256 of each input file, by its file name."),
+        "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The names of the input files that are made executable."),
         "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
-        "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Variables to set from the worker's `worker.secrets`."),
+        "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Environment variables to set from `worker.secrets`."),
         "index": Field(Integer(), "The item's index in its job array."),
         "values": Field(Map(TEXT, MEMBERS_MAX, String(128, 1)), "The value of each `{NAME}` in `command` and `env`."),
     }
@@ -47,14 +47,14 @@ _PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([^{}]+)\}")
 
 
 def placeholders(text: str) -> list[str]:
-    """Return the names in braces. Such a name is a placeholder only if the item has a value for it."""
+    """Return each ``NAME`` that ``text`` has as ``{NAME}``. It is replaced only if the work item has a value for it."""
     return _PLACEHOLDER.findall(text)
 
 
 def values_of(config: Mapping[str, Any], out: str) -> dict[str, str]:
-    """Return the values of the item's placeholders.
+    """Return the value of each ``{NAME}`` placeholder of a work item, including the built-in ``out`` and ``index``.
 
-    A column named ``out`` or ``index`` overrides the built-in value.
+    An entry of the config's ``values`` with one of these two names overrides the built-in value.
     """
     index = {"index": str(config["index"])} if "index" in config else {}
     return {"out": out, **index, **config.get("values", {})}

@@ -50,7 +50,7 @@ class Fault(NamedTuple):
 
 
 class Schema(Protocol):
-    """The type of a JSON value."""
+    """The interface of all schemas. Each one describes and validates one type of JSON value."""
 
     def predicate(self) -> Predicate:
         """Build the function that validates a value. It is built once and called often."""
@@ -469,7 +469,7 @@ class Object:
 
 @dataclass(frozen=True)
 class Checker:
-    """A schema with its compiled predicate."""
+    """Validates values against a schema, with a validation function that is built once."""
 
     schema: Schema
 

@@ -53,10 +53,10 @@ class Deployment:
     certificates: Certificates | None = None
     """None keeps the existing certificates. Hosts without any use plain HTTP."""
     scheme: str | None = None
-    """The scheme of the running cluster, ``http`` or ``https``. New nodes must use the same."""
+    """The URL scheme of the running cluster, ``http`` or ``https``. New nodes must use the same."""
 
     def for_scheme(self, scheme: str | None) -> Deployment:
-        """Return this deployment adapted to a running cluster's ``scheme``, which is None if no node runs."""
+        """Adapt this deployment to the running cluster's URL ``scheme``, which is None if no node runs."""
         can_sign = self.certificates is not None and self.certificates.can_sign
         has_use = scheme is None or (scheme == "https" and can_sign)
         return replace(self, scheme=scheme, certificates=self.certificates if has_use else None)
@@ -318,7 +318,7 @@ async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) ->
             return
         if time.monotonic() >= until_s:
             raise HostFailed(
-                Kind.UNHEALTHY, f"the node is still a learner after {wait_s:g} s: {row['behind']} entries behind"
+                Kind.UNHEALTHY, f"the node is still a learner after {wait_s:g} s: {row['behind']} log entries behind"
             )
 
 

@@ -150,7 +150,7 @@ def _unmapped_swim(entries: Mapping[str, NodeEntry]) -> list[str]:
 
 
 def has_worker(settings: Mapping[str, Any]) -> bool:
-    """Return True if the list gives all nodes the worker role."""
+    """Return True if the host list's settings give all nodes the worker role."""
     return "worker" in (settings.get("node.roles") or ())
 
 

@@ -65,7 +65,7 @@ async def make_release(source: Source, workspace: Path) -> Release:
     locks = source.locks or source.checkout / "requirements"
     for name in ("build.txt", "run.txt"):
         if not (locks / name).is_file():
-            raise CannotBuild(f"{locks / name} is missing; run in a checkout, or name one with --source")
+            raise CannotBuild(f"{locks / name} is missing; run in a clone of ringraft, or name one with --source")
     bundled = workspace / "bundle"
     bundled.mkdir()
     wheel = source.wheel or await _build(source, workspace)

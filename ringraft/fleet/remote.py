@@ -11,7 +11,7 @@ CONNECT_S = 10.0
 
 
 class Kind(StrEnum):
-    """The kinds of failure, grouped by their remedy."""
+    """The kinds of failure of a deployment step on a host. Failures of one kind have the same remedy."""
 
     UNREACHABLE = "unreachable"
     REFUSED = "refused"

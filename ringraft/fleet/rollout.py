@@ -22,7 +22,7 @@ class Voter:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The voters according to the leader. ``leader_id`` is None if no node reported that it leads."""
+    """The status of each voter as the leader reports it. ``leader_id`` is None if no node reported that it leads."""
 
     leader_id: str | None
     voters: Mapping[str, Voter]
@@ -55,7 +55,7 @@ def waves(hosts: Sequence[Host], leader_id: str | None, batch_size: int) -> tupl
 
 
 def read_view(statuses: Mapping[str, Mapping[str, Any]]) -> View:
-    """Build the view from the leader with the newest term. Without a leader, no voter counts as alive.
+    """Return the voters' status as the leader with the newest term reports it. With no leader, all count as down.
 
     ``statuses`` has each node's ``/status``. Only the leader knows how far the followers are behind.
     """

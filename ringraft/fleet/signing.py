@@ -1,4 +1,4 @@
-"""Signed releases. A host that has received the public key installs only releases signed with it.
+"""Signs and verifies releases. A host that has received the public key installs only releases signed with it.
 
 The signature is a file beside the release. It covers the release's name, version and content.
 """

@@ -233,9 +233,10 @@ class SshHost:
 
 
 async def _read(stream: asyncssh.SSHReader[bytes], marker: re.Pattern[bytes]) -> list[bytes]:
-    """Read until the second marker or the end of the stream.
+    """Read a script's output until the second of the two markers that enclose it, or until the end of the stream.
 
-    Return the data split at the markers: shell noise, ``0``, the script's output, its exit code, and more shell noise.
+    Return the data split at the markers: the login shell's own output, ``0``, the script's output, its exit code, and
+    more output of the login shell.
     """
     data = b""
     while len(parts := marker.split(data)) <= 3 and (chunk := await stream.read(READ_BYTES)):

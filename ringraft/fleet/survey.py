@@ -25,7 +25,7 @@ ADVICE_BY_KIND: Mapping[str, str] = {
 
 
 async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
-    """Probe all hosts concurrently, and add a recommendation to each result."""
+    """Query all hosts concurrently, and add a recommended action, such as ``UPDATE``, to each result."""
 
     async def query(host: Host) -> Result:
         probed = await probe(pool, host)
@@ -37,7 +37,7 @@ async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
 
 
 async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
-    """Return one host's description of itself. Raises HostFailed."""
+    """Return the facts that a host reports, such as its release, disk use and node health. Raises HostFailed."""
     remote = await pool.remote(host)
     probed = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
     probed.pop("ok")
@@ -54,7 +54,10 @@ def most_common_release(currents: Iterable[str | None]) -> str | None:
 
 
 def advice(result: Result, usual: str | None) -> str:
-    """Return the most urgent recommendation for a host, in one or two words."""
+    """Return the most urgent action or problem of a host as a label, such as ``START`` or ``DISK FULL``.
+
+    ``usual`` is the release that most hosts run.
+    """
     facts = result.facts
     if not result.is_ok:
         return ADVICE_BY_KIND.get(str(result.kind), "UNREACHABLE")
@@ -104,12 +107,12 @@ async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = F
 
 
 async def view(pool: HostPool, voters: Sequence[Host]) -> View:
-    """Query all voters concurrently and return the leader's view."""
+    """Query all voters concurrently, and return the status of each as the leader reports it."""
     return read_view(await statuses(pool, voters, is_nested=True))
 
 
 async def running_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
-    """Return the scheme of the running voters, even if they do not respond. None if no voter runs.
+    """Return ``http`` or ``https``, whichever the running voters use, even if they do not respond. None if none runs.
 
     A cluster that does not respond is not a new cluster. A node configured with another scheme would be cut off at its
     next start.

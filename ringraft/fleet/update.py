@@ -151,7 +151,7 @@ class Update:
         self._mark_not_reached(left, "not restarted: the update stopped at the first failure")
 
     async def _restart(self, wave: Wave) -> None:
-        """Restart the hosts of one wave and record their results."""
+        """Restart one batch of hosts and record their results."""
 
         async def one(host: Host) -> Result:
             if wave.is_voter:
@@ -182,7 +182,7 @@ class Update:
             await asyncio.sleep(POLL_S)
 
     async def _transfer_leadership(self, leader: Host, seen: View) -> str | None:
-        """Transfer leadership. Return the reason if that fails."""
+        """Transfer leadership to the most up-to-date follower. Return the reason if that fails, or else None."""
         to = successor(seen)
         self.pool.report(leader.name, f"transferring leadership to {to}")
         try:
@@ -223,7 +223,7 @@ class Update:
     async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._probed[host.name]["current"], self._probed[host.name]["previous"]
-        self.pool.report(host.name, f"unhealthy on {self.targets[host.name]}, rolling back to {earlier}")
+        self.pool.report(host.name, f"unhealthy on release {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.pool.remote(host)
         try:
             await stop_node(self.pool, host)
@@ -249,7 +249,9 @@ class Update:
                 return
             if time.monotonic() >= until_s:
                 lag = "no leader" if seen.leader_id is None else f"entries behind: {row.behind if row else 'unknown'}"
-                raise HostFailed(Kind.UNHEALTHY, f"not caught up after {self.options.settle_s:g} s: {lag}")
+                raise HostFailed(
+                    Kind.UNHEALTHY, f"the voter has not caught up after {self.options.settle_s:g} s: {lag}"
+                )
             await asyncio.sleep(POLL_S)
 
     async def _lock(self, seen: View) -> None:

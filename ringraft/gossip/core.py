@@ -230,7 +230,10 @@ class Gossip:
         return self._difference(message, now_s, rumours, relays=relays)
 
     def answered(self, peer: str, answer: Message, now_s: float, *, relays: bool = True) -> list[Send]:
-        """Process a peer's response and return the follow-up messages. ``relays`` is as in ``receive``."""
+        """Process a peer's response and return the follow-up messages.
+
+        If ``relays`` is True, the peer may forward other nodes' entries.
+        """
         self.figures.received += 1
         answer = replace(answer, sender=peer)
         taken = self._merge(answer.entries, now_s, only=None if relays else peer)
@@ -389,7 +392,7 @@ def _without_load(content: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _trim_to_limit(content: Mapping[str, Any]) -> dict[str, Any]:
-    """Drop fields until the state fits in an entry: files first, then models, and so on."""
+    """Drop fields until a node's state is at most ``ENTRY_BYTES_MAX``: files first, then models, and so on."""
     found = {name: value for name, value in content.items() if value}
     for name in ("files", "models", "speeds", "gpus", "resources", "addresses"):
         if content_bytes(found) <= ENTRY_BYTES_MAX:

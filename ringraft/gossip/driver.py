@@ -113,7 +113,7 @@ class Gossiper:
             await self.save_peers()
 
     def refresh(self, now_s: float) -> None:
-        """Read the members, their addresses and this node's own state."""
+        """Update the gossip core with the current members, their addresses and this node's own state."""
         members, voters, core = self._members(), self._voters(), self._core
         core.cluster_id = self._cluster_id()
         own = members.get(core.node_id)
@@ -170,9 +170,9 @@ class Gossiper:
         return self._core.holders(sha256)
 
     def promoted(self) -> list[Model]:
-        """Return the newest model of each config that a voter advertises.
+        """Return the newest model that any voter advertises for each game config.
 
-        Workers learn the promoted models this way.
+        Workers learn this way which model is currently the best.
         """
         newest: dict[str, Model] = {}
         for model in (model for node_id in self._votes for model in models_in(self._core.content(node_id))):

@@ -57,9 +57,9 @@ CONTENT: Mapping[str, Field] = {
     ),
     "models": Field(
         Map(String(TEXT_MAX), MODELS_MAX, ID),
-        "The promoted model that the node holds for each config: the promotion's number and the SHA-256.",
+        "The current best model that the node holds for each game config, as its version number and SHA-256.",
     ),
-    "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Measured items per hour and slot, by work type."),
+    "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Measured work items per hour in one worker slot, by work type."),
 }
 """All fields of an entry's content. There is no field for leadership or votes."""
 LOAD: Final = frozenset({"resources", "gpus"})
@@ -80,10 +80,10 @@ MESSAGE = Object(
         "cluster_id": Field(Nullable(String(TEXT_MAX))),
         "sender": Field(NODE_ID, required=True),
         "incarnation": Field(Integer(1), required=True),
-        "summary": Field(Nullable(String(32)), "A hash of all versions that the sender holds."),
+        "summary": Field(Nullable(String(32)), "A hash of the versions of all the sender's gossip entries."),
         "versions": Field(Map(VERSION, NODES_MAX, NODE_ID), "[incarnation, sequence] by node."),
-        "complete": Field(Boolean(), "True if `versions` lists all versions that the sender holds."),
-        "want": Field(Array(NODE_ID, NODES_MAX), "The nodes whose entries the sender lacks."),
+        "complete": Field(Boolean(), "True if `versions` lists every gossip entry that the sender holds."),
+        "want": Field(Array(NODE_ID, NODES_MAX), "The nodes whose gossip entries the sender lacks."),
         "entries": Field(Array(ENTRY, NODES_MAX)),
     }
 )
@@ -95,14 +95,14 @@ class BadGossip(ValueError):
 
 
 class Version(NamedTuple):
-    """Orders a node's entries without using clocks."""
+    """The version of a node's gossip entry. Versions are ordered without using clocks."""
 
     incarnation: int
     sequence: int
 
 
 class Model(NamedTuple):
-    """A promoted model that some node holds."""
+    """A trained model that was promoted to be the best of its game config, and that some node holds."""
 
     config: str
     version: int

@@ -60,14 +60,14 @@ class Leader(NamedTuple):
 
 
 class Registered(NamedTuple):
-    """A node id's registration in the log."""
+    """The Raft log's record of a node id: its registered incarnation, and whether it holds leases."""
 
     incarnation: int = 0
     has_leases: bool = False
 
 
 class VoterMembership:
-    """The membership of a voter."""
+    """A voter's list of the cluster's nodes and their status, which heartbeats keep up to date."""
 
     def __init__(
         self,
@@ -162,7 +162,7 @@ class VoterMembership:
         return self._table.swim_addresses()
 
     def refresh(self) -> None:
-        """Take in the detector's new reports and notify the watchers."""
+        """Merge the failure detector's new node reports, and notify the watchers of status changes."""
         now_s = self._clock.monotonic_s()
         self._notify([*self._table.take_reports(now_s), *self._table.review(now_s)])
 

@@ -63,7 +63,9 @@ def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
         if not (text.isascii() and text.isdecimal() and len(text) <= INCARNATION_DIGITS_MAX):
             raise ForeignMember(f"{field} {text!r} is not a whole number")
     if meta.get("incarnation") != digits or not meta.get("data_id"):
-        raise ForeignMember(f"the metadata of SWIM member {name!r} lacks a data_id, or the incarnation in that name")
+        raise ForeignMember(
+            f"the metadata of SWIM member {name!r} has no data_id, or a different incarnation than its name"
+        )
     return Report(
         node_id=node_id,
         data_id=meta["data_id"],

@@ -79,7 +79,7 @@ class SwimTimers(NamedTuple):
         if suspicion_s >= dead_s:
             raise ValueError(
                 f"membership.peer_timeout_s ({dead_s:g}) must exceed 1.5 × membership.heartbeat_s ({heartbeat_s:g}), "
-                f"the shortest suspicion of SWIM; raise it to {5 * heartbeat_s:g}"
+                f"the shortest time for which SWIM suspects a node; raise it to {5 * heartbeat_s:g}"
             )
         timers = cls(heartbeat_s / 5, heartbeat_s / 4, heartbeat_s / 2, heartbeat_s, 15 * heartbeat_s)
         assert list(timers) == sorted(timers)

@@ -159,7 +159,7 @@ class MemberTable:
     def take_reports(self, now_s: float) -> list[MemberChange]:
         """Merge the reports that the failure detector received.
 
-        If the table already has a node's incarnation, its report is kept, because heartbeats have more detail.
+        If the table already has a report of that incarnation, it keeps that one, because heartbeats have more detail.
         The detector's report can then only mark the node as having left.
         """
         changes = []

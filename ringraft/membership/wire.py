@@ -4,8 +4,8 @@ A heartbeat is ``{cluster_id, node_id, data_id, incarnation, roles, addresses, v
 applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``.
 
 A response is ``{accepted, reason, known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term,
-view, members, membership_mode, swim, report, holder}``. ``members`` is null if the sender's ``view`` is current.
-``report`` is sent only to voters.
+view, members, membership_mode, swim, report, holder}``. ``view`` is a version tag of the member list, and ``members``
+is null if the heartbeat's ``view`` is current. ``report`` is sent only to voters.
 """
 
 from __future__ import annotations
@@ -230,5 +230,5 @@ def _texts(body: Mapping[str, Any], name: str, count_max: int) -> tuple[str, ...
 def _flat(body: Mapping[str, Any], name: str) -> dict[str, Any]:
     value = body.get(name)
     if not isinstance(value, Mapping) or len(value) > RESOURCES_MAX:
-        raise BadHeartbeat(f"{name}: must be an object of at most {RESOURCES_MAX} members")
+        raise BadHeartbeat(f"{name}: must be an object of at most {RESOURCES_MAX} fields")
     return dict(value)

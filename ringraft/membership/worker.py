@@ -33,7 +33,11 @@ QUICK_SHARE = 0.05
 
 
 class WorkerMembership:
-    """A worker's membership. It takes each node's status from its voter, unless its own SWIM knows that node."""
+    """A worker's list of the cluster's nodes.
+
+    A node's status comes from SWIM if that runs here and knows the node, and otherwise from the voter that gets this
+    worker's heartbeats.
+    """
 
     def __init__(
         self,

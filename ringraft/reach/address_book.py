@@ -95,12 +95,12 @@ class AddressBook:
         return ranked
 
     def admits(self, address: str) -> bool:
-        """Return True if an optional request to ``address`` should be made now."""
+        """Return True if the circuit breaker of ``address`` allows a request now. Only optional requests check this."""
         known = self._known.get(address)
         return known is None or known.breaker.admits(self._now_s())
 
     def would_admit(self, address: str) -> bool:
-        """Return True if ``admits`` would, without reserving the single probe of a half-open circuit."""
+        """Return True if the address's circuit breaker allows a request, without reserving its half-open probe."""
         return not self._is_blocked(address, self._now_s())
 
     def circuit(self, address: str) -> Circuit:

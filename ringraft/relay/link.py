@@ -136,7 +136,7 @@ class Link:
         return stream
 
     def wake(self) -> None:
-        """Wake the sender."""
+        """Wake the task that sends queued frames over the WebSocket."""
         self._send_ready.set()
 
     async def wait_for_activity(self, end_s: float) -> None:
@@ -187,7 +187,7 @@ class Link:
                 await self.close(CLOSE_PROTOCOL, str(fault).encode()[:120])
                 return str(fault)
             if number is not None:
-                assert self._serve is not None, "only the serving end receives streams"
+                assert self._serve is not None, "only the end that serves requests accepts new streams"
                 self.served += 1
                 task = asyncio.create_task(self._answer(number, self._serve), name="relay-answer")
                 self._tasks[number] = task
@@ -229,5 +229,5 @@ class Link:
 
 
 def _after(within_s: float) -> float:
-    """Return the event loop's time after ``within_s``."""
+    """Return the deadline ``within_s`` seconds from now, on the event loop's clock."""
     return asyncio.get_running_loop().time() + within_s

@@ -78,7 +78,7 @@ class Mux:
         """Send the response's status and headers, once. Raises Reset, or ValueError if they are too large."""
         stream = self._usable(number)
         assert not self._opens and not stream.has_answered, (
-            "only the serving end may send a response head, and only once"
+            "only the end that serves a request may send its response headers, and only once"
         )
         if not head_fits(head):
             raise ValueError("the response's headers are too large to be relayed")
@@ -86,7 +86,7 @@ class Mux:
         self._control_frames.append(Frame(number, Kind.HEAD, head))
 
     def room(self, number: int) -> int:
-        """Return the number of bytes that ``put`` accepts now. Raises Reset."""
+        """Return the number of bytes that can be queued on a stream now. Raises Reset if the stream was reset."""
         stream = self._usable(number)
         return max(0, CHUNK_BYTES - sum(map(len, stream.outgoing)))
 

@@ -44,7 +44,7 @@ class Via(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RelayVoter:
-    """A voter that could hold the relay connection."""
+    """A voter through which this worker could receive relayed requests."""
 
     node_id: str
     address: str

@@ -1,4 +1,4 @@
-"""The channel between nodes: plain HTTP, or mutual TLS."""
+"""The URL scheme and TLS options of connections between nodes: plain HTTP, or mutual TLS."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class NotAVoter(Exception):
 
 
 class Channel:
-    """Plain HTTP. Peers are authenticated by other means, if at all."""
+    """Connection options for plain HTTP, which authenticates no peer. ``TlsChannel`` overrides them for TLS."""
 
     scheme = "http"
 
@@ -42,7 +42,7 @@ class Channel:
 
 
 class TlsChannel(Channel):
-    """Mutual TLS, with the certificate that is currently loaded."""
+    """Connection options for mutual TLS, with the certificate that is currently loaded."""
 
     scheme = "https"
 

@@ -46,7 +46,7 @@ class Files:
 
 
 class Contexts:
-    """The current contexts: ``server`` for incoming connections, and ``client`` for outgoing ones."""
+    """A node's current SSL contexts: ``server`` for incoming connections, and ``client`` for outgoing ones."""
 
     def __init__(self, files: Files) -> None:
         """Load and test the files. Raises TlsFault."""

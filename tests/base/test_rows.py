@@ -97,7 +97,7 @@ def test_a_decimal_comma_needs_the_commas_option(tmp_path):
         ("a\né\n".encode() + b"\xe9\n", "line 3 is not valid text"),
         ('{"a": 1}\n{"a": \n', "line 2 is not JSON"),
         ('{"a": 1}\n[2]\n', "line 2 is "),
-        ('{"a": NaN}', "NaN is not JSON"),
+        ('{"a": NaN}', "NaN is not a valid JSON value"),
         ('{"a": 1, "a": 2}', "'a' appears twice"),
         ('{"a": ' + "[" * 100_000, "nested too deeply"),
     ],

@@ -95,7 +95,7 @@ def _dependency_hash(incoming: Path) -> str:
 
 
 def _split_run_lock(incoming: Path) -> tuple[str, str]:
-    """Split ``run.txt`` into the dependencies and its last line, which is ringraft."""
+    """Split the requirements file ``run.txt`` into the dependencies and its last line, which pins ringraft."""
     packages, _, own = (incoming / "run.txt").read_text("utf-8").strip().rpartition("\n")
     return packages, own
 

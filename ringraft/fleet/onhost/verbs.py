@@ -71,7 +71,7 @@ def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 def configure(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Write the files of ``etc`` and the systemd unit. With ``dry``, only list the files that would change.
 
-    ``earlier`` has each file's previous content, or None, except for secrets. An update uses it to roll back.
+    The response's ``earlier`` has each file's previous content or None, for a rollback. It leaves out secrets.
     """
     wanted = {here.etc / name: (text, 0o600 if name in SECRETS else 0o644) for name, text in params["files"].items()}
     if params["unit"] is not None:
@@ -90,7 +90,7 @@ def configure(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 
 
 def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
-    """Point ``current`` to another release. The old one becomes ``previous``."""
+    """Point the symbolic link ``current`` to another release, and the link ``previous`` to the old one."""
     release, earlier = params["release"], here.linked(here.current)
     if not here.is_finished(release):
         raise Refused("no_release", f"release {release} is not installed in {here.prefix}")
@@ -102,7 +102,10 @@ def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 
 
 def revert(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
-    """Undo a switch, so that a later rollback does not return to the failed release."""
+    """Restore the links ``current`` and ``previous`` after a failed update.
+
+    A later rollback then does not return to the failed release.
+    """
     if not here.is_finished(params["release"]):
         raise Refused("no_release", f"release {params['release']} is not installed in {here.prefix}")
     link(here.current, os.path.join("releases", params["release"]))
