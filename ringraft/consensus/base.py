@@ -135,11 +135,11 @@ class Rebuilding(Protocol):
         ...
 
     def replace(self) -> Iterator[None]:
-        """Switch to the new state. The returned steps free the old state, about a millisecond each."""
+        """Switch to the new state. Iterating the result frees the old state, about a millisecond at a time."""
         ...
 
     def give_up(self) -> Iterator[None]:
-        """Discard the new state. The returned steps free it."""
+        """Discard the partly built state. Iterating the result frees it in small steps."""
         ...
 
 
@@ -153,7 +153,7 @@ class Replicated(Protocol):
 
     @property
     def generation(self) -> int:
-        """The cluster's generation. It increases with each recovery, restore from a backup or change of mode."""
+        """The cluster's generation: a counter that rises with each recovery, restore or change of consensus mode."""
         ...
 
     @property
@@ -163,7 +163,7 @@ class Replicated(Protocol):
 
     @property
     def begun_by(self) -> str:
-        """The node id of the latest epoch's leader; empty if there is none."""
+        """The id of the leader that began the latest period of leadership (epoch); empty if there is none."""
         ...
 
     @property

@@ -34,7 +34,7 @@ from ringraft.consensus.voter_changes import MembershipDriver
 
 
 class Inbox:
-    """Receives one node's peer messages and link events, as its ``LinkListener``."""
+    """Receives one node's peer messages and link events, and passes each to the part of the node that handles it."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Inbox:
         self._on_failure(error)
 
     def _route(self, peer_id: str, message: Message) -> bool:
-        """Pass one message to its handler. Returns whether the node must run a step."""
+        """Pass one message to its handler. Returns whether the node must now check its timers and pending work."""
         match message:
             case Append() | Appended():
                 # During a leadership transfer, a step sends TimeoutNow once the target has caught up.

@@ -29,7 +29,7 @@ class Timings(Protocol):
 
 
 class Meter:
-    """Measures durations on the node's clock. Does nothing until ``report_to`` is called."""
+    """Measures how long commits, applies and snapshots take. Does nothing until ``report_to`` is called."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

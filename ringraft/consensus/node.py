@@ -82,7 +82,7 @@ class NodeContext:
 
 
 class RaftNode:
-    """A voter with an open data directory. It is also the log's ``LogHost``."""
+    """One running voter: connects its Raft log, data directory, peer links and state machine, and drives them."""
 
     def __init__(self, context: NodeContext) -> None:
         """Open the data directory and restore its latest snapshot. Raises as ``RaftConsensus.start`` does."""

@@ -100,9 +100,10 @@ class Proposals:
         return future
 
     def take(self, count_max: int) -> list[Proposal]:
-        """Remove and return the oldest waiting proposals, up to ``WEIGHT_MAX`` but at least one.
+        """Remove and return the oldest waiting proposals for one log entry.
 
-        Cancelled proposals are dropped.
+        Their total weight, an estimate of the cost of applying them, is at most ``WEIGHT_MAX``, unless there is only
+        one. Cancelled proposals are dropped.
         """
         taken: list[Proposal] = []
         room = WEIGHT_MAX
@@ -211,7 +212,7 @@ BARRIERS = (Begin, SetMode, *VOTER_CHANGES)
 
 @dataclass(frozen=True, slots=True)
 class EpochBase:
-    """The log time and the local monotonic time at which this leader's epoch began."""
+    """The clock that leaders stamp on entries, and the local monotonic clock, as of the start of this leadership."""
 
     term: int
     number: int
@@ -260,7 +261,7 @@ class EntryBatcher:
         self._pipeline = Pipeline()
 
     def has_begun(self) -> bool:
-        """Whether this node's ``Begin`` entry is applied and it may still append under that epoch."""
+        """Whether the ``Begin`` entry that starts this node's leadership is applied, and this node still leads."""
         base, term = self._base, self._log.term()
         if base is None or base.term != term or self._log.applied_index() < self._begin_index:
             return False

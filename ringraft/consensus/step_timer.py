@@ -1,4 +1,4 @@
-"""Schedules a node's next step: soon after an event, or at a deadline.
+"""Schedules a node's next step (a pass over its timers and pending work): soon after an event, or at a deadline.
 
 There is no thread and no fixed tick. Events that arrive together share one step, and an idle node wakes only for its
 deadlines.
@@ -33,13 +33,13 @@ class StepTimer:
         """The deadline as of the last step. The timer may be set earlier."""
 
     def soon(self) -> None:
-        """Schedule a step after the callbacks that are ready now."""
+        """Schedule a call of ``step`` after the event loop's callbacks that are ready now."""
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._loop.call_soon(self._step)
 
     def later(self) -> None:
-        """Schedule a step after pending I/O and timers have run. Used after a long step."""
+        """Schedule a call of ``step`` after pending I/O and timers have run. Used when the last call took long."""
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._wait(ROUNDS)
@@ -51,7 +51,10 @@ class StepTimer:
             self._step()
 
     def wake_at(self, due_s: float) -> None:
-        """Schedule a step at monotonic time ``due_s``. An earlier timer is kept, which is cheaper than moving it."""
+        """Schedule a call of ``step`` at monotonic time ``due_s``.
+
+        An earlier timer is kept, as moving it costs more.
+        """
         if self._is_stopped:
             return
         self._due_s = due_s
@@ -64,7 +67,7 @@ class StepTimer:
         self._timer = self._loop.call_later(self._timer_s - self._clock.monotonic_s(), self._on_timer)
 
     def stop(self) -> None:
-        """Cancel all further steps."""
+        """Cancel all further calls of ``step``."""
         self._is_stopped = True
         self._disarm()
 

@@ -69,7 +69,7 @@ WARN_EVERY_S = 10.0
 class TailRecovery:
     """Asks peers where their logs end after this voter has lost its log's tail, and answers the same from peers.
 
-    The responses lower this voter's vote floor, which the module docstring explains.
+    The responses narrow down which entries this voter may have lost, so that it can vote and campaign again.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class TailRecovery:
             log.send_when_durable(peer_id, self._own_end())
 
     def on_response(self, peer_id: str, answer: LogEnd) -> None:
-        """Record a peer's response."""
+        """Record where a peer says that its log ends."""
         if self._log.vote_floor() is not None:
             self._answers[peer_id] = answer
 
@@ -108,7 +108,7 @@ class TailRecovery:
         return math.inf if self._log.vote_floor() is None else self._ask_at_s
 
     def drive(self, now_s: float) -> None:
-        """Lower the vote floor as far as the peers' responses allow, and repeat the request when it is due."""
+        """Use the peers' responses to narrow down which entries this voter may have lost, and ask again when due."""
         log = self._log
         if log.vote_floor() is None:
             return

@@ -60,12 +60,12 @@ class CatchUp:
         return now_s - began_s <= self._round_s or last_index - match_index <= NEAR_ENTRIES
 
     def forget(self, peer_id: str) -> None:
-        """Discard the learner's current round."""
+        """Forget how far the learner has got in its current round of catching up."""
         self._rounds.pop(peer_id, None)
 
 
 class MembershipDriver:
-    """Keeps one node's voter set and its log consistent with each other."""
+    """Handles one node's side of cluster membership: bootstrap, the peers' identities, and promotions of learners."""
 
     def __init__(
         self,
@@ -245,7 +245,7 @@ class MembershipDriver:
         return None
 
     def _introduction_of(self, record: VoterRecord) -> Introduce | None:
-        """The node's latest introduction, or None if it is disconnected, removed or part of another cluster."""
+        """The node's reported identity and voter state; None if it is disconnected, removed or in another cluster."""
         voter_set = self._voter_set
         if record.node_id == voter_set.own.node_id:
             return voter_set.introduction(record.node_id, has_log=True)

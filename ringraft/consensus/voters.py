@@ -176,7 +176,7 @@ class VoterSet:
         return self.may_vote() and self.own.node_id in self.voters()
 
     def lists_current_incarnation(self) -> bool:
-        """Whether an applied entry lists this node as a voter with its current data directory and incarnation."""
+        """Whether an applied entry lists this node as a voter with its current data directory and start count."""
         record = self.table.voters.get(self.own.node_id)
         return record is not None and self._is_current_incarnation(record)
 
@@ -209,7 +209,10 @@ class VoterSet:
         return self._introduced.get(peer_id)
 
     def on_introduction(self, peer_id: str, intro: Introduce) -> bool:
-        """Handle an introduction. Returns True if the peer's earlier acknowledgements are no longer valid."""
+        """Handle a peer's message with its identity and voter state.
+
+        Returns True if its earlier acknowledgements no longer count.
+        """
         before = self._introduced.get(peer_id)
         self._introduced[peer_id] = intro
         self._counted.clear()
@@ -263,11 +266,11 @@ class VoterSet:
         elif intro.your_data_id != own.data_id:
             self._demote(own.incarnation, f"{peer_id} lists this node with another data directory")
         elif intro.your_incarnation > own.incarnation:
-            known = f"{peer_id} lists incarnation {intro.your_incarnation} of this node, which is at {own.incarnation}"
+            known = f"{peer_id} lists {intro.your_incarnation} starts of this node, but this copy has {own.incarnation}"
             self._demote(intro.your_incarnation, f"the data directory is an old copy: {known}")
 
     def _demote(self, known: int, reason: str) -> None:
-        """Demote this directory to a learner until an incarnation later than ``known`` is promoted."""
+        """Demote this node to a learner, until it is promoted with a start count (incarnation) above ``known``."""
         self._set_status(self.status._replace(state=VoterState.LEARNER, min_incarnation=known + 1), reason)
 
     def _accept_promotion(self, peer_id: str, intro: Introduce) -> None:
@@ -285,7 +288,7 @@ class VoterSet:
                 state=VoterState.MEMBER, since_index=intro.applied_index, formation_id=formation_id
             )
             self._set_status(
-                status, f"{peer_id} reports that incarnation {intro.your_incarnation} of this node was promoted"
+                status, f"{peer_id} reports that this node was promoted to voter (start count {intro.your_incarnation})"
             )
 
     # The voter table
@@ -344,7 +347,7 @@ class VoterSet:
         return record.is_voter and (record.data_id, record.incarnation) == (own.data_id, own.incarnation)
 
     def note_applied(self, index: int) -> None:
-        """Record that entry ``index`` was applied without changing the table."""
+        """Record that entry ``index`` was applied without changing the voter table."""
         self.index = index
 
     # Bootstrap

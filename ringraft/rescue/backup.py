@@ -1,4 +1,4 @@
-"""The backup format: the state at one log index and the archive, as a checksummed stream.
+"""The backup format: the state at one log index and the archive of finished items, as a checksummed stream.
 
 The magic bytes are followed by frames of (kind, length, checksum, payload). Each checksum is chained to the previous
 one, so a changed, lost, repeated or moved frame is detected. The last frame has counts and a SHA-256 of all data. A

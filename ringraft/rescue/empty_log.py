@@ -1,7 +1,8 @@
 """Sets aside a voter's damaged log and snapshots, so that the leader sends it the state again.
 
-The node id, the archive, stored files and the spools stay. The directory is marked as a learner. The node therefore
-votes only after the cluster promotes it again, and emptied voters never bootstrap a cluster of their own.
+The node id, the archive of finished items, stored files and the on-disk queues of unsent data (spools) stay. The
+directory is marked as a learner. The node therefore votes only after the cluster promotes it again, and emptied voters
+never bootstrap a cluster of their own.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ def empty_log(data_dir: Path) -> Path:
     directory = DataDirectory.open(data_dir)
     try:
         identity = directory.identity()
-        assert identity is not None, "the identity file must exist, because find_damage has read it"
+        assert identity is not None, "the identity file must exist, because the check for damage has read it"
         # A new data id tells the cluster that this directory has lost its log.
         directory.save(replace(identity, data_id=secrets.token_hex(16)))
         status = PersistedStatus(

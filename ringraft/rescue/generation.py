@@ -3,12 +3,12 @@
 Three things separate the new generation from the old cluster:
 
 - The generation number increases, so an entry of the old generation has no effect.
-- The formation id and the data id are new, so no node mistakes this directory for the old one.
+- The cluster's formation id and the directory's data id are new, so no node mistakes this directory for the old one.
 - The log index jumps ahead. Fencing tokens derive from it, and new tokens must exceed any that the old cluster granted
   after the snapshot.
 
-Items keep their states. Log time does not advance while the cluster is down, so leases continue: a worker can renew its
-lease and report its result, or else the lease expires.
+Items keep their states. The cluster's clock, which leaders stamp on entries, does not advance while the cluster is
+down, so leases continue: a worker can renew its lease and report its result, or else the lease expires.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class RescueRefused(Exception):
 
 
 def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
-    """Start a new generation of the cluster in ``machine``, and advance its log index by ``gap``.
+    """Make ``machine`` the state of a new cluster that ignores the old one's nodes and entries (a new generation).
 
-    Raises RescueRefused.
+    The log index advances by ``gap``. Raises RescueRefused.
     """
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:

@@ -66,7 +66,7 @@ class DirectoryContent:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The result of a recovery."""
+    """The result of restarting a voter's data directory as a cluster of one, after the majority was lost."""
 
     found: DirectoryContent
     kept: Path

@@ -123,7 +123,7 @@ class Timing:
 
 
 class LibraryClock:
-    """Holds the clock that the library reads: the clock of the node being driven."""
+    """Holds the clock that PySyncObj reads. A node sets it to its own clock before it calls the library."""
 
     monotonic_s: Callable[[], float] = staticmethod(lambda: 0.0)
 
@@ -247,7 +247,10 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return self._wal.vote_floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """Lower the vote floor to ``bound``. See ``WriteAheadLog.lower_vote_floor``."""
+        """Record that no entry that this node may have lost after ``bound`` can be committed.
+
+        See ``WriteAheadLog.lower_vote_floor``.
+        """
         self._wal.lower_vote_floor(bound)
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
@@ -368,7 +371,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         raise AssertionError("PySyncObj must not load a dump file: the snapshot package restores the state")
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
-        raise AssertionError("entries are applied by _SyncObj__applyLogEntries")
+        raise AssertionError("PySyncObj must not apply a command: RaftLog applies the entries")
 
 
 def installed_source() -> str:

@@ -186,7 +186,7 @@ class Progress:
         self.probe_from(self.match_index + 1 if is_known else self.next_index)
 
     def probe_from(self, next_index: int) -> None:
-        """Switch to PROBE mode, starting before ``next_index``."""
+        """Switch to probing: test with one request at a time whether the logs match just before ``next_index``."""
         self.mode = Mode.PROBE
         self.is_asked = False
         self._continue_from(next_index)

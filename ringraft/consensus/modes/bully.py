@@ -106,7 +106,7 @@ class Bully:
         return self._core.candidate.counts_on(self._now_ms(), voter)
 
     def leads(self) -> bool:
-        """Whether this node holds the lease, is the Raft leader, and has begun its epoch."""
+        """Whether this node is the Raft leader, holds the leader lease, and has applied its first entry as holder."""
         return self._access.log.is_leader() and self._held_epoch() is not None and self._access.has_begun()
 
     def epoch_number(self, term: int) -> int | None:
@@ -119,7 +119,7 @@ class Bully:
         return self.leads()
 
     def leader_id(self) -> str | None:
-        """The Raft leader, if it is also the leader of the latest epoch; otherwise None."""
+        """The Raft leader, if it also began the latest period of leadership (epoch) in the log; otherwise None."""
         log_leader_id = self._access.log.leader_id()
         if log_leader_id == self._access.node_id:
             return log_leader_id if self.leads() else None
@@ -226,7 +226,7 @@ class Bully:
         self._access.soon()
 
     def _persist(self, stored: StoredGrant) -> None:
-        """Persist the grant in a thread. Later messages wait until it is durable."""
+        """Persist this voter's grant of the leader lease in a thread. Later messages wait until it is durable."""
         self._is_persisting = True
         access = self._access
         future = asyncio.get_running_loop().run_in_executor(

@@ -62,12 +62,12 @@ class Times:
 
     @property
     def heartbeat_ms(self) -> int:
-        """The interval between the policy's heartbeats."""
+        """The interval between the heartbeats that the leadership policy sends, in addition to Raft's."""
         return self.election_ms // 4
 
 
 class Stage(StrEnum):
-    """The candidate's progress toward the lease."""
+    """The stage that a candidate has reached in getting the leader lease."""
 
     IDLE = "idle"
     INQUIRING = "inquiring"
@@ -77,7 +77,7 @@ class Stage(StrEnum):
 
 @dataclass(slots=True)
 class Grants:
-    """The grants that a candidate has collected in its current attempt."""
+    """The voters' grants of the leader lease that a candidate has collected in its current attempt."""
 
     epoch: int = 0
     """The epoch that a majority must agree on."""
@@ -146,7 +146,7 @@ class LeaseCandidate:
     # State
 
     def epoch(self, now_ms: int) -> int | None:
-        """The epoch of the lease, if this node holds it."""
+        """The epoch (sequence number) of the leader lease, if this node holds it."""
         return self._grants.epoch if self.stage is Stage.HOLDING and now_ms < self._end_ms else None
 
     def left_ms(self, now_ms: int) -> int:
@@ -154,7 +154,7 @@ class LeaseCandidate:
         return max(0, self._end_ms - now_ms) if self.stage is Stage.HOLDING else 0
 
     def counts_on(self, now_ms: int, voter: str) -> bool:
-        """Whether ``voter`` has granted the current epoch and that grant has not expired."""
+        """Whether ``voter`` has granted this node's current leader lease and that grant has not expired."""
         epoch, asked_ms = self._grants.granted.get(voter, (0, 0))
         return epoch == self._grants.epoch > 0 and now_ms < asked_ms + self._times.shortened(self._times.lease_ms)
 
@@ -229,7 +229,7 @@ class LeaseCandidate:
         return self.rank > max(others) and eligible_ms >= self._times.settle_ms
 
     def _leading_rival(self, view: LogView) -> list[tuple[str, Victory]]:
-        """The announced lease holder, if it is another node and also the Raft leader."""
+        """The node that announced that it holds the leader lease, if it is another node and also the Raft leader."""
         rival = self.rival
         return [rival] if rival is not None and rival[0] == view.leader_id and rival[0] != self.node_id else []
 
@@ -238,7 +238,7 @@ class LeaseCandidate:
             self._leave("the lease expired")
             return
         if view.begun > self._grants.epoch:
-            self._leave("a newer epoch has begun")
+            self._leave("a leader with a newer lease has written to the log")
             return
         if view.leader_id == self.node_id:
             self._not_leading_since_ms = None
@@ -273,7 +273,7 @@ class LeaseCandidate:
             self._release(now_ms, view, "no majority answered the pre-vote for the lease")
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
-        """Answer another candidate's inquiry."""
+        """Answer another candidate that asks whether a higher-ranked node is eligible for the leader lease."""
         will_campaign = self.rank > Rank.of(inquiry.priority, peer_id) and self._is_ready(now_ms, view)
         if will_campaign or peer_id == view.leader_id or self._voter.may_grant(now_ms, view, peer_id):
             self._send(peer_id, Response(inquiry.number, will_campaign))
@@ -281,7 +281,7 @@ class LeaseCandidate:
             self._inquire(now_ms, view)
 
     def responded(self, now_ms: int, view: LogView, peer_id: str, response: Response) -> None:
-        """Handle the response to an inquiry."""
+        """Handle a voter's answer to whether it ranks higher and is eligible for the leader lease."""
         if self.stage is not Stage.INQUIRING or response.number != self._number:
             return
         self._unanswered.discard(peer_id)
@@ -313,7 +313,7 @@ class LeaseCandidate:
             self._send(voter, ask)
 
     def granted(self, now_ms: int, view: LogView, peer_id: str, answer: Granted) -> None:
-        """Handle a voter's grant."""
+        """Handle a voter's grant of the leader lease."""
         grants = self._grants
         asked_ms = grants.asked_ms.get(answer.number)
         if self.stage not in (Stage.ASKING, Stage.HOLDING) or asked_ms is None:
@@ -328,7 +328,10 @@ class LeaseCandidate:
             self._agree(now_ms, view)
 
     def _agree(self, now_ms: int, view: LogView) -> None:
-        """Ask the voters that granted a lower epoch for the highest one. Take the lease once a majority agrees."""
+        """Take the leader lease once a majority has granted it under the same epoch number.
+
+        Voters that granted a lower number are asked again with the highest.
+        """
         grants = self._grants
         highest = max(epoch for voter, (epoch, _) in grants.granted.items() if voter in view.voters)
         if highest > grants.epoch:
@@ -355,7 +358,7 @@ class LeaseCandidate:
         return 0 if since_ms is None else since_ms + self._times.shortened(self._times.lease_ms)
 
     def refused(self, now_ms: int, view: LogView, peer_id: str, answer: Refused) -> None:
-        """Handle a voter's refusal."""
+        """Handle a voter's refusal to grant the leader lease."""
         grants = self._grants
         # A candidate retries until its timeout. A holder that a majority refuses loses the lease.
         if self.stage is not Stage.HOLDING or answer.number != self._number:

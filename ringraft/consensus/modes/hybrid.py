@@ -158,7 +158,7 @@ class Hybrid:
         logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._access.node_id, error)
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Transfer leadership. An eligible voter of higher priority gets it back after ``settle_ms``."""
+        """Transfer leadership. A voter of higher priority gets it back once it has been eligible for ``settle_ms``."""
         return await self._access.transfer(to, deadline_s)
 
     def end(self) -> None:

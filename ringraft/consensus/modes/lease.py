@@ -27,7 +27,10 @@ from ringraft.state.model import record
 
 @record
 class Effects:
-    """The result of one input. ``persist`` must be durable before ``send`` or any later effect is carried out."""
+    """The state to persist and the messages to send after the lease election has handled a message or a timer.
+
+    ``persist`` must be durable before ``send`` or any later effect is carried out.
+    """
 
     persist: StoredGrant | None
     send: tuple[tuple[str, Message], ...]
@@ -136,7 +139,7 @@ class ElectionCore:
         self.candidate.end_backoff()
 
     def take_effects(self) -> Effects:
-        """Return the pending effects of earlier inputs."""
+        """Return the state to persist and the messages to send that are pending from earlier calls."""
         return self._effects()
 
     def _effects(self, transfer_to: str | None = None) -> Effects:

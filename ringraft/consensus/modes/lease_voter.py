@@ -99,16 +99,16 @@ class LeaseVoter:
         return None
 
     def left_ms(self, now_ms: int) -> int:
-        """The time until the current grant expires."""
+        """The time until this voter's current grant of the leader lease expires."""
         return max(0, self._until_ms - now_ms) if self.stored.holder else 0
 
     @property
     def rank(self) -> Rank:
-        """The rank of the current holder."""
+        """The rank (priority and node id) of the node that holds this voter's grant of the leader lease."""
         return Rank.of(self.stored.priority, self.stored.holder)
 
     def asked(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
-        """Grant or refuse a request, and update ``stored``."""
+        """Grant or refuse a request for the leader lease, and update ``stored``, which the caller must persist."""
         self.observe(now_ms, view)
         reason = self._grant_reason(now_ms, view, candidate, ask)
         last = self.stored.epoch
@@ -161,6 +161,6 @@ class LeaseVoter:
         return True
 
     def released(self, candidate: str, number: int) -> None:
-        """Clear the grant to ``candidate``, unless the grant answered a request later than ``number``."""
+        """Clear this voter's lease grant to ``candidate``, unless it answered a request later than ``number``."""
         if candidate == self.stored.holder and number >= self.stored.number:
             self.stored = StoredGrant(self.stored.epoch)

@@ -34,7 +34,7 @@ class Inquiry(NamedTuple):
 
 
 class Response(NamedTuple):
-    """The response to an Inquiry."""
+    """A voter's answer to whether it ranks higher than the candidate and is eligible for the leader lease."""
 
     number: int
     stands: bool
@@ -42,7 +42,7 @@ class Response(NamedTuple):
 
 
 class Ask(NamedTuple):
-    """A candidate requests a voter's grant, or the holder renews it."""
+    """A candidate asks a voter to grant the leader lease, or the holder asks to renew it."""
 
     number: int
     """The request number. It increases with each request of a node, also across restarts."""
@@ -73,7 +73,7 @@ class Refused(NamedTuple):
 
 
 class Release(NamedTuple):
-    """The sender releases the grants of its requests up to ``number``."""
+    """The sender gives up the leader lease grants that answered its requests up to ``number``."""
 
     number: int
 

@@ -105,7 +105,10 @@ class LeadershipPolicy(Protocol):
     """Decides which node is the leader in one consensus mode. Called on the event loop."""
 
     def epoch_number(self, term: int) -> int | None:
-        """The epoch under which this node may append as the Raft leader of ``term``, or None if it may not."""
+        """The number of the leadership period (epoch) in which this node may append as the Raft leader of ``term``.
+
+        None if it may not append.
+        """
         ...
 
     def may_read(self) -> bool:
@@ -133,7 +136,7 @@ class LeadershipPolicy(Protocol):
         ...
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """See ``Consensus.transfer``."""
+        """Transfer leadership and return the new leader, as ``Consensus.transfer`` does."""
         ...
 
     def end(self) -> None:

@@ -46,7 +46,7 @@ TRAILING_BYTES_MAX = 16 * 1024 * 1024
 
 
 class Snapshots:
-    """One node's snapshots. ``index`` is the index of the latest."""
+    """Creates, sends and receives one node's snapshots. ``index`` is the log index of the latest."""
 
     def __init__(
         self,

@@ -12,7 +12,7 @@ from ringraft.consensus.snapshot.coordinator import Snapshots
 
 
 class SnapshotScheduler:
-    """Owns the task that creates a node's snapshots."""
+    """Creates a node's snapshots in a background task, one at a time, when one is due or requested."""
 
     def __init__(
         self,

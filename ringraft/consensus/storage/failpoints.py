@@ -51,7 +51,7 @@ _APPENDED = {"write": "append", "truncate": "cut"}
 
 
 def step_of(operation: str, path: Path) -> str | None:
-    """Return the step name of a file operation, or None if it has none.
+    """Return the name that failpoints use for a file operation, or None if the operation has no failpoint.
 
     ``operation`` is create, write, reserve, sync, truncate, rename, remove or sync_directory. For a rename, ``path`` is
     the new name.
@@ -156,7 +156,7 @@ class FailpointDisk:
 
 
 class FailpointFile:
-    """A ``DiskFile`` of a ``FailpointDisk``."""
+    """An open file whose disk operations pass through the failpoints of its ``FailpointDisk``."""
 
     def __init__(self, disk: FailpointDisk, path: Path, file: DiskFile) -> None:
         self._disk = disk

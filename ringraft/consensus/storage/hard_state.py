@@ -78,7 +78,7 @@ def write_vote(disk: Disk, directory: Path, vote: Vote) -> None:
 
 
 def decode_mark(data: bytes) -> Mark | None:
-    """Decode the contents of the ``mark`` or ``committed`` file. Returns None if they are unreadable."""
+    """Decode the commit index and synced position from the ``mark`` or ``committed`` file; None if it is unreadable."""
     body = data[: MARK.size]
     if len(data) != MARK_BYTES or data[MARK.size :] != CRC.pack(crc32(body)):
         return None
@@ -92,10 +92,10 @@ def encode_mark(mark: Mark) -> bytes:
 
 
 def write_committed(disk: Disk, directory: Path, mark: Mark) -> None:
-    """Replace the ``committed`` file atomically and durably. Raises OSError."""
+    """Store the commit index and synced position in the ``committed`` file, atomically and durably. Raises OSError."""
     create_durably(disk, directory / COMMITTED_NAME, encode_mark(mark)).close()
 
 
 def write_mark(file: DiskFile, mark: Mark) -> None:
-    """Overwrite the ``mark`` file in place, without a sync. Raises OSError."""
+    """Overwrite the commit index and synced position in the ``mark`` file, without a sync. Raises OSError."""
     file.pwrite(encode_mark(mark), 0)

@@ -37,7 +37,7 @@ class StoredGrant(NamedTuple):
     """The number of the last granted request. A renewal changes only this field and need not be durable."""
 
     def is_renewal_of(self, other: StoredGrant) -> bool:
-        """Whether the two grants differ at most in ``number``."""
+        """Whether the two lease grants are equal except for their request number."""
         return self[:-1] == other[:-1]
 
 
@@ -59,7 +59,7 @@ def read_grant(disk: Disk, directory: Path) -> StoredGrant:
 
 
 def write_grant(disk: Disk, directory: Path, stored: StoredGrant) -> None:
-    """Replace the ``grant`` file atomically and durably. Raises DiskFailed."""
+    """Store this voter's grant of the leader lease in the ``grant`` file, atomically and durably. Raises DiskFailed."""
     name = stored.holder.encode()
     parts = (len(name), stored.epoch, stored.priority, stored.lease_ms, stored.number)
     body = GRANT.pack(GRANT_MAGIC, FORMAT_VERSION, *parts) + name

@@ -267,7 +267,7 @@ def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
         raise WalDamaged(directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}")
     if mark.sequence == newest.header.sequence and mark.offset > newest.size:
         reason = found.cut.reason if found.cut is not None else "the file ends at this offset"
-        raise WalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {mark.offset}")
+        raise WalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to offset {mark.offset}")
 
 
 def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vote | None:

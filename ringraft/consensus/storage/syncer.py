@@ -108,7 +108,7 @@ class Syncer:
             self._running.add_done_callback(self._done)
 
     def after_pending(self) -> None:
-        """Like ``soon``, but after the callbacks that are already scheduled on the event loop."""
+        """Start a sync of any unsynced changes after the callbacks that are already scheduled on the event loop."""
         if self._running is None and self._store.written > self._store.synced:
             self._loop.call_soon(self.soon)
 

@@ -71,31 +71,41 @@ def encode_high_water(high_water: HighWater) -> bytes:
 
 
 def decode_high_water(data: bytes) -> HighWater | None:
-    """Decode the contents of the ``highwater`` file. Returns None if they are unreadable."""
+    """Decode the ``highwater`` file, which holds the end of the log at its last sync.
+
+    Returns None if it is unreadable.
+    """
     fields = _verified_fields(HIGH_WATER, HIGH_WATER_MAGIC, data)
     return None if fields is None else HighWater(*fields)
 
 
 def open_high_water(disk: Disk, directory: Path, high_water: HighWater) -> DiskFile:
-    """Replace the ``highwater`` file durably, and return it open for later in-place writes. Raises OSError."""
+    """Durably store the synced end of the log in the ``highwater`` file, and return the file.
+
+    The file stays open for later in-place writes. Raises OSError.
+    """
     return create_durably(disk, directory / HIGH_WATER_NAME, encode_high_water(high_water))
 
 
 def write_floor(disk: Disk, directory: Path, floor: Position) -> None:
-    """Replace the ``floor`` file atomically and durably. Raises OSError."""
+    """Store the last log position of possibly lost entries in the ``floor`` file, atomically and durably.
+
+    Raises OSError.
+    """
     create_durably(disk, directory / FLOOR_NAME, _with_checksum(FLOOR.pack(FLOOR_MAGIC, *floor))).close()
 
 
 def remove_floor(disk: Disk, directory: Path) -> None:
-    """Delete the ``floor`` file durably. Raises OSError."""
+    """Durably delete the ``floor`` file, which records that acknowledged entries may be lost. Raises OSError."""
     disk.remove(directory / FLOOR_NAME)
     disk.sync_directory(directory)
 
 
 def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | None:
-    """Read the vote floor that an earlier start stored; None if there is none. Raises DiskFailed.
+    """Read the last log position of possibly lost entries (the vote floor) that an earlier start stored.
 
-    An unreadable file gives the highest possible floor, the end of the current term.
+    Returns None if there is none. An unreadable file gives the highest possible floor, the end of the current term.
+    Raises DiskFailed.
     """
     if FLOOR_NAME not in found.names:
         return None

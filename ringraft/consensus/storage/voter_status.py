@@ -25,7 +25,10 @@ MAGIC = b"ringseat"
 
 
 class VoterState(IntEnum):
-    """A data directory's part in the cluster. The numbers are stored on disk and sent to peers."""
+    """Whether a data directory is new, a learner, a voter or removed.
+
+    The numbers are stored on disk and sent to peers.
+    """
 
     FRESH = 0
     """The directory has seen no log yet and may bootstrap a cluster."""

@@ -76,7 +76,7 @@ class Record:
 
 @record
 class Reset:
-    """A queued write: restart the log with these two entries."""
+    """A queued write: restart the log at a snapshot, with the last two entries that the snapshot covers."""
 
     entries: list[LogEntry]
 
@@ -339,9 +339,10 @@ class WriteAheadLog:
         return self._floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """Lower the vote floor to ``bound``, because no lost entry after ``bound`` can be committed.
+        """Lower the vote floor, the last position at which this node may have lost an acknowledged entry, to ``bound``.
 
-        The floor is removed once the log reaches it. With a ``bound`` of None, only that is checked.
+        No lost entry after ``bound`` can be committed. The floor is removed once the log reaches it. With a ``bound``
+        of None, only that is checked.
         """
         if self._floor is None:
             return
@@ -405,7 +406,7 @@ class WriteAheadLog:
             if is_mark_due:
                 self._write_mark(with_sync=is_mark_sync_due)
             if is_floor_removal_due:
-                with self._writer.failing(self._directory, "removing the vote floor"):
+                with self._writer.failing(self._directory, "removing the record of possibly lost entries"):
                     remove_floor(self._disk, self._directory)
             return written
 
@@ -449,7 +450,7 @@ class WriteAheadLog:
     def _write_mark(self, *, with_sync: bool = False) -> None:
         mark = self._mark()
         assert self._mark_file is not None
-        with self._writer.failing(self._directory, "writing the commit mark"):
+        with self._writer.failing(self._directory, "writing the commit index and synced position"):
             write_mark(self._mark_file, mark)
             if with_sync:
                 self._mark_file.sync()

@@ -195,7 +195,7 @@ class SegmentWriter:
         return self._failure is not None
 
     def failing(self, path: Path, operation: str) -> _Failing:
-        """A context manager in which an OSError disables the writer."""
+        """A context manager that turns an OSError into DiskFailed and makes this writer refuse further writes."""
         return _Failing(self, path, operation)
 
     def _rotate(self) -> None:

@@ -67,7 +67,7 @@ async def receive_fields(socket: aiohttp.ClientWebSocketResponse | web.WebSocket
 
 
 def field_of(fields: dict[str, Any], name: str) -> bytes:
-    """Extract a nonce or proof. Raises HandshakeError."""
+    """Return the nonce or HMAC proof ``name`` from a handshake message. Raises HandshakeError."""
     value = fields.get(name)
     if not isinstance(value, bytes) or not 16 <= len(value) <= 64:
         raise HandshakeError(f"the handshake message has no {name} of 16 to 64 bytes")

@@ -85,7 +85,7 @@ class LinkListener(Protocol):
 
 
 class Links(Protocol):
-    """The network interface of the log."""
+    """The interface through which a Raft node connects to its peers and sends them messages."""
 
     async def start(self, listener: LinkListener) -> None: ...
 
@@ -119,7 +119,7 @@ class Incoming:
 
 
 class PeerLinks:
-    """``Links`` over WebSockets on the node's REST port."""
+    """Carries Raft messages between voters over WebSockets on the HTTP port."""
 
     def __init__(
         self,

@@ -393,7 +393,7 @@ def test_error_while_writing_the_mark_disables_the_wal() -> None:
     wal.setRaftCommitIndex(1)
     wal.onOneSecondTimer()
     disk.fail_at = disk.operations + 1
-    with pytest.raises(DiskFailed, match="writing the commit mark"):
+    with pytest.raises(DiskFailed, match="writing the commit index and synced position"):
         wal.sync()
     with pytest.raises(DiskFailed):
         wal.onOneSecondTimer()
