@@ -5,7 +5,7 @@ the library a name, keys, metadata and seed nodes, and converts its events. Hear
 address, so one reachable REST port is enough to find all nodes.
 
 The library's thread can abort the interpreter during shutdown. A process that started SWIM must call ``stop`` and then
-exit through ``node.process.leave``.
+exit through ``node.process.exit_immediately``.
 """
 
 from __future__ import annotations
