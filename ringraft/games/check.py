@@ -20,10 +20,11 @@ from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.worker import workdir
 from ringraft.worker.artifacts import Found, find_artifacts
-from ringraft.worker.environment import find_program, for_installers
+from ringraft.worker.environment import environment
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
-from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext, environment
+from ringraft.worker.inherited import find_program, for_installers
+from ringraft.worker.run_context import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext
 from ringraft.worker.task import CHECKPOINT_DIRECTORY, ArgumentError, Task, artifact
 
 GAMES: Final = 4

@@ -23,10 +23,11 @@ from typing import Final, TypeVar
 from ringraft.base.bundle import ENVIRONMENT_MARKERS, unpack
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
-from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor, Setup
+from ringraft.worker.inherited import find_program, for_installers
 from ringraft.worker.logs import ItemLog, printable
-from ringraft.worker.process import ItemProcess, RunContext, boot_id, read_json
+from ringraft.worker.process import ItemProcess, boot_id, read_json
+from ringraft.worker.run_context import RunContext
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.staging import Staging
 from ringraft.worker.workdir import Prepared, choose_shared, list_tree

@@ -1,82 +1,93 @@
-"""The environment variables of a program, and where programs are looked up. ``docs/programs.md`` lists them all."""
+"""Builds the environment variables of an item's program. ``docs/programs.md`` lists them all."""
 
 from __future__ import annotations
 
 import os
 import pwd
-import shutil
-import stat
-import sys
-from collections.abc import Collection, Mapping
+import re
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from ringraft.config import inherited_environment
+from ringraft.telemetry.trace import trace_headers, traced_request
+from ringraft.worker.executors import Executor
+from ringraft.worker.inherited import inherited, search_path
+from ringraft.worker.launch import ERROR_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.run_context import TEMPORARY_DIRECTORY, RunContext
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PROGRESS_FILE
 from ringraft.worker.user import User
 
-INHERITED: Final = frozenset({
-    "LD_LIBRARY_PATH", "TZ",
-    # These select the interpreter behind ``python3``.
-    "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
-    # NVIDIA_ is not an inherited prefix, because NVIDIA_API_KEY is a credential.
-    "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE",
-    "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
-})  # fmt: skip
-"""The worker's variables that programs inherit. This is an allow-list, because any other may hold a credential."""
-INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
 REPLACEABLE: Final = frozenset(
     {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
 )
 """Defaults that the worker's own value replaces when ``worker.pass_environment`` names them."""
-INSTALLER: Final = frozenset({
-    "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY",
-    "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO",
-})  # fmt: skip
-"""Variables, in either letter case, that a bundle's setup also inherits so that it can download packages."""
-INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
 """A directory for ``PYTHONPATH`` that provides ``ringraft`` but none of the packages installed beside it."""
 
 
-def inherited(passed: Collection[str] = ()) -> dict[str, str]:
-    """The variables that a program inherits from the worker: the allow-list, and those named in ``passed``.
+def environment(
+    executor: Executor,
+    context: RunContext,
+    gpus: Sequence[str] | None,
+    *,
+    cpus: float | None = None,
+    link: Path | None = None,
+) -> dict[str, str]:
+    """The process's complete environment. It contains none of the worker's credentials.
 
-    The caller sets ``CUDA_VISIBLE_DEVICES``. ringraft's own variables, such as its token, are never included.
+    ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
+    short path to ``context.run``.
     """
+    from_worker = inherited(context.passed_variables)
     return {
-        name: value
-        for name, value in inherited_environment().items()
-        if (name in INHERITED or name in passed or name.startswith(INHERITED_PREFIXES))
-        and name != "CUDA_VISIBLE_DEVICES"
-        and not name.startswith("RINGRAFT_")
+        **from_worker,
+        **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
+        "PATH": search_path(),
+        "HOME": str(context.home),
+        **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
+        "PWD": str(context.scratch),
+        "LANG": "C.UTF-8",
+        "TMPDIR": str((link or context.run) / TEMPORARY_DIRECTORY),
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONHASHSEED": "0",
+        **thread_counts(cpus),
+        **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
+        **context.variables,
+        **executor.environment,
+        "PYTHONPATH": python_path(executor.environment, from_worker),
+        **file_variables(context),
     }
 
 
-def launcher_environment() -> dict[str, str]:
-    """The variables that the worker's interpreter needs to start. Relative library paths could point into a bundle."""
-    directories = inherited_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
-    absolute = os.pathsep.join(filter(os.path.isabs, directories))
-    return {"LANG": "C.UTF-8"} | ({"LD_LIBRARY_PATH": absolute} if absolute else {})
+def file_variables(context: RunContext) -> dict[str, str]:
+    """The variables that name the attempt's files and directories."""
+    run = context.run
+    return {
+        "RINGRAFT_ITEM_FILE": f"{run}/{ITEM_FILE}",
+        "RINGRAFT_RESULT_FILE": f"{run}/{RESULT_FILE}",
+        "RINGRAFT_ERROR_FILE": f"{run}/{ERROR_FILE}",
+        "RINGRAFT_PROGRESS_FILE": f"{run}/{PROGRESS_FILE}",
+        "RINGRAFT_METRICS_FILE": f"{run}/{METRICS_FILE}",
+        "RINGRAFT_CHECKPOINT_DIR": f"{run}/{CHECKPOINT_DIRECTORY}",
+        "RINGRAFT_OUTPUT_DIR": str(context.output),
+    }
 
 
-def for_installers() -> dict[str, str]:
-    """The worker's proxies, certificate authorities and package indexes, for a bundle's setup."""
-    found = inherited_environment().items()
-    return {name: value for name, value in found if name.upper() in INSTALLER or name.startswith(INSTALLER_PREFIXES)}
+def input_variables(executor: Executor, config: Mapping[str, Any], context: RunContext) -> dict[str, str]:
+    """Return a variable ``RINGRAFT_INPUT_<FIELD>`` with the path of each input field that names one file.
+
+    Fields that list files get no variable, because the list may exceed the size limit of a variable.
+    """
+    return {
+        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(context.inputs[value[:64]])
+        for name in executor.inputs
+        if isinstance(value := config.get(name), str) and value[:64] in context.inputs
+    }
 
 
-def search_path() -> str:
-    """A program's ``PATH``: the worker's own, then the directory of its interpreter and the system's defaults."""
-    own = inherited_environment().get("PATH", "").split(os.pathsep)
-    directories = (*own, str(Path(sys.executable).parent), *os.defpath.split(os.pathsep))
-    # Make entries absolute, because a program starts in a different directory than the worker.
-    return os.pathsep.join(dict.fromkeys(os.path.abspath(directory) for directory in directories if directory))
-
-
-def find_program(program: str, declared: Mapping[str, str]) -> str | None:
-    """The absolute path of ``program`` for an executor with these variables. Its own ``PATH`` is searched first."""
-    found = shutil.which(program, path=os.pathsep.join(filter(None, (declared.get("PATH"), search_path()))))
-    return None if found is None else os.path.abspath(found)
+def traced() -> dict[str, str]:
+    """The attempt's trace context, in the variables that OpenTelemetry libraries read."""
+    return {name.upper(): value for name, value in trace_headers(traced_request()).items()}
 
 
 def python_path(declared: Mapping[str, str], from_worker: Mapping[str, str]) -> str:
@@ -106,13 +117,3 @@ def user_name(user: User | None) -> str:
         return pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:
         return str(os.geteuid())
-
-
-def writable_home(user: User | None) -> Path | None:
-    """The home directory of the user that programs run as, if that user can write there."""
-    home = Path(os.path.expanduser("~") if user is None else user.home)
-    if not (home.is_absolute() and os.path.isdir(home) and os.access(home, os.W_OK | os.X_OK)):
-        return None
-    if user is not None and not ((found := home.stat()).st_uid == user.uid and found.st_mode & stat.S_IWUSR):
-        return None
-    return home

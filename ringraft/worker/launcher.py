@@ -20,7 +20,7 @@ from typing import Final
 import psutil
 
 from ringraft.worker import launch
-from ringraft.worker.environment import launcher_environment
+from ringraft.worker.inherited import launcher_environment
 
 logger = logging.getLogger(__name__)
 

@@ -11,13 +11,12 @@ import contextlib
 import json
 import logging
 import os
-import re
 import signal
 import stat
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -28,38 +27,34 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
 from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
-from ringraft.telemetry.trace import trace_headers, traced_request
-from ringraft.worker.artifacts import Sources
-from ringraft.worker.cgroups import Group, Groups
+from ringraft.worker.cgroups import Group
 from ringraft.worker.environment import (
-    REPLACEABLE,
-    inherited,
-    python_path,
-    search_path,
-    thread_counts,
-    user_name,
-    writable_home,
+    environment,
+    input_variables,
+    traced,
 )
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, SIGNAL_FILE
-from ringraft.worker.launcher import Child, Launcher, PipeReader, is_session_alive, kill_session
+from ringraft.worker.launcher import Child, PipeReader, is_session_alive, kill_session
 from ringraft.worker.logs import ItemLog, printable
+from ringraft.worker.run_context import (
+    COLLECTED_DIRECTORY,
+    SCRATCH_DIRECTORY,
+    TEMPORARY_DIRECTORY,
+    RunContext,
+    writable_home,
+)
 from ringraft.worker.scratch import make_short_link, remove_link, remove_short_links, remove_tree
 from ringraft.worker.staging import named_files
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
-from ringraft.worker.user import User, owner
-from ringraft.worker.workdir import Prepared
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.user import owner
 
 logger = logging.getLogger(__name__)
 
 PROCESS_FILE: Final = "process.json"
-SCRATCH_DIRECTORY: Final = "work"
-COLLECTED_DIRECTORY: Final = "out"
-INPUTS_DIRECTORY: Final = "inputs"
 FINISHED_FILE: Final = "finished.json"
 """Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
-TEMPORARY_DIRECTORY: Final = "tmp"
 FILE_BYTES_MAX: Final = 1_000_000
 """The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
@@ -73,59 +68,6 @@ Until then, only the launcher would kill it after a worker crash.
 SESSION_POLL_S: Final = 0.05
 SAME_START_S: Final = 0.05
 """The tolerance for rounding when two readings of a process's start time are compared."""
-
-
-@dataclass(frozen=True, slots=True)
-class RunContext:
-    """The directories, user and control groups of an attempt's process."""
-
-    run: Path
-    """The attempt's directory. It is removed once the attempt's report is spooled."""
-    output: Path
-    """The output directory: shared by all items of its type, or inside ``run`` for an executor that collects."""
-    files: Path
-    """This node's content store."""
-    user: User | None = None
-    """The user that the program runs as. None means the worker's user."""
-    groups: Groups | None = None
-    """Creates the program's control group. With None the program shares the worker's."""
-    passed_variables: tuple[str, ...] = ()
-    """The names in ``worker.pass_environment``."""
-    spare_home: Path | None = None
-    """``HOME`` for a user who cannot write to their own, shared by all items. None means a directory inside ``run``."""
-    inputs: Mapping[str, Path] = field(default_factory=dict)
-    """The attempt's own copies of its input files, by SHA-256."""
-    bundle: Prepared | None = None
-    """The bundle that the working directory is filled from."""
-    workdir: Path | None = None
-    """An existing directory to start the program in, instead of a new one."""
-    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The attempt's own variables: those of its gang, and its secrets."""
-    launcher: Launcher = field(default_factory=Launcher)
-
-    @property
-    def sources(self) -> Sources:
-        """The directories that may contain the program's artifacts."""
-        return Sources(self.run, self.scratch, self.output, self.collects, self.uid)
-
-    @property
-    def collects(self) -> bool:
-        """Whether the output directory is private to the attempt, so that its files are collected as artifacts."""
-        return str(self.output) == f"{self.run}/{COLLECTED_DIRECTORY}"
-
-    @property
-    def uid(self) -> int | None:
-        return None if self.user is None else self.user.uid
-
-    @property
-    def scratch(self) -> Path:
-        """The program's working directory. It is separate from ``run``, so that file names cannot collide."""
-        return self.workdir or self.run / SCRATCH_DIRECTORY
-
-    @property
-    def home(self) -> Path:
-        """The program's ``HOME``."""
-        return writable_home(self.user) or self.spare_home or self.run / "home"
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,71 +361,6 @@ def restore_access(directory: Path) -> None:
     """Make a shared directory writable again. An earlier item may have copied a read-only directory onto it."""
     if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
         directory.chmod(mode | stat.S_IRWXU)
-
-
-def environment(
-    executor: Executor,
-    context: RunContext,
-    gpus: Sequence[str] | None,
-    *,
-    cpus: float | None = None,
-    link: Path | None = None,
-) -> dict[str, str]:
-    """The process's complete environment. It contains none of the worker's credentials.
-
-    ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
-    short path to ``context.run``.
-    """
-    from_worker = inherited(context.passed_variables)
-    return {
-        **from_worker,
-        **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
-        "PATH": search_path(),
-        "HOME": str(context.home),
-        **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
-        "PWD": str(context.scratch),
-        "LANG": "C.UTF-8",
-        "TMPDIR": str((link or context.run) / TEMPORARY_DIRECTORY),
-        "PYTHONUNBUFFERED": "1",
-        "PYTHONHASHSEED": "0",
-        **thread_counts(cpus),
-        **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
-        **context.variables,
-        **executor.environment,
-        "PYTHONPATH": python_path(executor.environment, from_worker),
-        **file_variables(context),
-    }
-
-
-def file_variables(context: RunContext) -> dict[str, str]:
-    """The variables that name the attempt's files and directories."""
-    run = context.run
-    return {
-        "RINGRAFT_ITEM_FILE": f"{run}/{ITEM_FILE}",
-        "RINGRAFT_RESULT_FILE": f"{run}/{RESULT_FILE}",
-        "RINGRAFT_ERROR_FILE": f"{run}/{ERROR_FILE}",
-        "RINGRAFT_PROGRESS_FILE": f"{run}/{PROGRESS_FILE}",
-        "RINGRAFT_METRICS_FILE": f"{run}/{METRICS_FILE}",
-        "RINGRAFT_CHECKPOINT_DIR": f"{run}/{CHECKPOINT_DIRECTORY}",
-        "RINGRAFT_OUTPUT_DIR": str(context.output),
-    }
-
-
-def input_variables(executor: Executor, config: Mapping[str, Any], context: RunContext) -> dict[str, str]:
-    """Return a variable ``RINGRAFT_INPUT_<FIELD>`` with the path of each input field that names one file.
-
-    Fields that list files get no variable, because the list may exceed the size limit of a variable.
-    """
-    return {
-        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(context.inputs[value[:64]])
-        for name in executor.inputs
-        if isinstance(value := config.get(name), str) and value[:64] in context.inputs
-    }
-
-
-def traced() -> dict[str, str]:
-    """The attempt's trace context, in the variables that OpenTelemetry libraries read."""
-    return {name.upper(): value for name, value in trace_headers(traced_request()).items()}
 
 
 def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | AttemptFailure:

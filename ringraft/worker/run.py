@@ -25,18 +25,10 @@ from ringraft.worker.gang import gang_variables
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.logs import ItemLog, Logs
 from ringraft.worker.metrics import MetricsReader
-from ringraft.worker.process import (
-    INPUTS_DIRECTORY,
-    Finished,
-    ItemProcess,
-    RunContext,
-    attempt_of,
-    fatal_signal,
-    note_finished,
-    read_progress,
-)
+from ringraft.worker.process import Finished, ItemProcess, attempt_of, fatal_signal, note_finished, read_progress
 from ringraft.worker.redaction import Redactor
 from ringraft.worker.reports import CREDENTIAL_STATUSES, Cluster, Reports
+from ringraft.worker.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.setup_failover import SetupFailover
 from ringraft.worker.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure

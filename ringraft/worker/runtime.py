@@ -36,9 +36,10 @@ from ringraft.worker.health import Health, HealthConfig
 from ringraft.worker.launcher import Launcher
 from ringraft.worker.logs import Logs
 from ringraft.worker.output import tidy
-from ringraft.worker.process import COLLECTED_DIRECTORY, Leftover, RunContext, clear_leftovers, read_progress
+from ringraft.worker.process import Leftover, clear_leftovers, read_progress
 from ringraft.worker.reports import Cluster, Reports
 from ringraft.worker.run import Run, Services
+from ringraft.worker.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.setup_failover import PAUSE_S, SetupFailover
 from ringraft.worker.speeds import Speeds

@@ -24,31 +24,26 @@ from typing import Any, Final
 
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.worker.answers import Answers, interpret, unread_bytes
+from ringraft.worker.environment import environment, file_variables, input_variables, traced
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.launcher import PipeReader
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.process import (
-    COLLECTED_DIRECTORY,
-    SCRATCH_DIRECTORY,
     Finished,
     ItemProcess,
-    RunContext,
     Session,
     checked_result,
     cpus_of,
     describe,
     ending,
     entry_point_code,
-    environment,
-    file_variables,
-    input_variables,
     make_directories,
     prepare_item,
     prepare_process,
-    traced,
 )
+from ringraft.worker.run_context import COLLECTED_DIRECTORY, SCRATCH_DIRECTORY, RunContext
 from ringraft.worker.scratch import remove_if_small, remove_tree
 from ringraft.worker.task import CHECKPOINT_DIRECTORY
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.games import check, manifest
-from ringraft.worker.environment import search_path
+from ringraft.worker.inherited import search_path
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -16,7 +16,7 @@ import pytest
 
 import ringraft
 from ringraft.config import load_settings
-from ringraft.worker import environment, launcher, process
+from ringraft.worker import environment, inherited, launcher, process
 from ringraft.worker.output import tidy
 from ringraft.worker.scratch import LINK_DIRECTORIES, make_short_link, remove_tree
 from tests.worker.kit import HERE, Config, alive, until
@@ -140,7 +140,7 @@ async def test_command_inherits_no_open_files_and_the_workers_initial_limits(run
 
 
 async def test_a_command_gets_the_documented_variables_and_no_others(run, monkeypatch):
-    for name in environment.inherited():
+    for name in inherited.inherited():
         monkeypatch.delenv(name)
     given = {"LD_LIBRARY_PATH": "/opt/cuda/lib64", "CUDA_HOME": "/opt/cuda", "NCCL_DEBUG": "INFO", "HF_HOME": "/hf"}
     private = {"RINGRAFT_TOKEN": "t", "RINGRAFT_AUTH__SECRET": "s", "NVIDIA_API_KEY": "k", "PYTHONPATH": str(ROOT)}
@@ -159,7 +159,7 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
         "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR", "RINGRAFT_METRICS_FILE", "RINGRAFT_CHECKPOINT_DIR",
     }  # fmt: skip
     page = (ROOT / "docs" / "programs.md").read_text()
-    listed = {*found.keys() - given.keys() - declared.keys(), *environment.INHERITED, *environment.INHERITED_PREFIXES}
+    listed = {*found.keys() - given.keys() - declared.keys(), *inherited.INHERITED, *inherited.INHERITED_PREFIXES}
     assert [name for name in listed if f"`{name}" not in page] == []
 
 
@@ -168,7 +168,7 @@ async def test_a_commands_variables_do_not_reach_its_launcher(run, monkeypatch):
     report = await run({"command": ["true"], "environment": {"LD_PRELOAD": "/nonexistent/mine.so"}})
     assert report["output"].count("/nonexistent/mine.so") == 1, "the loader complains once, for the command"
     monkeypatch.setenv("LD_LIBRARY_PATH", "/opt/cuda/lib64:lib:")
-    assert environment.launcher_environment()["LD_LIBRARY_PATH"] == "/opt/cuda/lib64"
+    assert inherited.launcher_environment()["LD_LIBRARY_PATH"] == "/opt/cuda/lib64"
 
 
 @pytest.mark.parametrize(("cpus", "threads"), [(None, "1"), (0.5, "1"), (6, "6")])
