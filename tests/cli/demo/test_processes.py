@@ -9,12 +9,14 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests import forking
 from tests.cli.kit import DEADLINE_S, run, start_process, stop_process
 from tests.node.processes import free_ports
 
 
 def test_demo_kills_the_leader_and_records_every_game_once(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
+    forking.server()  # It outlives the test, so it must not count as a process of the demo.
     before = set(psutil.Process().children(recursive=True))
     played = run(tmp_path, "demo", "--games", "20", "--json")
     assert played.returncode == 0, played.stderr
