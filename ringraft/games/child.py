@@ -216,7 +216,7 @@ def _why_not_started(error: OSError, program: str, directory: Path) -> str:
     if error.errno == errno.ENOENT and " " in program:
         return "there is no such program; in a list, separate the arguments with commas"
     return {
-        errno.ENOENT: "there is no such program; install it, or have setup build it",
+        errno.ENOENT: "there is no such program; install it on the worker, or build it in the setup command (--setup)",
         errno.EACCES: "it is not executable; run chmod +x on it, or put its interpreter before it",
         errno.ENOEXEC: "it has no #! line, or was built for another kind of machine",
         errno.E2BIG: "its arguments are too long; pass a file, or in a game {files_dir} instead of {files}",

@@ -165,11 +165,13 @@ def _demands(demands: Sequence[Answer]) -> Iterator[str]:
         words += ["on", demand["target_node"]] if demand["target_node"] else []
         yield clip(f"waiting: {demand['count']} × {' '.join(words)}: {readable(demand['detail'])}", DEMAND_CHARS_MAX)
     if len(demands) > DEMANDS_SHOWN:
-        yield f"waiting: {len(demands) - DEMANDS_SHOWN} more kinds of item; see ringraft work why ID"
+        yield f"waiting: {plural(len(demands) - DEMANDS_SHOWN, 'more kind')} of item; see ringraft work why ID"
 
 
 def _requirement_words(requirements: Answer) -> Iterator[str]:
     for name, value in requirements.items():
+        if name == "code":  # Implied by the work type, and not something that the user asked for.
+            continue
         if name != "gpu" or not isinstance(value, dict):
             yield f"{name}={value}"
             continue

@@ -201,6 +201,7 @@ def _print_next_steps(cluster: LocalCluster, leader_id: str) -> None:
     url = cluster.urls()[0]
     addr = "" if url == f"http://{DEFAULT_ADDRESS}" else f" --addr {url.removeprefix('http://')}"
     echo_err(f"leader {leader_id}; data and logs in {cluster.directory}")
+    echo_err("dashboard and API:")
     print(url, flush=True)
     # In a checkout, the command is the script in bin/.
     name = "bin/ringraft" if sys.argv[0].endswith("__main__.py") else "ringraft"

@@ -10,16 +10,27 @@ import re
 MISMATCHES = {
     "work_type": "without an executor for this work type",
     "game": "without this game",
-    "allow_code": "not allowed to run code",
+    "allow_code": "without worker.allow_code",
     "secret": "without a required secret",
     "gpu": "without a suitable GPU",
     "cpus": "with too few CPUs",
     "memory_gb": "with too little memory",
     "labels": "without the required labels",
     "target_node": "other than its target node",
-    "excluded_nodes": "in its excluded nodes",
+    "excluded_nodes": "among its excluded nodes",
 }
 """The description of the workers that fail each requirement of an item."""
+
+WORKER_STATES = {
+    "down": "the worker is down",
+    "node_draining": "the worker is drained",
+    "unhealthy": "the worker reports that it is unhealthy",
+    "leases": "the worker holds as many leases as one node may",
+    "node_limit": "the worker has reached its limit for this work type",
+    "gang": "the worker is reserved for a gang",
+    "busy": "the worker's resources are in use",
+}
+"""The temporary reasons why a suitable worker would not get an item."""
 
 WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
@@ -29,6 +40,12 @@ def readable(text: str) -> str:
     """Spell out ``(refused 2 by gpu)`` and the rejection for an item quota. Other text is returned unchanged."""
     text = WORKER_COUNTS.sub(_worker_counts, text)
     return ITEM_QUOTA.sub(r"\2 has \3 of at most \1 unfinished items: wait for some to finish", text)
+
+
+def mismatch(code: str) -> str:
+    """Describe why one worker would not get an item. The code follows in brackets."""
+    text = f"a worker {MISMATCHES[code]}" if code in MISMATCHES else WORKER_STATES.get(code)
+    return code if text is None else f"{text} ({code})"
 
 
 def _worker_counts(match: re.Match[str]) -> str:

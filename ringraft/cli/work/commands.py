@@ -28,7 +28,7 @@ from ringraft.cli.support.output import (
     print_fields,
     print_json,
 )
-from ringraft.cli.support.reasons import readable
+from ringraft.cli.support.reasons import mismatch, readable
 from ringraft.cli.support.request import ask_confirmation
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
@@ -36,6 +36,7 @@ from ringraft.cli.work import arrays, policy
 from ringraft.cli.work.add import add
 from ringraft.cli.work.output import logs, metrics
 
+NO_WORKER_CODES = frozenset({"NoMatchingWorker", "Unsatisfiable"})
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 """The reason codes of ``/work/why`` which mean that nothing blocks the item: it only waits for a free worker."""
 
@@ -235,10 +236,11 @@ async def why(target: Target, work_id: str) -> int:
         for reason in answer["reasons"]:
             echo(f"  {reason['code']}: {readable(reason['detail'])}")
         for node, code in (answer.get("rejections") or {}).items():
-            echo(f"  {node} cannot run it: {code}")
-        if answer.get("position") is not None:
+            echo(f"  {node} cannot run it: {mismatch(code)}")
+        if answer.get("position") is not None and NO_WORKER_CODES.isdisjoint(r["code"] for r in answer["reasons"]):
             estimate = format_duration(answer.get("estimate_s"))
-            echo(f"  queue position {answer['position']}" + (f", about {estimate} to go" if estimate else ""))
+            ahead = plural(answer["position"], "similar item")
+            echo(f"  {ahead} ahead of it in the queue" + (f", about {estimate} to go" if estimate else ""))
     if not answer["reasons"]:
         return ExitCode.CANNOT_TELL if answer["state"] in ("PENDING", "BLOCKED") else ExitCode.OK
     return ExitCode.OK if {r["code"] for r in answer["reasons"]} <= READY_CODES else ExitCode.ERROR

@@ -24,7 +24,7 @@ def warning_for(**fields):
         ({"requirements": msgpack.packb({"memory_gb": 4})}, "2 with too little memory"),
         ({"requirements": msgpack.packb({"labels": {"zone": "a"}})}, "2 without the required labels"),
         ({"target_node": "w9"}, "2 other than its target node"),
-        ({"excluded_nodes": ("w1", "w2")}, "2 in its excluded nodes"),
+        ({"excluded_nodes": ("w1", "w2")}, "2 among its excluded nodes"),
     ],
 )
 def test_each_unmet_requirement_is_spelled_out(fields, expected):

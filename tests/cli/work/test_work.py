@@ -232,6 +232,22 @@ def test_exit_code_of_why_says_whether_the_item_is_blocked(
     assert run("why", "a1")[0] == expected
 
 
+@pytest.mark.parametrize(
+    ("reason", "code", "lines"),
+    [
+        ("Unsatisfiable", "gpu", ["w1 cannot run it: a worker without a suitable GPU (gpu)"]),
+        ("WorkersBusy", "busy",
+         ["w1 cannot run it: the worker's resources are in use (busy)", "1 similar item ahead of it in the queue"]),
+        ("Unsatisfiable", "new_code", ["w1 cannot run it: new_code"]),
+    ],
+)  # fmt: skip
+def test_why_explains_each_worker_and_gives_a_position_only_if_the_item_can_run(node, run, reason, code, lines):
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "PENDING"))
+    answer = {"reasons": [{"code": reason, "detail": "because"}], "rejections": {"w1": code}, "position": 1}
+    node.answers["GET", "/work/why/a1"] = (200, {"work_id": "a1", "state": "PENDING", **answer})
+    assert [line.strip() for line in run("why", "a1")[1].splitlines()[2:]] == lines
+
+
 def test_cancelling_a_group_needs_confirmation(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/cancel"] = (200, {"status": "cancelled", "count": 7})
     code, _, err = run("cancel", "--group", "g")
