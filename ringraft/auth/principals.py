@@ -59,7 +59,7 @@ class Principal:
         return "" if self.name in (ANYBODY.name, ADMIN.name) else self.name
 
     def may(self, roles: Iterable[Role]) -> bool:
-        """Whether one of ``roles`` is included in this principal's."""
+        """Whether this principal's role grants at least one of ``roles``."""
         return not INCLUDES[self.role].isdisjoint(roles)
 
     def check_node(self, node_id: str) -> None:

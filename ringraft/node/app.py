@@ -144,7 +144,7 @@ class Node:
 
     @property
     def local_adds(self) -> LocalAdds | None:
-        """Adds that are queued on this node until the cluster has a quorum again."""
+        """The requests to add items that are stored on this node until the cluster has a quorum again."""
         return self.voter.local_adds if self.voter else None
 
     @property
@@ -210,7 +210,7 @@ class Node:
         return self.voter.elections.views() if self.voter is not None else []
 
     def rates(self) -> Mapping[str, float]:
-        """Return the work rates for ``/work/status``."""
+        """Return the items added, claimed, completed and so on per minute, for ``/work/status``."""
         return self._rates.per_minute()
 
     def status_fields(self) -> dict[str, Any]:
@@ -554,7 +554,7 @@ class Node:
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:
-        """Durably raise this node's incarnation above ``known``, its incarnation with an earlier data directory."""
+        """Durably raise this node's incarnation (start counter) above ``known``, from an earlier data directory."""
         await self._store_identity(replace(self.identity, incarnation=known + 1))
         return self.identity.incarnation
 

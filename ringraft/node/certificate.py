@@ -13,7 +13,10 @@ from ringraft.tls.contexts import LOOK_S, Contexts, Files, TlsFault
 
 
 def open_channel(settings: Settings, advertised: Sequence[str]) -> Channel:
-    """Return the TLS or plain channel of a node with the ``advertised`` addresses. Raises StartRefused."""
+    """Return how this node connects: by TLS if it has certificates, otherwise unencrypted. Raises StartRefused.
+
+    A voter's certificate must cover its ``advertised`` addresses.
+    """
     tls, node = settings.tls, settings.node
     if tls.cert_file is None or tls.key_file is None or tls.ca_file is None:
         return CLEAR

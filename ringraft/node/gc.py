@@ -64,7 +64,7 @@ class GcPolicy:
         gc.freeze()
 
     async def look(self) -> None:
-        """Collect or freeze the old generation. Call this every ``LOOK_S``."""
+        """Garbage-collect Python's oldest generation of objects, or freeze it if large. Call this every ``LOOK_S``."""
         young_collections = gc.get_count()[2]
         self._old += young_collections * YOUNG_COLLECTIONS * YOUNG
         if self._is_full_due():

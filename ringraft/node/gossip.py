@@ -163,7 +163,7 @@ def bootstrap_addresses(join: Sequence[str], saved: SavedPeers) -> Sequence[str]
 
 
 def open_book(clock: Clock, advertised: tuple[str, ...], saved: SavedPeers) -> AddressBook:
-    """Return the address book, filled with the saved peers. Tailnet addresses are used if this machine has one."""
+    """Return the peers' address book, filled from ``saved``. It uses Tailscale addresses if this machine has one."""
     local = [one.address for found in psutil.net_if_addrs().values() for one in found]
     here = [*advertised, *(f"[{ip}]:1" if ":" in ip else f"{ip}:1" for ip in local if _is_ip(ip))]
     book = AddressBook(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))

@@ -32,7 +32,10 @@ class MembershipModeSelector:
         self._refuse = refuse
 
     async def begin(self, voter: Voter) -> None:
-        """Start in the mode of the replayed log, or else in the configured mode. Raises StartRefused."""
+        """Start failure detection in the Raft log's membership mode, or else the configured one.
+
+        Raises StartRefused.
+        """
         logged = voter.membership_mode
         if logged:
             self._is_new = False

@@ -49,7 +49,7 @@ class VoterLease:
         return {"status": "released", "holder": None, "token": body["token"], "expires_in_s": 0.0}
 
     def left_s(self) -> float:
-        """Seconds left of the leader lease if this voter holds it, or else of the grant that this voter gave."""
+        """Seconds until the leader lease expires: this voter's own, or else the one that it granted to another."""
         lease = self._bully.lease
         return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
 

@@ -253,7 +253,7 @@ class Voter:
         return SetMembership(self._configured_membership, "") if not self.membership_mode else None
 
     def _compare_mode(self, mode: str) -> None:
-        """Compare the log's consensus mode with the configured one."""
+        """Warn if the Raft log's consensus mode is not the configured one. A new node may refuse to run instead."""
         may_be_refused, self._may_be_refused = self._may_be_refused, False
         if mode != self._mode and may_be_refused:
             self._on_refused(mode_conflict_message(self._mode, self._mode_origin, mode))
@@ -287,7 +287,7 @@ class Voter:
             )  # fmt: skip
 
     async def open(self) -> None:
-        """Read the stored offline adds, open the archive and replay the Raft log. Raises StartRefused."""
+        """Load the work accepted without a quorum, open the archive and replay the Raft log. Raises StartRefused."""
         try:
             await self.local_adds.open()
         except OSError as fault:
@@ -358,7 +358,10 @@ class Voter:
         self.replica.release_waiting_claims()
         await self.consensus.stop()
         if not await self.backlog.drain(DRAIN_S):
-            log.info("some items will be archived after the next start action=archive_left count=%d", len(self.backlog))
+            log.info(
+                "some finished items will be archived only after the next start action=archive_left count=%d",
+                len(self.backlog),
+            )
         self.results.close()
         await self.archive.close()
 

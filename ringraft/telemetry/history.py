@@ -32,7 +32,7 @@ FIELDS: Final = (
 
 
 class History:
-    """Rows of ``FIELDS``, oldest first."""
+    """A node's recent samples of its key metrics: one row of ``FIELDS`` per sample, oldest first."""
 
     def __init__(
         self, path: Path, snapshot: Callable[[], Snapshot], rates: Callable[[], Mapping[str, float]], clock: Clock
@@ -55,7 +55,7 @@ class History:
             await asyncio.to_thread(lambda: write_durably(self._path, json.dumps(view(rows)).encode()))
 
     def since(self, at_s: float) -> dict[str, Any]:
-        """``{every_s, fields, rows}`` with the rows from ``at_s`` on."""
+        """Return the metric samples from the time ``at_s`` on, as ``{every_s, fields, rows}``."""
         return view([row for row in self._rows if row[0] >= at_s])
 
     def _read(self) -> list[list[Any]]:

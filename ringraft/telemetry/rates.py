@@ -1,4 +1,4 @@
-"""Work rates over the last minute."""
+"""Counts the items that were added, claimed, completed and so on in the last minute."""
 
 from __future__ import annotations
 

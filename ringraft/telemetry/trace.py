@@ -92,7 +92,7 @@ def serve(request_id: str) -> None:
 
 @contextmanager
 def serving(request_id: str) -> Iterator[None]:
-    """Like ``serve``, but restore the previous request at the end of the block."""
+    """Set the current task's request id for the duration of the block, so that its log lines carry the trace id."""
     before = _request_id.set(request_id if "-" in request_id else "")
     try:
         yield

@@ -61,7 +61,7 @@ class ArchiveSync:
                 unread.append(node_id)
         if others and not unread:
             await archive.filled()
-            log.info("the archive is complete action=archive_filled")
+            log.info("finished copying archived items from the other voters action=archive_filled")
 
     async def _read(self, node_id: str) -> bool:
         """Copy one voter's archive. Returns whether that archive is complete."""
@@ -90,7 +90,7 @@ async def page(call: Call) -> Reply:
 
 
 def rows_of(response: dict[str, Any]) -> list[ArchiveRow]:
-    """Decode the rows of a page. Raises PeerError."""
+    """Decode a page of another voter's archive of finished items. Raises PeerError."""
     found = []
     try:
         for key, state, work_type, group, node_id, finished_wall_ms, body in response["rows"]:

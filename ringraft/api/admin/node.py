@@ -63,7 +63,7 @@ def _process_routes() -> list[Route]:
 
 RESET = Object(
     {
-        "scope": Field(Choice(("queue", "node")), "The part to reset.", required=True),
+        "scope": Field(Choice(("queue", "node")), "Whether to reset the work queue or this node.", required=True),
         "confirm": Field(
             ID, "The cluster id from /status. It guards against resetting the wrong cluster.", required=True
         ),
@@ -120,7 +120,7 @@ def _voter_faults(call: Call) -> list[str]:
             f"without this node {len(others)} of the {len(voters)} voters would be left, which is not a majority"
         )
     if call.node.local_adds is not None and len(call.node.local_adds):
-        faults.append("the node holds offline adds that are not submitted yet; see /work/local")
+        faults.append("the node accepted work without a quorum and has not submitted it yet; see /work/local")
     return faults
 
 

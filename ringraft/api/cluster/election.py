@@ -61,7 +61,7 @@ async def vote(call: Call) -> Reply:
     if not response["granted"]:
         raise Problem(
             "lease_held",
-            f"this voter has granted the lease to {response['holder'] or 'nobody else'}",
+            f"this voter has granted the leader lease to {response['holder'] or 'nobody else'}",
             members=dict(response),
         )
     return Reply(response)
@@ -159,7 +159,7 @@ def _lease_routes() -> list[Route]:
     granted = {"granted": True, "holder": "n2", "epoch": 4, "expires_in_s": 10.0, "voter_id": "n1"}
     sender = Field(NODE_ID, "The sender.", required=True)
     own = {"priority": Field(Integer(0, PRIORITY_MAX), "The sender's priority.", required=True)}
-    epoch = Field(Integer(1, EPOCH_MAX), "The epoch of the sender's lease.", required=True)
+    epoch = Field(Integer(1, EPOCH_MAX), "The epoch (election number) of the sender's leader lease.", required=True)
     ttl_s = Field(Number(0.1, TTL_S_MAX), "The lease duration.", required=True)
 
     def row(name: str, handler: Any, summary: str, fields: dict[str, Field], answer: Answer) -> Route:

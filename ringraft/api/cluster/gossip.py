@@ -51,7 +51,7 @@ def _gossip_routes() -> list[Route]:
     example = {"cluster_id": "c-1f2e3d4c5b6a7980", "sender": "n1", "incarnation": 3, "want": ["w1"]}
     return [
         Route("POST", "/gossip", exchange, (Role.PEER, Role.WORKER), "Exchange gossip", "nodes",
-              answers=[Answer(200, "The entries that the sender lacks, and those that it should send.", answer,
+              answers=[Answer(200, "The gossip entries that the sender lacks, and those that it should send.", answer,
                               example)],
               problems=("conflict",), body=MESSAGE, is_local=True,
               body_example={"sender": "w1", "incarnation": 3, "versions": {"w1": [3, 12]}}),
@@ -102,7 +102,7 @@ async def swim_members(call: Call) -> Reply:
 
 
 def _swim_routes() -> list[Route]:
-    """In the membership mode ``http`` these routes report that SWIM is disabled."""
+    """Return ``/swim/status`` and ``/swim/members``. In the membership mode ``http`` they report SWIM as disabled."""
     counts = {"alive": 4, "suspect": 0, "dead": 1, "left": 0}
     row = shape(
         {
@@ -152,7 +152,7 @@ def _swim_routes() -> list[Route]:
     listing = shape({"items": array(row), "next_cursor": TEXT_OR_NULL})
     return [
         Route("GET", "/swim/status", swim_status, (Role.READER,), "Get this node's SWIM status", "membership",
-              answers=[Answer(200, "The status and the counters.", overview, status_example)], is_local=True),
+              answers=[Answer(200, "Whether SWIM runs, and its counters.", overview, status_example)], is_local=True),
         Route("GET", "/swim/members", swim_members, (Role.READER,), "List the nodes known to SWIM", "membership",
               answers=[Answer(200, "All nodes, sorted by id.", listing, {"items": [example], "next_cursor": None})],
               is_local=True),

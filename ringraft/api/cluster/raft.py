@@ -139,7 +139,7 @@ def entry_view(logged: LoggedEntry) -> dict[str, Any]:
 
 
 def command_view(command: Command) -> dict[str, Any]:
-    """The kind and ids of one command."""
+    """Summarise a command in the Raft log: its kind, the ids that it names and its idempotency key."""
     op = command.op
     view: dict[str, Any] = {"kind": TAGS[type(op)]}
     named = op.item if isinstance(op, Add) else op
@@ -293,7 +293,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/raft/status", raft_status, (Role.READER,), "Get this node's Raft status", "raft",
               answers=[Answer(200, "The Raft status.", status, example)], consistency=Consistency.STALE),
-        Route("GET", "/raft/digest", raft_digest, (Role.READER,), "Get the state digest", "raft",
+        Route("GET", "/raft/digest", raft_digest, (Role.READER,), "Get a hash of the replicated state", "raft",
               answers=[Answer(200, "The digest. It is equal on all nodes at the same index.",
                               shape({"index": COUNT, "sha256": TEXT}),
                               DIGEST_EXAMPLE)],

@@ -191,7 +191,7 @@ def _file_routes() -> list[Route]:
                            "name": Field(String(NAME_BYTES_MAX),
                                          "The file's original name. It replaces an earlier name.")}),
               body_example={"sha256": EXAMPLE, "name": "net.onnx"},
-              answers=[Answer(200, "Whether the copies are complete.",
+              answers=[Answer(200, "Whether enough nodes have a copy of the file.",
                               shape({"sha256": TEXT, "is_replicated": FLAG, "copies": COUNT}),
                               {"sha256": EXAMPLE, "is_replicated": True, "copies": 3})],
               problems=("not_found", "no_quorum", "disk_full")),

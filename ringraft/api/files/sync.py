@@ -36,7 +36,7 @@ ANNOUNCEMENT = Object(
         "node_id": Field(NODE_ID, "The announcing node.", required=True),
         "catalog": Field(
             Nullable(String(64)),
-            "The value from the previous response. null starts over and discards the node's earlier announcements.",
+            "`catalog` from the previous response. null makes the leader forget the files that the node announced.",
         ),
         "is_all": Field(Boolean(), "The node has now announced all its files.", required=True),
         "room_bytes": Field(Integer(0), "The node's free space for files.", required=True),
@@ -129,8 +129,8 @@ def routes() -> list[Route]:
     return [
         Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Announce a node's files to the leader",
               "data",
-              answers=[Answer(200, "The files to fetch and to remove. If `is_known` is false, the node must start "
-                                   "over.", answered,
+              answers=[Answer(200, "The files to fetch and to remove. If `is_known` is false, the node must "
+                                   "announce all its files again.", answered,
                               {"catalog": "1-7", "is_known": True, "trainers": ["w1"], "fetch": [], "remove": []})],
               problems=("conflict",), consistency=at_leader, body=ANNOUNCEMENT,
               body_example={"node_id": "w1", "catalog": None, "is_all": True, "room_bytes": 10**9, "files": []},
@@ -139,17 +139,17 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The nodes that have announced the file.", located,
                               {"sha256": EXAMPLE, "size_bytes": 4, "nodes": ["n1", "n2", "w1"], "is_pinned": False})],
               problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": SHA256}),
-        Route("GET", "/sync/plan", preview, (Role.READER,), "Preview the replication plan", "data",
-              answers=[Answer(200, "The plan. It is not executed.", planned, plan_example)], problems=("conflict",),
-              consistency=at_leader,
+        Route("GET", "/sync/plan", preview, (Role.READER,), "Preview planned file copies and removals", "data",
+              answers=[Answer(200, "The planned copies and removals. They are not executed.", planned, plan_example)],
+              problems=("conflict",), consistency=at_leader,
               doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
                   "is deleted unless an item, campaign, schedule or pin refers to it, it is one of the ten newest "
                   "models of its config, or the newest model was trained on it."),
-        Route("POST", "/sync/plan", execute, plan_roles, "Execute the replication plan now", "data",
-              answers=[Answer(200, "The instructions for the nodes.", planned, plan_example)], problems=("conflict",),
-              consistency=at_leader, body=Object({}), body_required=False, body_example={},
+        Route("POST", "/sync/plan", execute, plan_roles, "Copy and remove files now, as planned", "data",
+              answers=[Answer(200, "The files that nodes are told to fetch and to remove.", planned, plan_example)],
+              problems=("conflict",), consistency=at_leader, body=Object({}), body_required=False, body_example={},
               doc="The leader does this automatically: copies every `data.sync_s`, removals every ten minutes."),
-        Route("GET", "/sync/status", status, (Role.READER,), "Get the replication status", "data",
+        Route("GET", "/sync/status", status, (Role.READER,), "Get the status of file replication", "data",
               answers=[Answer(200, "`lacking` counts files with too few copies, and `waiting` those of them that "
                                    "cannot be copied now. A new leader's data is incomplete until `is_settled`.",
                               status_shape,

@@ -186,7 +186,7 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "excluded_nodes": Field(
             Nullable(Array(NODE_ID, limits.excluded_nodes_max)), "These nodes may not run the item."
         ),
-        "unique_key": Field(Nullable(NAME), "At most one live item can have this key."),
+        "unique_key": Field(Nullable(NAME), "At most one unfinished item can have this key."),
         "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),
         "gang": Field(Nullable(GANG), "Run the item on several workers at once, all or none."),
         "strict": Field(
@@ -204,7 +204,7 @@ def _completion(limits: Limits) -> dict[str, Field]:
         "result": Field(Anything(), "At most 64 KiB."),
         "artifacts": Field(Anything(), "The files that were produced, and their locations."),
         "spawn": Field(Nullable(Array(item, limits.batch_items_max)), "Items to add in the same log entry."),
-        "then": Field(Nullable(item), "An item that depends on all spawned items."),
+        "then": Field(Nullable(item), "An item to add that runs after all the items in `spawn`."),
     }
 
 
@@ -238,10 +238,10 @@ def bodies(limits: Limits) -> dict[str, Object]:
                 "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "Seconds to wait for an item.", refers=True),
                 "capabilities": Field(Nullable(CAPABILITIES),
                                       "The node's total resources. Default: the registered ones."),
-                "games": Field(Nullable(GAMES), "Claim only these games. Default: the registered ones, or else any."),
+                "games": Field(Nullable(GAMES), "Claim only these games. Default: those the node declared, or any."),
                 "unit_s": Field(
                     Nullable(Map(Number(0, TIMEOUT_S_MAX, above=True), PACES_MAX, NAME)),
-                    "Seconds that this node needs per campaign unit, by `TYPE/CONFIG`. Default: the measured time.",
+                    "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
                 ),
             }
         ),
@@ -276,7 +276,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
         ),
         "local_refused": Object(
             {
-                "node_id": Field(NODE_ID, "The node that stored the offline add request.", required=True),
+                "node_id": Field(NODE_ID, "The node that stored the request while it had no quorum.", required=True),
                 "verb": Field(ID, required=True),
                 "key": Field(NAME, required=True),
                 "code": Field(ID, required=True),
@@ -297,7 +297,7 @@ REGISTRATION = Object(
             Nullable(Map(GAMES, WORK_TYPES_MAX, ID)),
             "The games that the node plays, by work type. An absent type means any game.",
         ),
-        "allow_code": Field(Nullable(Boolean()), "The node runs the bundles of registered games."),
+        "allow_code": Field(Nullable(Boolean()), "Whether the node runs the uploaded code of registered games."),
         "secrets": Field(
             Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of the node's secrets."
         ),

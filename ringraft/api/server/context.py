@@ -41,7 +41,7 @@ class LeaderLease(Protocol):
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
 
     def left_s(self) -> float:
-        """Seconds left of the leader lease if this voter holds it, or else of the grant that this voter gave."""
+        """Seconds until the leader lease expires: this voter's own, or else the one that it granted to another."""
         ...
 
     def handle_announcement(self, body: Mapping[str, Any]) -> Mapping[str, Any]:

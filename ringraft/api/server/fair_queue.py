@@ -36,7 +36,10 @@ ACTIVE_S = 5.0
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """The queue slots of one request, or of a few small stream calls. They are held until all are answered."""
+    """A reservation of slots in the fair queue, for one request or a few small WebSocket calls.
+
+    The slots are held until all of them are answered.
+    """
 
     fair_queue: FairQueue
     account: str
@@ -58,7 +61,7 @@ class Ticket:
             self.fair_queue.end(self)
 
     def refusal(self) -> Problem:
-        """The 429 error for a ticket that was not granted in time."""
+        """The 429 error for a request that did not get a slot in the fair queue in time."""
         message = f"{self.account or 'the cluster'} exceeds its share of this node's request queue"
         return Problem("rate_limited", f"{message}; batch several items per request, or retry later")
 
@@ -138,7 +141,7 @@ class FairQueue:
         ticket.granted.set_result(None)
 
     def _bound(self) -> int:
-        """The number of shared slots: zero while an active account has no waiting ticket."""
+        """The number of slots that submitters may share: zero while a recently active one has no request waiting."""
         self._forget_inactive()
         return SHARED_SLOTS if self._last_request_s.keys() <= self._waiting.keys() else 0
 

@@ -110,7 +110,7 @@ def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> 
 
 
 def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[str, Any], str]:
-    """Return the item config and its class key, such as ``hex8_2p``.
+    """Return the item config and the key of its game and player count, such as ``hex8_2p``.
 
     ``num_players`` is filled in for a registered game whose default is not two players.
     """
@@ -136,7 +136,7 @@ def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[st
     players, params = config.get("num_players"), config.get("params") or {}
     if players is not None and players not in game.players:
         counts = " or ".join(map(str, game.players))
-        faults.append(Fault(f"{at}/num_players", f"is {players}, and {game.name} is for {counts} players"))
+        faults.append(Fault(f"{at}/num_players", f"is {players}, but {game.name} is for {counts} players"))
     elif game.source == BUILT_IN and not isinstance(why := board(game.name, players, params), Board):
         faults.append(Fault(f"{at}/params", why.removeprefix("params").lstrip(":. ")))
     for name in params if game.source == BUNDLE else ():

@@ -104,7 +104,7 @@ def _checker(work_type: str, is_registered: bool) -> Checker:
 
 
 def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
-    """Warn if an item names no files or players, and its config has no games or models to use instead."""
+    """Warn if an item names no training files or players, and the cluster has no games or models to default to."""
     known = tables.configs.get(key)
     if work_type == "training" and "files" not in config and not (known and known.files):
         return [Fault("/config", NO_GAMES.format(key), "unsatisfiable")]

@@ -67,7 +67,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
                 ) from None
             code = error.code
         except Indeterminate as error:
-            raise Problem("commit_unknown", f"{error}; retry with the same key") from None
+            raise Problem("commit_unknown", f"{error}; retry with the same idempotency key") from None
         except WaitersFull as error:
             raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
         else:
@@ -175,7 +175,9 @@ async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
             return reply
         if call.left_s() <= 0:
             if is_unknown:
-                raise Problem("commit_unknown", "the cluster did not respond in time; retry with the same key")
+                raise Problem(
+                    "commit_unknown", "the cluster did not respond in time; retry with the same idempotency key"
+                )
             raise Problem("no_leader", "no node of the cluster could be reached in time")
         await asyncio.sleep(min(0.1, call.left_s()))
 
@@ -213,7 +215,7 @@ async def _ask_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
 
 def _timeout_problem(call: Call, is_unknown: bool, code: str) -> Problem:
     if is_unknown:
-        return Problem("commit_unknown", "the leader did not respond in time; retry with the same key")
+        return Problem("commit_unknown", "the leader did not respond in time; retry with the same idempotency key")
     return call.service.no_leader(code)
 
 

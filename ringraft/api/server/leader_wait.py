@@ -36,7 +36,7 @@ class LeaderWait:
                     subscribe()
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """Call ``changed`` whenever ``follow`` sees a new leader."""
+        """Call ``changed`` whenever a new leader is elected."""
         self._subscribers.append(changed)
 
     async def wait(self, wait_s: float, *, since: int) -> None:

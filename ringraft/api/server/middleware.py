@@ -51,7 +51,7 @@ class _Endpoint:
 
 
 class Middleware:
-    """Serves requests by the route table."""
+    """Authenticates, authorises and validates each request as its route declares, then calls the route's handler."""
 
     def __init__(self, service: Service) -> None:
         self._service = service

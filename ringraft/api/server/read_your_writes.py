@@ -42,7 +42,7 @@ class AcknowledgedIndex:
         """
 
     def note(self, index: str | None) -> None:
-        """Record the index from the response to a write."""
+        """Record the log index that the leader returned for a forwarded write."""
         self.index = max(self.index, parse_index(index))
 
     def needed_by(self, headers: Mapping[str, str]) -> int:

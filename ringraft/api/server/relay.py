@@ -46,7 +46,9 @@ class Relay:
         if not fitting:
             allowed = ", ".join(sorted({route.method for route in found}))
             raise Problem(
-                "method_not_allowed", f"{method} is not allowed there; allowed: {allowed}", headers={"Allow": allowed}
+                "method_not_allowed",
+                f"{method} is not allowed for this path on the target node; allowed: {allowed}",
+                headers={"Allow": allowed},
             )
         if fitting[0].upgrades:
             raise Problem("conflict", f"{path} is a WebSocket, which cannot be relayed")

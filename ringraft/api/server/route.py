@@ -104,7 +104,7 @@ class Route:
 
     @property
     def is_cluster(self) -> bool:
-        """Whether another node may serve the request."""
+        """Whether the route reads or writes the replicated state, so that another node may serve the request."""
         return self.writes or self.consistency is not None
 
     @property

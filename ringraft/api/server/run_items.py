@@ -40,7 +40,7 @@ def admit(
         raise problem_from_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
     if "setup" in config and "bundle" not in config:
         raise problem_from_faults(
-            [Fault(f"{pointer}/config/setup", "needs a bundle to run in; the bundle may be empty")]
+            [Fault(f"{pointer}/config/setup", "needs a bundle (an uploaded directory) to run in, even an empty one")]
         )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)

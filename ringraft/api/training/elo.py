@@ -117,7 +117,7 @@ def results_of(call: Call) -> Results:
     """This node's log of game results. Only voters have one; other nodes forward these routes."""
     results = call.node.results
     if results is None:
-        raise Problem("starting", "this node's result log is not open yet; retry later")
+        raise Problem("starting", "this node's log of game results is not open yet; retry later")
     return results
 
 
@@ -321,7 +321,7 @@ async def _add_to_result_log(call: Call, results: Results, work_id: str) -> None
     config = call.node.replica.machine.item(work_id)["config"]
     row = {"key": work_id, "work_id": work_id, "source": RECORDED, "at_wall_ms": item.end.wall_ms}
     found = GameResult.of_map({**{name: config.get(name) for name in ("config", "agents", "counts", "points")}, **row})
-    assert found is not None, f"{work_id} passed validation but is not a result"
+    assert found is not None, f"{work_id} passed validation but holds no game result"
     # The write is already committed. If the disk fails now, the archive's backlog stores the result later.
     with contextlib.suppress(ArchiveBusy, sqlite3.Error):
         await results.add([found])
@@ -434,19 +434,19 @@ def routes() -> list[Route]:
                               {"status": "added", "work_id": GAME_EXAMPLE["work_id"]})],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,
               body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
-        Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "Get the sync status of this node's result log",
+        Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "Get the sync status of this node's game results",
               "training", answers=[Answer(200, "The last comparison with each other voter.", status, STATUS_EXAMPLE)],
               problems=("rate_limited", "starting"), consistency=stale),
         Route("POST", "/elo/sync/trigger", sync_trigger, (Role.SUBMITTER,),
-              "Fetch missing results from the other voters",
+              "Fetch missing game results from the other voters",
               "training", answers=[Answer(200, "The comparison with each other voter.", status, STATUS_EXAMPLE)],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/buckets", sync_buckets, peers_only, "List the buckets of the result log", "training",
-              answers=[Answer(200, "The count and digest of each bucket.",
+        Route("GET", "/elo/sync/buckets", sync_buckets, peers_only, "List the hash buckets of game results", "training",
+              answers=[Answer(200, "The number of game results in each hash bucket, and their digest.",
                               shape({"buckets": array(shape({"bucket": COUNT, "count": COUNT, "digest": TEXT}))}),
                               {"buckets": [bucket]})],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/results", sync_results, peers_only, "Read one bucket of the result log", "training",
+        Route("GET", "/elo/sync/results", sync_results, peers_only, "Read one hash bucket of game results", "training",
               answers=[Answer(200, "Results, sorted by key.", shape({"items": array(ANY)}), {"items": []})],
               problems=("rate_limited", "starting"),
               query={"bucket": Field(Integer(0, BUCKETS - 1), "The bucket's number.", required=True),

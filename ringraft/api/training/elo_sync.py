@@ -100,14 +100,14 @@ class EloSync:
 def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
     rows = report.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
-        raise PeerError("another voter sent a malformed list of result buckets")
+        raise PeerError("another voter sent a malformed list of digests of its game results")
     found = {}
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
                 found[number] = Bucket(count, digest)
             case _:
-                raise PeerError("another voter sent a malformed result bucket")
+                raise PeerError("another voter sent a malformed digest of its game results")
     return found
 
 

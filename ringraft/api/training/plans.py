@@ -51,17 +51,17 @@ IS_ID = Checker(ID)
 BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
 """Options that only the built-in search and trainer have. A registered game declares its own in ``params``."""
 NEEDS = {
-    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the plan's games and trainings."),
+    "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings of this run."),
     "stage_requirements": Field(
         Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
-        "Requirements for single stages. They override `requirements`, and both override the game's own.",
+        "Requirements per stage, such as training. They override `requirements`, and both override the game's own.",
     ),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of plan, such as a gauntlet or a tournament. Each kind has its own routes."""
+    """One kind of multi-step run ("plan"), such as a gauntlet or a tournament. Each kind has its own routes."""
 
     name: str
     body: Object
@@ -74,14 +74,17 @@ class Kind:
 
 
 class Plans:
-    """The handlers for one kind of plan."""
+    """The handlers that start, list and report on one kind of multi-step run, such as tournaments."""
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
         self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
 
     async def start(self, call: Call) -> Reply:
-        """Add the first plan item. Its id is derived from the idempotency key, so a retry finds the same run."""
+        """Start a run, such as a tournament, by adding its first step as a work item.
+
+        The item's id is derived from the idempotency key, so a retry finds the same run.
+        """
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
@@ -101,7 +104,7 @@ class Plans:
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
 
     def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        """The first step's config: the request plus the facts that the planner needs about the game. Raises Problem."""
+        """Build the config of a run's first step: the request plus facts about the game. Raises Problem."""
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
@@ -123,7 +126,7 @@ class Plans:
         return dict(sorted(config.items()))
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
-        """Reasons why the plan's items would wait, given the registered workers."""
+        """Return the reasons why the registered workers could not run the items of this run."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
         waiting: dict[str, list[str]] = {}
@@ -132,12 +135,12 @@ class Plans:
             why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
             if why is not None:
                 waiting.setdefault(why, []).append(new.work_type)
-        found = [f"the plan's {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        found = [f"this run's {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]
 
     async def status(self, call: Call) -> Reply:
-        """Return the report of the newest finished step, updated with the items that have finished since."""
+        """Return a run's progress: the report of its newest finished step, updated with items finished since."""
         name: str = call.query["id"]
         item = await find_item(call, name)
         if item is None or not self._is_own(item):
@@ -145,7 +148,7 @@ class Plans:
         return Reply(await self._report(call, name, item))
 
     async def list_plans(self, call: Call) -> Reply:
-        """A page of plans, newest first. Within the page, unfinished plans come before the others."""
+        """Return a page of runs of this kind, newest first. Within the page, unfinished runs come first."""
         cursor, archive = call.query.get("cursor"), call.node.archive
         # Read before the archive, so that a first step that finishes in between is not missed.
         unstarted = self._unstarted(call) if cursor is None else []
@@ -168,7 +171,7 @@ class Plans:
         return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
 
     def _unstarted(self, call: Call) -> list[dict[str, Any]]:
-        """The newest first steps that are pending or leased, and therefore not in the archive."""
+        """The newest runs whose first step is still pending or leased, and therefore not in the archive."""
         machine = call.node.replica.machine
         tables = machine.tables
         work_ids = [work_id for _, work_id in tables.indexes.pending.get(WORK_TYPE, ())][-LIST_MAX:]
@@ -183,7 +186,7 @@ class Plans:
         ]
 
     async def _row(self, call: Call, first: dict[str, Any]) -> dict[str, Any]:
-        """One row of the plan list: the fields of the plan's report that are neither lists nor objects."""
+        """One row of the list of runs: the fields of the run's progress report that are neither lists nor objects."""
         name = first["work_id"]
         # Start at the newest step that has a result, to avoid following a long chain from its beginning.
         recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3)
@@ -194,7 +197,7 @@ class Plans:
         return {**requested, **simple, "created_at": first["created_at"]}
 
     async def _report(self, call: Call, name: str, item: dict[str, Any]) -> dict[str, Any]:
-        """The report of the plan ``name``, found by following its steps from ``item`` on."""
+        """The progress report of the run ``name``, found by following its chain of steps from ``item`` on."""
         before, ended, following = item, item, None
         for _ in range(STEPS_FOLLOWED_MAX):
             following = await self._next(call, ended)
@@ -224,7 +227,7 @@ class Plans:
         return found if is_step else None
 
     async def _progress(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
-        """The report of a waiting step, computed from its dependencies that have finished."""
+        """A run's progress report, computed from the finished items that its next step ``waiting`` depends on."""
         items = [call.node.replica.machine.item(work_id) for work_id in waiting["depends_on"]]
         done = {item["work_id"]: FinishedItem.of(item) for item in items if item is not None and item["state"] in FINAL}
         counts = Counter(item["state"] for item in items if item is not None)
@@ -312,7 +315,7 @@ def routes() -> list[Route]:
                   problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
                   body_example=EXAMPLES[kind.name], writes=True),
             Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
-                  answers=[Answer(200, "The plan's latest report, updated with the items that have finished since.",
+                  answers=[Answer(200, "The run's latest progress report, updated with the items finished since.",
                                   report,
                                   {"id": name, "error": None, **done})],
                   problems=("not_found", "rate_limited"), consistency=Consistency.STALE,

@@ -23,7 +23,7 @@ CURRICULUM = Object(
     {
         "curriculum": Field(
             Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME),
-            "A position from 0 to 1 for each config; null removes it.",
+            "A score from 0 to 1 for each config, which raises its scheduling weight; null removes it.",
             required=True,
         )
     }
@@ -39,7 +39,7 @@ SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
 
 
 async def set_curriculum(call: Call) -> Reply:
-    """Change the curriculum positions of configs."""
+    """Set the configs' curriculum positions: scores from 0 to 1 that raise their scheduling weights."""
     command = call.command(SET, _set(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", "/priorities", {}, call.body), SET)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
@@ -74,7 +74,7 @@ def routes() -> list[Route]:
     row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "points": points, "total": 690}
     shown = shape({"config": TEXT, "weight": COUNT, "is_overridden": FLAG, "points": MAP, "total": COUNT})
     return [
-        Route("GET", "/priorities", priorities, (Role.READER,), "Explain the computed weights of configs", "work",
+        Route("GET", "/priorities", priorities, (Role.READER,), "Explain the configs' scheduling weights", "work",
               answers=[Answer(200, "Highest weight first. `points` are thousandths of the total, and `most` gives the "
                                    "maximum of each factor.",
                               shape({"items": array(shown), "types": MAP, "curriculum": MAP, "most": MAP,
@@ -83,11 +83,11 @@ def routes() -> list[Route]:
                                "most": POINTS, "default": WEIGHT_DEFAULT})],
               consistency=Consistency.STALE,
               doc="The leader weights each config that has work by four factors, each with a maximum share: its "
-                  "curriculum position, how fast its ratings rise, the age of its newest data, and the share of the "
-                  "cluster's GPU memory that can run it. A weight set with `/work/weights` overrides the computed "
-                  "one."),
-        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set the curriculum positions of configs", "work",
-              answers=[Answer(200, "The number of positions changed.", shape({"status": enum("set"), "count": COUNT}),
+                  "curriculum score (set by POST), how fast its ratings rise, the age of its newest data, and the "
+                  "share of the cluster's GPU memory that can run it. A weight set with `/work/weights` overrides the "
+                  "computed one."),
+        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set curriculum scores to favour configs", "work",
+              answers=[Answer(200, "The number of scores changed.", shape({"status": enum("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
               body_example={"curriculum": {"hex8_2p": 0.9}}),

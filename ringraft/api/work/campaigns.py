@@ -95,8 +95,8 @@ def _body(limits: Limits) -> Object:
             "work_type": Field(ID, "The work type of the items.", required=True),
             "config": Field(Nullable(ANY_OBJECT),
                             "The config of each item. Without `model`, items get the best model."),
-            "target": Field(TARGET, "The total number of units; null means until a stop rule applies."),
-            "unit": Field(Nullable(ID), "The config field that counts an item's units. Default: num_games."),
+            "target": Field(TARGET, "The total units of work, such as games; null runs until a stop rule applies."),
+            "unit": Field(Nullable(ID), "The config field with an item's amount of work. Default: num_games."),
             "item_units": Field(
                 Nullable(Integer(1, limits.campaign_units_max)),
                 "Units per item. Default: as many as the claiming node does in ten minutes.",
@@ -428,6 +428,6 @@ def routes(submission: Submission) -> list[Route]:
         control("cancel", "cancelled", "Cancel a campaign", "The campaign's unfinished items are cancelled too."),
         control("target", "set", "Change a campaign's target",
                 "The campaign ends if it has already reached the new target.",
-              body=Object({"target": Field(TARGET, "The total number of units; null means no limit.", required=True)}),
+              body=Object({"target": Field(TARGET, "Total games or other units; null means no limit.", required=True)}),
               body_example={"target": 200000}),
     ]  # fmt: skip

@@ -59,7 +59,7 @@ _DEADLINE_FLOOR_S = 0.01
 
 
 class Responder(Protocol):
-    """Receives the responses to calls."""
+    """Receives the responses to ``/work/stream`` calls from the dispatcher."""
 
     claims: set[StreamCall]
     """The unanswered claims that may wait for an item."""
@@ -69,7 +69,7 @@ class Responder(Protocol):
 
 @dataclass(slots=True, eq=False)
 class StreamCall:
-    """One call of a stream, until it is answered."""
+    """One operation, such as a claim, that was sent over the ``/work/stream`` WebSocket and awaits its response."""
 
     connection: Responder
     seq: int
@@ -107,7 +107,7 @@ class StreamCall:
         self.connection.put(self.seq, status, body)
 
     def forget(self) -> None:
-        """Cancel the long poll, because no client would receive the items."""
+        """Cancel a claim that is waiting for items, because its client is gone and would not receive them."""
         self.is_forgotten = True
         if self.waiting is not None:
             self.waiting.cancel()
@@ -120,7 +120,7 @@ def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, A
 
 
 class Dispatcher:
-    """Proposes or forwards the stream calls of one node."""
+    """Proposes a node's ``/work/stream`` calls to Raft if the node leads, or else forwards them to the leader."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -190,7 +190,9 @@ class Dispatcher:
                 call.answer(*problem_answer(self._service, Problem(code, str(error))))
             case Indeterminate():
                 call.answer(
-                    *problem_answer(self._service, Problem("commit_unknown", f"{error}; retry with the same key"))
+                    *problem_answer(
+                        self._service, Problem("commit_unknown", f"{error}; retry with the same idempotency key")
+                    )
                 )
             case WaitersFull():
                 call.answer(*problem_answer(self._service, Problem("rate_limited", str(error))))
@@ -269,7 +271,7 @@ class Dispatcher:
             self.dispatch(call)
 
     async def _serve(self, leader: str, url: str) -> None:
-        """Send and receive until the connection closes or the leader changes."""
+        """Forward calls over a WebSocket to the leader until that connection closes or the leader changes."""
         signature = self._service.sign(ADMIN, leader, generate_key()[5:21], "GET", PATH)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
@@ -366,7 +368,9 @@ class Dispatcher:
         call = self._calls.pop(number)
         self._unsent.pop(number, None)
         if call.was_sent or call.is_unknown:
-            problem = Problem("commit_unknown", "the leader did not respond in time; retry with the same key")
+            problem = Problem(
+                "commit_unknown", "the leader did not respond in time; retry with the same idempotency key"
+            )
         else:
             problem = self._service.no_leader()
         call.answer(*problem_answer(self._service, problem))

@@ -60,7 +60,7 @@ async def _serve_leader(call: Call, verb: str) -> Reply:
     if response.get("granted") is False:
         is_over = verb != "request" and (response["holder"] is None or response["epoch"] != call.body["token"])
         message = (
-            f"this voter has granted the lease to {response['holder'] or 'nobody'}, and its newest epoch is "
+            f"this voter has granted the leader lease to {response['holder'] or 'nobody'}, and its newest epoch is "
             f"{response['epoch']}"
         )
         raise Problem("stale_token" if is_over else "lease_held", message, members={"name": LEADER, **response})
@@ -75,11 +75,11 @@ class Locks:
         name = {"name": Field(NAME, "The lock's name. `leader`, the default, is the leader lease.")}
         holder = Field(NAME, "The holder. A worker token must use its own node id.", required=True)
         lease_id = Field(
-            NAME, "The caller's id for this grant. A retry with the same id gets the same grant.", refers=True
+            NAME, "An id that the caller picks for this acquisition. A retry with it gets the same token.", refers=True
         )
-        token = Field(TOKEN, "The token that the request returned.", required=True, missing_code="token_required")
+        token = Field(TOKEN, "The token returned with the lock.", required=True, missing_code="token_required")
         own = {**name, "token": token, "holder": Field(NAME, "If given, it must be the current holder.", refers=True)}
-        own["lease_id"] = Field(NAME, "If given, it must be the id of the current grant.", refers=True)
+        own["lease_id"] = Field(NAME, "If given, it must be the id that the lock was acquired with.", refers=True)
         self.bodies: Mapping[str, Object] = {
             "request": Object({**name, "holder": holder, "ttl_s": Field(ttl_s, required=True), "lease_id": lease_id}),
             "renew": Object(

@@ -60,7 +60,7 @@ class OfflineAdds:
         self._adds = adds
 
     async def ask(self, call: Call, verb: Verb, op: Op) -> Reply:
-        """Submit an add, or store it and return 202. Raises Problem."""
+        """Submit a request to add items. Without a quorum, store it on this node and return 202. Raises Problem."""
         service = self._service
         call.key = call.key or _key_by_ids(call.body)
         if call.key is None:
@@ -93,7 +93,10 @@ class OfflineAdds:
         except OSError as error:
             raise Problem("disk_full", f"the request could not be stored on this node: {error.strerror}") from None
         log.info(
-            "stored an offline add action=local_taken key=%s verb=%s by=%s", taken.key, taken.verb, taken.principal
+            "no quorum; stored new work on this node to submit it later action=local_taken key=%s verb=%s by=%s",
+            taken.key,
+            taken.verb,
+            taken.principal,
         )
         return Reply({**self._view(taken), "status": "queued_locally", "outcome": "unknown"}, 202)
 
@@ -118,7 +121,7 @@ class OfflineAdds:
         }
 
     def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], str | None]:
-        """The stored adds after number ``after``, oldest first, and the cursor of the next page."""
+        """The stored requests to add items after number ``after``, oldest first, and the cursor of the next page."""
         found = [add for add in self._adds.listed() if add.number > after]
         next_cursor = str(found[limit - 1].number) if len(found) > limit else None
         return [self._view(add) for add in found[:limit]], next_cursor
@@ -135,11 +138,15 @@ class OfflineAdds:
                 await self._advance(add)
             except OSError as error:
                 # The add is still queued on disk, so it is submitted again with the same key.
-                log.error("cannot write the spool of offline adds action=local_disk key=%s error=%s", add.key, error)
+                log.error(
+                    "cannot update the file of work accepted while offline action=local_disk key=%s error=%s",
+                    add.key,
+                    error,
+                )
                 await asyncio.sleep(PAUSE_S)
 
     async def _advance(self, add: LocalAdd) -> None:
-        """Submit a stored add, expire it, or report its rejection, depending on its state. Raises OSError."""
+        """Submit a stored request to add items, expire it, or report its rejection. Raises OSError."""
         if add.state is not LocalState.QUEUED:
             await self._report_end(add)
         elif self._adds.is_too_old(add, self._retention_ms()):
@@ -160,20 +167,35 @@ class OfflineAdds:
             return
         status, body = await self._send(verb, add.body, op, principal, add.key)
         if status == 200:
-            log.info("submitted an offline add action=local_handed_in key=%s verb=%s", add.key, add.verb)
+            log.info(
+                "submitted work that this node accepted while offline action=local_handed_in key=%s verb=%s",
+                add.key,
+                add.verb,
+            )
             await self._adds.remove(add)
         elif status in BUSY_STATUS:
-            log.info("will retry an offline add action=local_later key=%s code=%s", add.key, body.get("code"))
+            log.info(
+                "the cluster is busy; will resubmit work that this node accepted while offline "
+                "action=local_later key=%s code=%s",
+                add.key,
+                body.get("code"),
+            )
             await asyncio.sleep(PAUSE_S)
         else:
             await self._end(add, LocalState.REFUSED, str(body.get("code")), str(body.get("detail")))
 
     async def _end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
-        log.warning("gave up on an offline add action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
+        log.warning(
+            "gave up submitting work accepted while offline action=local_%s key=%s code=%s detail=%s",
+            state,
+            add.key,
+            code,
+            detail,
+        )
         await self._adds.end(add, state, code, detail)
 
     async def _report_end(self, add: LocalAdd) -> None:
-        """Publish an event for an add that was rejected or has expired."""
+        """Publish an event for a stored request to add items that was rejected or has expired."""
         body = {
             "code": add.code,
             "detail": add.detail,
@@ -204,7 +226,7 @@ OFFLINE_ADDS = web.AppKey("offline_adds", OfflineAdds)
 
 
 class _Answer:
-    """A ``Responder`` for a single call."""
+    """Receives the dispatcher's response to a single call."""
 
     def __init__(self) -> None:
         self.claims: set[StreamCall] = set()
@@ -224,7 +246,7 @@ def _key_by_ids(body: dict[str, Any]) -> str | None:
 
 
 async def local(call: Call) -> Reply:
-    """Return a page of this node's offline adds."""
+    """Return a page of the requests to add items that this node stored while it had no quorum."""
     adds, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
     if adds is None:
         return Reply({"items": [], "next_cursor": None})

@@ -60,7 +60,7 @@ class OutputSync:
         self._forwards: set[asyncio.Task[bool]] = set()
 
     async def on_disk(self, function: Callable[..., T], *arguments: object) -> T:
-        """Call a method of the store in its thread. Raises Problem."""
+        """Call a method of the database of item output in that database's thread. Raises Problem."""
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._guarded, function, *arguments)
 
     def _guarded(self, function: Callable[..., T], *arguments: object) -> T:
@@ -68,7 +68,10 @@ class OutputSync:
             return function(*arguments)
         except (sqlite3.Error, OSError) as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-                log.error("the output store is damaged and will be refilled action=output_damaged error=%s", error)
+                log.error(
+                    "the item output database is damaged; will refill it from peers action=output_damaged error=%s",
+                    error,
+                )
                 with contextlib.suppress(OSError):
                     self.store.discard()
             raise Problem("disk_full", f"{self._service.node_id} cannot use {OUTPUT_FILE}: {error}") from None
@@ -179,7 +182,7 @@ async def upload(call: Call) -> Reply:
     try:
         positions = await sync.on_disk(store)
     except ValueError as error:
-        raise Problem("invalid_field", f"an update is malformed: {error}") from None
+        raise Problem("invalid_field", f"the uploaded output is malformed: {error}") from None
     if positions and not call.is_forwarded:
         await sync.forward(call, Forwarded("POST", UPLOAD_PATH, {}, {"updates": bodies}))
     return Reply({"items": [positions[n]._asdict() if n in positions else None for n in range(len(bodies))]})
@@ -236,8 +239,8 @@ def routes() -> list[Route]:
             "token": count,
             "node_id": Field(NODE_ID, required=True),
             "rank": Field(Integer(0, GANG_SIZE_MAX), "The rank in a gang; otherwise 0.", required=True),
-            "start": Field(position, "The position that the voters last acknowledged.", required=True),
-            "end": Field(position, "The position after this update.", required=True),
+            "start": Field(position, "The position in the output that the voters last acknowledged.", required=True),
+            "end": Field(position, "The position in the output after this upload.", required=True),
             "data": Field(String(2 << 20), "The output from `start` to `end`, in base64.", required=True),
             "points": Field(String(4 * METRICS_BYTES_MAX), "Metrics: NUMBER SERIES INDEX JSON lines.", required=True),
             "strides": Field(Array(Integer(1), SERIES_MAX), "Each series' downsampling step.", required=True),
@@ -250,7 +253,7 @@ def routes() -> list[Route]:
               body=Object({"updates": Field(Array(update, BATCH_UPDATES_MAX, 1), required=True)}),
               body_example={"updates": [example | {"data": "b2sK", "points": "", "strides": []}]},
               body_limit=BodyLimit.BATCH, problems=("disk_full", "starting", "rate_limited"),
-              answers=[Answer(200, "The stored position of each attempt; null for an unknown attempt.",
+              answers=[Answer(200, "The amount of output stored for each attempt; null for an unknown attempt.",
                               shape({"items": array(MAP_OR_NULL)}), {"items": [end]})]),
         Route("GET", "/work/output/changes", changes, (Role.PEER,), "List the output that changed on this voter",
               "work", problems=("disk_full",),
@@ -263,6 +266,6 @@ def routes() -> list[Route]:
         Route("GET", "/work/output/stream", stream, (Role.PEER,), "Read this voter's copy of one attempt's output",
               "work", problems=("disk_full",),
               query={"work_id": Field(ID, required=True), "token": count, "size": count, "points": count},
-              answers=[Answer(200, "An update from the given position on; null if the voter has none.",
+              answers=[Answer(200, "The output and metrics from the given position on; null if the voter has none.",
                               shape({"stream": MAP_OR_NULL}), {"stream": None})]),
     ]  # fmt: skip

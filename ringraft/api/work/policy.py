@@ -102,9 +102,10 @@ def _type_routes() -> list[Route]:
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
-              doc="The weight of a (type, config) class is the product of both weights, and the class gets a "
-                  "proportional share of the leases. Weights that are not given stay unchanged. While a class of "
-                  "weight w has claimable items, a class of weight v gets at most v/w + 1 leases before it."),
+              doc="Items with the same work type and config form a class. Its weight is the product of the type's and "
+                  "the config's weight, and it gets a proportional share of the leases. Weights that are not given "
+                  "stay unchanged. While a class of weight w has claimable items, a class of weight v gets at most "
+                  "v/w + 1 leases before it."),
         Route("GET", "/work/weights", weights, (Role.READER,), "Get scheduling weights", "work",
               answers=[Answer(200, "The weights that differ from the default.",
                               shape({"types": COUNTS, "configs": COUNTS, "default": COUNT}),
@@ -245,9 +246,10 @@ def _limit_routes() -> list[Route]:
               answers=[Answer(200, "Quarantined configs (`is_held`) and suspected ones.",
                               shape({"items": array(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
               consistency=Consistency.STALE,
-              doc="A (type, config) class is quarantined after `quarantine_failures` consecutive failures on "
+              doc="A pair of work type and config is quarantined after `quarantine_failures` consecutive failures on "
                   "`quarantine_nodes` nodes, each within `quarantine_fast_s` of its start. Its items are not leased "
-                  "until the quarantine is lifted. A completion clears a suspicion, but not a quarantine."),
+                  "until the quarantine is lifted. A completed item resets the count of failures, but does not lift a "
+                  "quarantine."),
         Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Release a config from quarantine", "work",
               answers=[Answer(200, "The config's items can be leased again.",
                               shape({"status": enum("lifted"), "work_type": TEXT, "config": TEXT}),
@@ -272,7 +274,7 @@ SHARES = Object(
                             Nullable(Integer(*BOUNDS["weight"])), f"null restores the default of {WEIGHT_DEFAULT}."
                         ),
                         "items": Field(
-                            Nullable(Integer(*BOUNDS["items"])), "Maximum live items; null removes the limit."
+                            Nullable(Integer(*BOUNDS["items"])), "Maximum unfinished items; null removes the limit."
                         ),
                         "leases": Field(
                             Nullable(Integer(*BOUNDS["leases"])), "Maximum concurrent leases; null removes the limit."
@@ -349,13 +351,13 @@ def _share_routes() -> list[Route]:
                               shape({"status": enum("set"), "count": COUNT}), {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=SHARES,
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
-              doc="Leases are shared between submitters first, then between each submitter's classes. While a "
+              doc="Leases are shared between submitters first, then between their work types and configs. While a "
                   "submitter of weight w has claimable items, one of weight v gets at most v/w + 1 leases before it, "
                   "whatever it submits. A submitter is identified by its token's role and name; campaigns, schedules "
                   f"and the cluster secret count as `{OPERATOR}`. An add beyond `items` is rejected (429). Items "
                   "beyond `leases` wait (`QuotaExceeded`). Values that are not given stay unchanged."),
         Route("GET", "/work/shares", shares, (Role.READER,), "List submitters' usage and quotas", "work",
-              answers=[Answer(200, "The submitters that have live items or their own share.",
+              answers=[Answer(200, "The submitters that have unfinished items or their own weight or quota.",
                               shape({"items": array(SHARE_SHAPE), "default": DEFAULT_SHAPE}), EXAMPLE)],
               consistency=Consistency.STALE),
     ]  # fmt: skip

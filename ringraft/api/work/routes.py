@@ -203,7 +203,7 @@ async def why(call: Call) -> Reply:
     unhealthy = health_faults(call.node.membership.members())
     found = call.node.replica.machine.why(work_id, per_s, unhealthy)
     if found is None:
-        raise Problem("not_found", f"there is no live item {work_id}")
+        raise Problem("not_found", f"there is no item {work_id} in the queue")
     return Reply(found)
 
 
@@ -212,7 +212,7 @@ async def capable(call: Call) -> Reply:
     tables, work_id = call.node.replica.machine.tables, call.params["id"]
     found = tables.item(work_id)
     if found is None:
-        raise Problem("not_found", f"there is no live item {work_id}")
+        raise Problem("not_found", f"there is no item {work_id} in the queue")
     return Reply({"items": capable_workers(tables, found, health_faults(call.node.membership.members()))})
 
 
@@ -395,7 +395,7 @@ def _lease_routes(submission: Submission) -> list[Route]:
              Answer(200, "The checkpoint or progress is recorded.", shape({"status": enum("saved")}),
                     {"status": "saved"}),
              "not_found", "stale_token", "already_final",
-             doc="The item's newest token is accepted even after its lease has ended, until the next grant."),
+             doc="A lease token is accepted even after its lease has ended, until the item is leased again."),
         verb("release", "Return an item to the queue without spending an attempt", BY_TOKEN,
              Answer(200, "The item is PENDING.", shape({"status": enum("released")}), {"status": "released"}),
              *of_lease),

@@ -70,7 +70,8 @@ class Schedules:
                     Nullable(NAME), "The time zone of `cron`, such as Europe/Berlin. Default: UTC.", refers=True
                 ),
                 "overlap": Field(
-                    Nullable(Choice(OVERLAPS)), "The policy while the previous item is still live. Default: skip."
+                    Nullable(Choice(OVERLAPS)),
+                    "The action if a run is due while the previous run is unfinished. Default: skip.",
                 ),
                 "catch_up_s": Field(
                     Nullable(Number(0, span_s)), "Seconds for which a missed run may still start. Default: 0."
@@ -225,7 +226,7 @@ def routes(submission: Submission) -> list[Route]:
         control("POST", "/schedules/{id}/resume", "resumed", "Resume a schedule",
                 "The schedule fires again at its next scheduled time."),
         control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add a schedule's item now",
-              "The overlap policy applies. The scheduled times do not change."),
+              "`overlap` applies if the previous run is unfinished. The scheduled times do not change."),
         control("DELETE", "/schedules/{id}", "deleted", "Delete a schedule",
                 "Items that the schedule has added are kept."),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Routes that search live and finished items, and group failures by error."""
+"""Routes that search unfinished and finished items, and group failures by error."""
 
 from __future__ import annotations
 
@@ -231,8 +231,8 @@ def routes() -> list[Route]:
         "last_at": AT, "work_types": {"training": 2}, "nodes": {"w1": 2}, "groups": {"sweep": 2},
     }  # fmt: skip
     return [
-        Route("GET", "/work/search", Searches(), (Role.READER,), "Search live and finished items", "work",
-              doc="The order is: groups with live items, leased items, waiting items, finished work; each newest "
+        Route("GET", "/work/search", Searches(), (Role.READER,), "Search unfinished and finished items", "work",
+              doc="The order is: unfinished groups, leased items, waiting items, finished work; each newest "
                   "first. `total` counts rows. `by_state` counts the items that match all filters but `state`. "
                   f"Without `group` or `error`, the newest {FINISHED_MAX:,} finished items are searched, and "
                   "`searched_since` is set if there are older ones. "

@@ -78,7 +78,7 @@ async def work_stream(call: Call) -> web.StreamResponse:
 
 
 class Connection:
-    """One client's stream."""
+    """Serves one client's ``/work/stream`` WebSocket: reads its calls and writes the responses."""
 
     def __init__(self, call: Call, socket: web.WebSocketResponse) -> None:
         self._call = call
