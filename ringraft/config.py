@@ -99,7 +99,7 @@ class ConfigError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Given:
-    """One value before conversion, with its source."""
+    """One setting's value before conversion to its type, with its source."""
 
     key: str
     raw: Any
@@ -158,7 +158,7 @@ def defaults_text() -> str:
 
 
 def failpoint() -> str | None:
-    """Return the failpoint that a test has armed, as ``name:count:action``, or None."""
+    """Return the fault that a test injects by an environment variable, as ``name:count:action``, or None."""
     return os.environ.get(ENV_FAILPOINT)
 
 
@@ -236,7 +236,7 @@ def _from_aliases(environ: Mapping[str, str], warnings: list[str]) -> Iterator[_
 
 
 def _contradictions(values: Values, environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield an error for each legacy ``RINGRIFT_*_ENABLED`` variable that is off although the mode needs it."""
+    """Yield an error for each legacy ``RINGRIFT_*_ENABLED`` variable that turns off what a mode setting requires."""
     for name, key, _ in SWITCHES:
         value = str(values.by_key[key])
         if environ.get(name, "").strip().lower() in OFF and value in NEEDED_BY.get(name, ()):

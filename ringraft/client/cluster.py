@@ -87,7 +87,8 @@ class Client:
 
         ``ca_file`` is the cluster's certificate authority. With it, ``host:port`` means https and only certificates
         from that authority are accepted. ``tls`` supplies an SSL context instead. ``cluster_id`` and ``founding_id``
-        are sent with each request, so that another cluster at a reused address refuses the request.
+        (the id from the cluster's first bootstrap) are sent with each request, so that another cluster at a reused
+        address refuses the request.
         """
         if ca_file is not None:
             context = trusting(ca_file)
@@ -321,7 +322,7 @@ class Client:
         return self.backoff_s(rounds, failure.retry_after_s if isinstance(failure, ApiError) else 0.0)
 
     def backoff_s(self, rounds: int, retry_after_s: float = 0.0) -> float:
-        """The delay after ``rounds`` consecutive failures."""
+        """Return the seconds to wait before a retry, after ``rounds`` consecutive failures."""
         return pause_s(rounds, self.rng.random(), retry_after_s)
 
     async def _once(
@@ -361,7 +362,7 @@ class Client:
         return self._session
 
     async def connect(self, attempt: int) -> aiohttp.ClientWebSocketResponse:
-        """Open ``/work/stream``, at a different address for each ``attempt``. Raises aiohttp's errors."""
+        """Open the ``/work/stream`` WebSocket, at a different address for each ``attempt``. Raises aiohttp's errors."""
         index = self._index_from(self._current + attempt)
         base = self.addresses[index]
         try:

@@ -70,9 +70,9 @@ class Queue:
     async def wait_all(
         self, job: Job, *, wait_s: float | None = None, progress: Progress | None = None
     ) -> list[WorkItem]:
-        """Wait until all items of a job are final and return them in order. Raises TimeoutError after ``wait_s``.
+        """Wait until all items of a job have finished and return them in order. Raises TimeoutError after ``wait_s``.
 
-        ``progress`` is called with the number of final items and the total.
+        ``progress`` is called with the number of finished items and the total.
         """
         async with asyncio.timeout(wait_s):
             return [
@@ -88,7 +88,7 @@ class Queue:
         return WorkItem.of(await self.client.get(f"/work/item/{work_id}"))
 
     async def wait(self, work_id: str, *, wait_s: float | None = None) -> WorkItem:
-        """Wait until the item is final and return it. Raises TimeoutError after ``wait_s`` (None: no limit)."""
+        """Wait until the item has finished and return it. Raises TimeoutError after ``wait_s`` (None: no limit)."""
         async with asyncio.timeout(wait_s):
             while True:
                 query = {"wait_s": f"{LONG_POLL_S:g}"}
@@ -100,7 +100,7 @@ class Queue:
         self, *, state: str | None = None, work_type: str | None = None, group: str | None = None,
         node_id: str | None = None,
     ) -> list[WorkItem]:  # fmt: skip
-        """The matching items that are live or recently finished, oldest first."""
+        """The matching items that are unfinished or recently finished, oldest first."""
         wanted = {"state": state, "work_type": work_type, "group": group, "node_id": node_id}
         query = {name: value for name, value in wanted.items() if value is not None} | {"limit": str(PAGE_MAX)}
         found: list[WorkItem] = []

@@ -68,7 +68,7 @@ class WorkItem:
 
 @dataclass(frozen=True, slots=True)
 class Added:
-    """The result of an add. ``status`` is ``added``, or ``exists`` when the same item was already there."""
+    """The result of adding an item. ``status`` is ``added``, or ``exists`` when the same item was already there."""
 
     work_id: str
     status: str

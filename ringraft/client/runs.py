@@ -133,7 +133,10 @@ def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
     except UnicodeEncodeError as error:
         raise ValueError(f"{error.object[:80]!a} is not valid UTF-8") from None
     if size > CONFIG_BYTES_MAX:
-        raise ValueError(f"the command and its values have {size} bytes, the limit is {CONFIG_BYTES_MAX}; use --input")
+        raise ValueError(
+            f"the command and its values have {size} bytes, the limit is {CONFIG_BYTES_MAX}; "
+            "pass large data as a file with --input"
+        )
 
 
 def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:

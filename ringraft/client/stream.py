@@ -193,7 +193,7 @@ class Stream:
             await ws.close()  # Closing ends the receive loop, which then reconnects.
 
     def _frame(self) -> bytes | None:
-        """The next frame, or None when nothing may be sent now."""
+        """Pack queued calls into one WebSocket frame. Returns None if none is queued or too many await an answer."""
         parts: list[bytes] = []
         size = 0
         while self._outbox and self._in_flight < self._window and size < FRAME_BYTES:

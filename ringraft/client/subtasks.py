@@ -49,7 +49,10 @@ async def run_contained(coroutine: Coroutine[Any, Any, Any]) -> Any:
 
 
 def is_ctrl_c(error: BaseException) -> bool:
-    """Whether ``error`` may come from the keyboard. ``asyncio.run`` turns Ctrl-C into a cancellation instead."""
+    """Whether ``error`` may be a real Ctrl-C: a KeyboardInterrupt in the main thread, with the default SIGINT handler.
+
+    ``asyncio.run`` replaces that handler, and turns Ctrl-C into a cancellation.
+    """
     return (
         isinstance(error, KeyboardInterrupt)
         and threading.current_thread() is threading.main_thread()

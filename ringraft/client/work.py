@@ -186,11 +186,13 @@ class Work:
                 errors.append(str(error))  # A node closes the connection if the body is far too large.
         if answer is not None and answer.get("code") == "too_large":
             answer = None
-            errors.append("the progress is too large")
+            errors.append("the progress report is too large")
         if errors:
             why = "; ".join(errors)
             logger.warning(
-                "renewing the lease on %s without its progress action=progress_refused error=%s", self.item.work_id, why
+                "renewing the lease on %s without the progress report action=progress_refused error=%s",
+                self.item.work_id,
+                why,
             )
         return answer or await self._send_renewal(self._lease_ref, deadline_s)
 

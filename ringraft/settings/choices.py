@@ -52,7 +52,7 @@ class GroupUse(StrEnum):
 
 
 class Profile(StrEnum):
-    """A preset of timeouts."""
+    """A named set of default timeouts: for a LAN, for a WAN, or as in the legacy orchestrator."""
 
     LAN = "lan"
     WAN = "wan"

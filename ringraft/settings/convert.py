@@ -91,7 +91,7 @@ def convert(key: str, raw: Any, *, text: bool) -> Any:
 
 
 def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
-    """Convert ``raw`` to a simple type. ``unit`` is the setting's suffix, which may follow a number."""
+    """Convert ``raw`` to the type ``hint``. A number may end in ``unit``, the unit that the setting's name ends in."""
     origin = get_origin(hint)
     if origin is Annotated:
         base, *conditions = get_args(hint)

@@ -56,7 +56,7 @@ class Values:
         self.by_key[key], self.origins[key], self.ranks[key] = value, origin, rank
 
     def derive(self, key: str, value: Any, origin: str) -> None:
-        """Set a value computed from other settings. It keeps its precedence, because the user did not set it."""
+        """Set a value computed from other settings. The precedence recorded for ``key`` is left unchanged."""
         self.by_key[key], self.origins[key] = value, origin
 
     def mark_uncertain(self, name: str) -> None:
@@ -79,7 +79,7 @@ class Values:
 
 
 def derive(values: Values) -> None:
-    """Complete ``values`` in place, and add errors and warnings to it."""
+    """Fill in the settings that the user left out, in place, and add errors and warnings to ``values``."""
     _derive_node_id(values)
     _derive_secrets(values)
     _derive_bind(values)

@@ -42,12 +42,12 @@ LIMIT_OF: Final[Mapping[str, str]] = {
 
 
 def to_limit(key: str, value: Any) -> int:
-    """Convert a setting's value to its value in ``Limits``."""
+    """Convert a setting's value to the integer that the replicated ``Limits`` stores; seconds become milliseconds."""
     return round(value * 1000) if _is_in_ms(key) else int(value)
 
 
 def to_setting(limits: Limits, key: str) -> int | float:
-    """Return a setting's value from ``Limits``."""
+    """Read the setting ``key`` from the replicated ``Limits``; milliseconds become seconds."""
     value: int = getattr(limits, LIMIT_OF[key])
     return value / 1000 if _is_in_ms(key) else value
 

@@ -24,14 +24,14 @@ MIB = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """The inclusive range of a number."""
+    """The lowest and the highest allowed value of a numeric setting."""
 
     least: float
     most: float
 
 
 class Shape(StrEnum):
-    """The required format of a string."""
+    """The required format of a string setting."""
 
     NODE_ID = "node id"
     ID = "id"
@@ -148,7 +148,7 @@ class ClusterSettings:
 
 @dataclass(frozen=True, slots=True)
 class AuthSettings:
-    """Credentials. ``secret_file`` and ``token_file`` are read at start."""
+    """The cluster secret and this node's API token. ``secret_file`` and ``token_file`` are read at start."""
 
     secret: Secret | None
     secret_file: Path | None
@@ -192,7 +192,7 @@ class RaftSettings:
 
 @dataclass(frozen=True, slots=True)
 class ConsensusSettings:
-    """The leadership policy and its timeouts."""
+    """Settings for how the leader is chosen, and the timeouts of the leader lease."""
 
     mode: ConsensusMode
     lease_s: Annotated[float, Range(0.1, 3600)]
@@ -204,7 +204,7 @@ class ConsensusSettings:
 
 @dataclass(frozen=True, slots=True)
 class MembershipSettings:
-    """Failure detection. A node's status is advisory: declaring it dead does not end its leases."""
+    """Settings for failure detection. A node's status is advisory: declaring it dead does not end its leases."""
 
     mode: MembershipMode
     profile: Profile
@@ -218,7 +218,7 @@ class MembershipSettings:
 
 @dataclass(frozen=True, slots=True)
 class GossipSettings:
-    """Gossip of informational state, on which no decision depends."""
+    """Settings for gossip between nodes. The gossiped state is informational; no decision depends on it."""
 
     interval_s: Annotated[float, Range(0.1, 3600)]
     fanout: Annotated[int, Range(1, 64)]
@@ -258,7 +258,10 @@ class QueueSettings:
 
 @dataclass(frozen=True, slots=True)
 class CampaignSettings:
-    """Campaigns and schedules. The settings from ``campaigns_max`` to ``schedules_max`` are stored in the Raft log."""
+    """Settings for campaigns, which create items on demand, and for schedules, which add items periodically.
+
+    The settings from ``campaigns_max`` to ``schedules_max`` are stored in the Raft log.
+    """
 
     campaigns_max: Annotated[int, Range(1, 100_000)]
     item_s: Annotated[float, Range(1, DAY_S)]
@@ -315,7 +318,7 @@ class StreamSettings:
 
 @dataclass(frozen=True, slots=True)
 class DataSettings:
-    """The content-addressed file store."""
+    """Settings of the content-addressed file store."""
 
     copies: Annotated[int, Range(1, 64)]
     file_bytes_max: Annotated[int, Range(MIB, 1 << 40)]
@@ -330,7 +333,7 @@ class DataSettings:
 
 @dataclass(frozen=True, slots=True)
 class RelaySettings:
-    """Relaying to workers that cannot accept connections."""
+    """Settings for relaying requests through a voter to workers that cannot accept connections."""
 
     mode: RelayMode
     connections_max: Count
@@ -441,7 +444,7 @@ class Settings:
 
     @property
     def election_timeout_ms(self) -> int:
-        """The timeout of a leader-lease election, in the modes bully and hybrid."""
+        """The timeout of an election by voter priority, which the consensus modes bully and hybrid use."""
         given_s = self.consensus.election_timeout_s
         return 2 * self.raft.election_max_ms if given_s is None else round(given_s * 1000)
 

@@ -188,7 +188,7 @@ def inspect(file: Path, as_json: bool) -> None:
     metavar="DIR",
     help="The data directory to create. It may exist if it is empty.",
 )
-@click.option("--node-id", required=True, metavar="ID", help="The node that will use the directory.")
+@click.option("--node-id", required=True, metavar="ID", help="The node that will use the restored data directory.")
 @click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster. Default: only this node.")
 @click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
 @click.option("--cluster-id", metavar="ID", help="A new cluster id, to run a copy while the original runs.")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     help="The data directory of the stopped node.",
 )
 @click.option("--bind", required=True, metavar="HOST:PORT", help="The address that this node will listen on.")
-@click.option("--learners", metavar="N2=HOST:PORT,…", help="Nodes with empty directories that will receive the log.")
+@click.option("--learners", metavar="N2=HOST:PORT,…", help="Nodes with empty data directories to add as learners.")
 @click.option("--confirm", metavar="CLUSTER_ID", help="Make the change. Without this, only show what would happen.")
 @GAP
 @with_output_options
@@ -67,7 +67,8 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
         print_json(_view(found) | {"kept": str(done.kept), "generation": done.generation, "index": done.index})
         return ExitCode.OK
     echo_err(
-        f"{data_dir}: {found.identity.node_id} is the only voter, generation {done.generation}, index {done.index}"
+        f"{data_dir}: {found.identity.node_id} is the only voter; "
+        f"cluster generation {done.generation} (each recovery raises it), log index {done.index}"
     )
     echo_err(f"  the old log is kept in {done.kept}; delete it once the cluster works")
     echo_err("  wipe the data directories of the other old voters before you start them")
@@ -88,7 +89,7 @@ def _show(found: DirectoryContent, as_json: bool) -> None:
     if beyond:
         kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(found.uncertain.items()))
         echo_err(f"The last {beyond} entries may not have been acknowledged ({kinds or 'no command'}).")
-        echo_err("Recovery keeps and applies all of these entries.")
+        echo_err("Recovery keeps and applies these entries, even if they were never committed.")
     echo_err("Acknowledged writes that only the lost nodes had are gone permanently.")
     echo_err("If a majority of the voters can still be started, start them instead.")
     echo_err(f"Nothing was changed. To proceed, repeat the command with --confirm {found.cluster_id}")

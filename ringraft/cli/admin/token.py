@@ -33,7 +33,7 @@ def token() -> None:
 @token.command()
 @click.argument("role", type=click.Choice(ROLES))
 @click.option("--node-id", help="The node that may use the token. Required for role worker.")
-@click.option("--name", help="A label. A new token with the same role and name can replace an old one.")
+@click.option("--name", help="A name for the token's owner. Tokens with the same role and name count as one user.")
 @click.option("--expires-days", type=click.FloatRange(0, min_open=True), metavar="DAYS", help="Default: never expires.")
 @click.option(
     "--out", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to this file, with mode 0600."

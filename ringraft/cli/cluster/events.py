@@ -45,7 +45,10 @@ def events() -> None:
     "-n", "count", type=click.IntRange(0, 100_000), default=20, show_default=True, help="Number of recent events."
 )
 @click.option(
-    "--since", type=click.IntRange(0), metavar="SEQ", help="Print all events after this sequence number instead."
+    "--since",
+    type=click.IntRange(0),
+    metavar="SEQ",
+    help="Print all events after this sequence number, not just the latest.",
 )
 @click.option("--without", metavar="WORD,…", help="Omit event types with these prefixes, such as WORK,LOCK.")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events until Ctrl-C.")

@@ -29,7 +29,9 @@ DATA_DIR = click.option("--data-dir", metavar="DIR", help="Directory for durable
 PEERS = click.option(
     "--peers", metavar="N1=HOST:PORT,…", help="All voters, including this one. The same list on every voter."
 )
-PRIORITY = click.option("--priority", help="0 to 1000. In bully and hybrid mode, the highest priority leads.")
+PRIORITY = click.option(
+    "--priority", help="Election priority, 0 to 1000. The highest leads if consensus.mode is bully or hybrid."
+)
 JOIN = click.option("--join", metavar="HOST:PORT,…", help="Nodes of an existing cluster to join.")
 TOKEN_FILE = click.option("--token-file", metavar="FILE", help="File with this worker's API token.")
 COMMON = (
@@ -54,7 +56,7 @@ COMMON = (
 @click.group(invoke_without_command=True)
 @options((NODE_ID, BIND, ADVERTISE, DATA_DIR, PEERS, JOIN, PRIORITY, TOKEN_FILE))
 @click.option("--port", help="Change only the port of --bind.")
-@click.option("--voter", is_flag=True, help="Store a copy of the log and vote.")
+@click.option("--voter", is_flag=True, help="Keep a copy of the Raft log, and vote in elections.")
 @click.option("--worker", "works", is_flag=True, help="Run work items.")
 @click.option("--work-when-alone", is_flag=True, hidden=True, help="In a single-node cluster, also run work items.")
 @options(COMMON)

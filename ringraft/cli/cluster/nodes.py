@@ -34,7 +34,7 @@ shutdown = post_command(
     "shutdown", "/admin/shutdown", "Stop the node at --addr.\n\nIt first drains, and transfers leadership if it leads.",
     "{node_id} is shutting down",
     example="node shutdown --addr 127.0.0.1:8771 --yes",
-    options=(click.option("--graceful/--at-once", default=True, help="Drain first, or stop without draining."),),
+    options=(click.option("--graceful/--at-once", default=True, help="Drain the node first, or stop it at once."),),
     question="Stop the node at --addr?",
 )  # fmt: skip
 

@@ -36,7 +36,7 @@ REPORT_FILE = "loop.html"
 
 @dataclass(frozen=True, slots=True)
 class LoopPlan:
-    """The options of a loop demo."""
+    """The options of ``ringraft demo --loop``, which runs a training loop."""
 
     voters: int
     workers: int
@@ -48,13 +48,13 @@ class LoopPlan:
     """Additional fields for the body of ``POST /loop/start``."""
 
     def body(self) -> dict[str, Any]:
-        """The body of ``/loop/start``."""
+        """Return the request body of ``POST /loop/start``, which starts the training loop."""
         return {"board_type": BOARD, "generations": self.generations, "num_games": self.games, **self.more}
 
 
 @dataclass(frozen=True, slots=True)
 class LoopReport:
-    """The outcome of a loop demo."""
+    """The results of ``ringraft demo --loop``: the loop's status, and counts of its games, files and models."""
 
     status: Mapping[str, Any]
     games: Audit
@@ -76,18 +76,18 @@ class LoopReport:
 
     @property
     def is_intact(self) -> bool:
-        """Whether nothing was lost or counted twice."""
+        """Whether no game, games file, model or rated result was lost or counted twice."""
         return self.games.is_correct and self.files.is_correct and self.models.is_correct and self.rated == self.judged
 
     @property
     def is_correct(self) -> bool:
-        """Whether everything is intact, and the last model is significantly stronger than the first."""
+        """Whether the loop finished, nothing was lost or counted twice, and the last model clearly beats the first."""
         final = self.status.get("final")
         is_better = final is not None and final["score"]["low"] > 0.5
         return self.status["state"] == "done" and self.is_intact and is_better
 
     def rows(self) -> list[tuple[str, str]]:
-        """The report as labels and values."""
+        """Return the demo's results as (label, value) rows to print."""
         status, final = self.status, self.status.get("final")
         rows = [
             ("generations", f"{status['generation']} of {status['generations']}"),
@@ -133,7 +133,7 @@ class LoopReport:
 
 @dataclass(slots=True)
 class LoopRun:
-    """Runs one loop on one cluster."""
+    """Runs the demo's training loop on a local cluster, and kills nodes during it."""
 
     plan: LoopPlan
     cluster: LocalCluster
@@ -144,7 +144,7 @@ class LoopRun:
     start_s: float = field(default_factory=time.monotonic)
 
     async def run(self) -> tuple[dict[str, Any], list[items.Item]]:
-        """Run the loop, and return its last report and its items."""
+        """Run the training loop, and return its final status and its work items."""
         started = await self.client.post("/loop/start", self.plan.body())
         name = started["id"]
         echo_err(f"started {name}: {self.plan.generations} generations of {self.plan.games} games of {BOARD}")
@@ -240,7 +240,7 @@ ACTIVITY_BEFORE_STEP = {
 async def play_loop(
     plan: LoopPlan, directory: Path, first_leader: Callable[[LocalCluster, Client], Awaitable[str]]
 ) -> LoopReport:
-    """Run the loop on a new cluster under ``directory``, and verify its games, files and models."""
+    """Run the training loop on a new cluster under ``directory``, and verify its games, files and models."""
     from ringraft.client import Client
 
     slots = max(1, usable_cpus() // plan.workers)

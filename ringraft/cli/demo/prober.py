@@ -37,7 +37,7 @@ class Prober:
         self._in_flight: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
-        """Probe until cancelled. Probes in flight are then abandoned."""
+        """Add tiny test items at a steady rate until cancelled. Unanswered requests are then abandoned."""
         due_s = time.monotonic()
         try:
             while True:
@@ -61,7 +61,7 @@ class Prober:
             self.failed += 1
 
     async def cancel_items(self) -> None:
-        """Cancel the probe items."""
+        """Cancel the test items that ``run`` added."""
         await self.client.post("/work/cancel", {"group": self.group})
 
     def gap_s(self, from_s: float, to_s: float) -> float | None:

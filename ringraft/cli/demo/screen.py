@@ -21,7 +21,7 @@ STATES = ("PENDING", "ASSIGNED", "RUNNING", "COMPLETED", "FAILED")
 
 
 class Screen:
-    """A context manager that draws on stderr."""
+    """A context manager that shows the demo's progress on stderr."""
 
     def __init__(self, games: int) -> None:
         from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn

@@ -97,7 +97,7 @@ class Report:
         }
 
     def rows(self) -> list[tuple[str, str]]:
-        """The report as labels and values."""
+        """Return the demo's results as (label, value) rows to print."""
         counts = self.audit
         rows = [
             ("games requested", str(counts.asked)),
@@ -116,7 +116,7 @@ class Report:
             before = "" if self.quiet_gap_s is None else f" (before the kill {format_duration(self.quiet_gap_s)})"
             rows.append(("longest time without a write", f"{format_duration(self.gap_s) or 'not measured'}{before}"))
         elif self.kill_wanted:
-            rows.append(("leader killed with -9", "no; a kill needs at least 2 games"))
+            rows.append(("leader killed with -9", "no; the demo needs at least 2 games to kill the leader"))
         rows.append(("took", format_duration(self.took_s) or "-"))
         rows.append(("data", self.directory))
         return rows
@@ -264,7 +264,7 @@ async def _play(plan: Plan, directory: RunDirectory) -> Report:
 
 
 class _Run:
-    """Adds the games, follows them to the end, and kills the leader in between."""
+    """Adds the demo's self-play items, waits for them to finish, and kills the leader halfway through."""
 
     def __init__(self, plan: Plan, cluster: LocalCluster, client: Client, prober: Prober) -> None:
         self.plan = plan
@@ -277,7 +277,7 @@ class _Run:
         """The last item. It is added after the leader is killed, so even a short run plays games after the failover."""
 
     async def play(self) -> list[items.Item]:
-        """Add the work and follow it. Return the final items."""
+        """Add the self-play items, show their progress until all have finished, and return them."""
         work = self.plan.work()
         echo_err(f"playing {plural(self.plan.games, 'game')} of {BOARD} in {plural(len(work), 'item')}")
         if self.plan.kill and len(work) > 1:
@@ -333,7 +333,7 @@ class _Run:
 
 
 def games_done(found: list[items.Item]) -> int:
-    """The games of completed items, plus those that running items have reported."""
+    """Count the games played so far: those of completed items, plus those that running items have reported."""
     done = 0
     for item in found:
         if item["state"] == "COMPLETED":

@@ -20,13 +20,13 @@ Item = Mapping[str, Any]
 
 
 class FileKind(Enum):
-    """The relation of a file of games on disk to the item that played those games."""
+    """Classifies a games file on disk: named by its item's accepted result, left by another attempt, or unexplained."""
 
-    COUNTED = "the file of the accepted result"
-    CHANGED = "the path of the accepted result, with different content"
+    COUNTED = "the games file that the item's accepted result names"
+    CHANGED = "a file at the path that the accepted result names, but with different content"
     EXPLAINED = "the file of an attempt whose result was not accepted"
     EXTRA = "an unexplained duplicate"
-    UNOWNED = "a file that belongs to no item"
+    UNOWNED = "a games file that no work item produced"
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class FileAudit:
 
     @property
     def is_correct(self) -> bool:
-        """Whether each file exists and belongs to one result."""
+        """Whether each file has an intact copy, and only one accepted result refers to it."""
         return self.lost == self.twice == 0
 
 

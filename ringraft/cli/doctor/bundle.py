@@ -104,7 +104,10 @@ async def bundle(target: Target, out: Path | None, config_files: tuple[Path, ...
         print_json({"file": str(path), "parts": sorted(cleaned)})
     else:
         print(path)
-        echo_err(f"{plural(len(cleaned), 'part')}; secrets are redacted, but not names of nodes, files or work types")
+        echo_err(
+            f"the archive has {plural(len(cleaned), 'file')}; "
+            "secrets are redacted, but not names of nodes, files or work types"
+        )
     return ExitCode.OK
 
 

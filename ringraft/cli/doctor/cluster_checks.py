@@ -31,9 +31,11 @@ HEALTH_FIXES = {
     "disk": "free some space in the node's data directory",
     "loops": "read the node's log, then restart the node",
     "voter": "wait until the node has caught up, or add it with: ringraft node members add",
-    "leader": "see the quorum check", "quorum": "see the quorum check", "log": "read the node's log",
-    "cluster": "check --join and the network path to the voters", "process": "wait for the node, or start it",
-    "machine": "fix the cause; the node then takes work again by itself",
+    "leader": "see the quorum line of this report", "quorum": "see the quorum line of this report",
+    "log": "read the node's log",
+    "cluster": "check --join and the network path to the voters",
+    "process": "wait until the node is running, or start it",
+    "machine": "fix the machine's failed health check; the node then takes work again by itself",
 }  # fmt: skip
 """The suggested fix for each check of ``/health``."""
 
@@ -141,7 +143,9 @@ def _quorum(cluster: Answer) -> Iterator[Finding]:
         fix = f"start {', '.join(down)}; if they are lost, see ringraft recover" if down else "wait a few seconds"
         yield fail("quorum", "cluster", observed, fix)
     elif down:
-        yield warn("quorum", "cluster", observed, f"start {', '.join(down)}, or replace with ringraft node members")
+        yield warn(
+            "quorum", "cluster", observed, f"start {', '.join(down)}, or replace lost voters with ringraft node members"
+        )
     elif total < 3:
         yield warn("quorum", "cluster", observed, "run three or five voters to tolerate a failure")
     else:

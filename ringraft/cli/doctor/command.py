@@ -22,7 +22,9 @@ from ringraft.cli.support.settings import overrides
     help="The node's settings file. Repeatable.",
 )
 @click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Override a setting. Repeatable.")
-@click.option("--node/--no-node", "checks_node", default=True, help="Also check this machine as a host for a node.")
+@click.option(
+    "--node/--no-node", "checks_node", default=True, help="Also check that this machine is fit to run a node."
+)
 @click.option("-q", "--quiet", is_flag=True, help="Print only warnings and failures.")
 @cluster_command
 async def doctor(
@@ -49,8 +51,8 @@ async def doctor(
             has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
             found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
         except ConfigError as error:
-            found += [fail("settings", "this machine", fault, "fix it; see ringraft config validate") for fault in
-                      error.faults]  # fmt: skip
+            fix = "correct the setting, and check it with ringraft config validate"
+            found += [fail("settings", "this machine", fault, fix) for fault in error.faults]
     async with target.client() as client:
         found += await cluster_findings(client)
     if target.as_json:

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class Level(StrEnum):
-    """The severity. Any ``fail`` makes the command exit with 1."""
+    """The severity of a check's result. Any ``fail`` makes ``ringraft doctor`` exit with 1."""
 
     OK = "ok"
     WARN = "warn"
@@ -16,7 +16,7 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line of the report. ``fix`` says what to run or change, and is empty if nothing is wrong."""
+    """The result of one doctor check. ``fix`` says what to run or change, and is empty if nothing is wrong."""
 
     check: str
     subject: str

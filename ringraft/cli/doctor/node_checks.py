@@ -37,9 +37,14 @@ REQUEST_TIMEOUT_S = 2.0
 
 
 def node_findings(settings: Settings, *, checks_port: bool) -> Iterator[Finding]:
-    """Run the checks that apply to this machine. ``checks_port`` includes the node's listening port."""
+    """Run the checks that apply to this machine. With ``checks_port``, also check the node's listening port."""
     for warning in settings.warnings:
-        yield warn("settings", settings.node.node_id, warning, "ringraft config show shows where each value comes from")
+        yield warn(
+            "settings",
+            settings.node.node_id,
+            warning,
+            "to see where each setting comes from, run: ringraft config show",
+        )
     yield from _secrets(settings)
     yield from _certificate(settings)
     directory = settings.node.data_dir
@@ -58,7 +63,7 @@ def _certificate(settings: Settings) -> Iterator[Finding]:
     if tls.cert_file is None or tls.key_file is None or tls.ca_file is None:
         return
     subject = str(tls.cert_file)
-    fix = "create a new one with ringraft tls cert --replace; the node loads it without a restart"
+    fix = "create a new certificate with ringraft tls cert --replace; the node loads it without a restart"
     try:
         found = Contexts(Files(tls.cert_file, tls.key_file, tls.ca_file, node.node_id, node.is_voter, ()))
     except TlsFault as fault:
@@ -98,7 +103,7 @@ def disk_findings(directory: Path) -> Iterator[Finding]:
         slowest_ms = _slowest_sync_ms(directory)
     except OSError as fault:
         yield fail("disk", str(directory), f"cannot be written: {fault.strerror}",
-                   "mount it read-write, and make the node's user its owner")  # fmt: skip
+                   "mount the disk read-write, and make the node's user the owner of the data directory")  # fmt: skip
         return
     observed = f"the slowest of {SYNCS} syncs took {slowest_ms:.1f} ms"
     fix = (
@@ -181,7 +186,7 @@ def _files_finding(settings: Settings) -> Finding:
     needed = settings.http.connections_max + settings.http.connections_reserve + FILES_SPARE
     if soft != resource.RLIM_INFINITY and soft < needed:
         return warn(
-            "limits", "open files", f"the limit is {soft}, but http.connections_max needs {needed}",
+            "limits", "open files", f"the open file limit is {soft}, but http.connections_max needs {needed}",
             f"set LimitNOFILE={needed} in the systemd unit (or run ulimit -n {needed}), or lower http.connections_max",
         )  # fmt: skip
     return ok("limits", "open files", str(soft))

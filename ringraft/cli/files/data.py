@@ -137,7 +137,7 @@ async def pins(target: Target) -> int:
 
 
 @data.command()
-@click.option("--now", "is_now", is_flag=True, help="Start the planned copies and removals now.")
+@click.option("--now", "is_now", is_flag=True, help="Start copying and removing these file replicas now.")
 @cluster_command
 async def plan(target: Target, is_now: bool) -> int:
     """Show which files replication would copy or remove.

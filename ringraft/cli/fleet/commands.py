@@ -72,7 +72,7 @@ class FleetOptions:
 
 
 def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
-    """Turn an async function of ``FleetOptions`` into a command body, and add the shared options."""
+    """Turn an async function that takes ``FleetOptions`` into a click callback, and add the shared options."""
 
     @wraps(function)
     def run(
@@ -309,7 +309,7 @@ async def deploy_command(
     default=90.0,
     show_default=True,
     metavar="PERCENT",
-    help="Share of the machines that must be healthy.",
+    help="Percentage of the machines that must run a healthy node.",
 )
 @click.option("--restart", is_flag=True, help="Restart nodes that are running but unhealthy.")
 @options(RELEASE, SECURITY_AND_HEALTH)
@@ -481,9 +481,9 @@ async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, healt
 
 @fleet.command()
 @click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR", help="Install directory.")
-@click.option("--worker", "is_worker", is_flag=True, help="Print the unit of a worker instead of a voter.")
-@click.option("--no-secret", is_flag=True, help="Leave the credential out of the unit.")
-@click.option("--insecure-transport", is_flag=True, help="Leave the TLS certificate out of the unit.")
+@click.option("--worker", "is_worker", is_flag=True, help="Print the systemd unit of a worker instead of a voter.")
+@click.option("--no-secret", is_flag=True, help="Leave the secret or token file out of the systemd unit.")
+@click.option("--insecure-transport", is_flag=True, help="Leave the TLS certificate out of the systemd unit.")
 def unit(prefix: str, is_worker: bool, no_secret: bool, insecure_transport: bool) -> int:
     """Print the systemd unit that deploy installs.
 

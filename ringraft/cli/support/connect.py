@@ -71,7 +71,7 @@ OPTION_NAMES = ("addr", "context", "token_file", "token", "ca_file", "timeout")
 
 
 def cluster_command(function: Callable[..., Coroutine[Any, Any, int | None]]) -> Callable[..., int]:
-    """Turn an async function of a ``Target`` into a command body, and add the connection and output options."""
+    """Turn an async function that takes a ``Target`` into a click callback, with connection and output options."""
 
     @wraps(function)
     def run(as_json: bool, **given: Any) -> int:

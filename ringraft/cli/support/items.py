@@ -91,7 +91,7 @@ async def paginate(
 
 
 async def wait_final(client: Reader, work_id: str) -> Item:
-    """Wait without a time limit until the item is final, and return it."""
+    """Wait without a time limit until the item has finished, and return it."""
     while True:
         item: Item = await client.get(
             f"/work/item/{work_id}", params={"wait_s": f"{LONG_POLL_S:g}"}, wait_s=LONG_POLL_S
@@ -101,7 +101,7 @@ async def wait_final(client: Reader, work_id: str) -> Item:
 
 
 async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item]:
-    """Yield each item now and whenever its state, node or progress changes, until all are final."""
+    """Yield each item now and whenever its state, node or progress changes, until all have finished."""
     import asyncio
 
     seen: dict[str, tuple[Any, ...]] = {}
@@ -212,7 +212,7 @@ def attempts(item: Item) -> str:
 
 
 def node_of(item: Item) -> str | None:
-    """The node that runs the item, or the node of a final item's last attempt."""
+    """The node that runs the item, or for a finished item the node of its last attempt."""
     if item.get("lease"):
         return str(item["lease"]["node_id"])
     return str(item["history"][-1]["node_id"]) if item["state"] in FINAL and item.get("history") else None

@@ -16,8 +16,8 @@ MISMATCHES = {
     "cpus": "with too few CPUs",
     "memory_gb": "with too little memory",
     "labels": "without the required labels",
-    "target_node": "other than its target node",
-    "excluded_nodes": "among its excluded nodes",
+    "target_node": "other than the item's target node",
+    "excluded_nodes": "excluded by the item",
 }
 """The description of the workers that fail each requirement of an item."""
 

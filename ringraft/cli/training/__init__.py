@@ -1,1 +1,1 @@
-"""Commands for games, models, ratings and training plans."""
+"""Commands for games, models, ratings, gauntlets, tournaments, CMA-ES runs and training loops."""

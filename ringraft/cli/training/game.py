@@ -45,7 +45,7 @@ def game() -> None:
 
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--name", default="nim", show_default=True, help="The game's name, which is its board_type.")
+@click.option("--name", default="nim", show_default=True, help="The game's name, given to commands as board_type.")
 @with_output_options
 def init(directory: Path, name: str, as_json: bool) -> int:
     """Create a small working game to start from.
@@ -84,7 +84,7 @@ def init(directory: Path, name: str, as_json: bool) -> int:
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
 @click.option("--games", "num_games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES,
-              show_default=True, help="Games to play in each stage; fills {num_games}.")  # fmt: skip
+              show_default=True, help="The value of {num_games} in game.yaml's commands.")  # fmt: skip
 @click.option(
     "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
 )

@@ -168,7 +168,7 @@ async def _cancel_items(client: Client, selection: dict[str, str]) -> int:
 
 
 async def _follow(client: Client, kind: Kind, plan_id: str) -> Report:
-    """Wait for the plan to end, and return its last report.
+    """Wait for a gauntlet, tournament, CMA-ES run or training loop to end, and return its last status report.
 
     A terminal gets a progress bar, and a log gets a line for each new activity. Both get a warning when an item fails
     or cannot run, because the plan may keep retrying or waiting for a long time.

@@ -17,7 +17,7 @@ COUNTED = (("PENDING", "BLOCKED"), ("ASSIGNED", "RUNNING"), ("COMPLETED",), ("FA
 async def newest(client: items.Reader, limit: int) -> list[dict[str, Any]]:
     """Return the newest job arrays, oldest first.
 
-    A cluster of the previous release has no such route, and gives none.
+    Returns an empty list for a cluster of the previous release, which cannot list arrays.
     """
     try:
         return [group async for group in items.paginate(client, {"arrays": "true"}, limit, "/work/groups")][::-1]

@@ -33,21 +33,29 @@ def campaign() -> None:
 @click.argument("work_type", shell_complete=completion.work_types)
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
-@click.option("--target", type=click.IntRange(1), help="Total units of work. Default: no limit.")
-@click.option("--unit", help="The config field that holds an item's units of work. Default: num_games.")
-@click.option("--item-units", type=click.IntRange(1), help="Units of work per item. Default: enough for ten minutes.")
+@click.option("--target", type=click.IntRange(1), help="Stop after this many games (see --unit). Default: no limit.")
+@click.option("--unit", help="The field of an item's config that counts toward --target. Default: num_games.")
+@click.option(
+    "--item-units", type=click.IntRange(1), help="Games per item (see --unit). Default: enough for ten minutes."
+)
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @click.option(
-    "--share", type=click.IntRange(1, 1000), help="Weight among campaigns of the same game config. Default: 10."
+    "--share",
+    type=click.IntRange(1, 1000),
+    help="Scheduling weight among campaigns of the same game and player count. Default: 10.",
 )
 @click.option("--max-attempts", type=click.IntRange(1), help="Attempts before an item fails and is replaced.")
 @click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds.")
 @with_requirements
-@click.option("--until-elo", type=int, help="Stop when an agent of this game config has this rating.")
+@click.option("--until-elo", type=int, help="Stop when an agent reaches this Elo rating in the campaign's game.")
 @click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test (SPRT) with these Elo bounds ends.")
-@click.option("--min-games", type=click.IntRange(1), help="Training: new games required before each run.")
-@click.option("--cooldown-s", type=click.FloatRange(0), help="Training: minimum seconds between runs.")
-@click.option("--window", type=click.IntRange(1, 256), help="Training: use the files of this many self-play items.")
+@click.option(
+    "--min-games", type=click.IntRange(1), help="New games that a training campaign needs before each training run."
+)
+@click.option("--cooldown-s", type=click.FloatRange(0), help="Minimum seconds between the runs of a training campaign.")
+@click.option(
+    "--window", type=click.IntRange(1, 256), help="Train on the games of this many of the newest self-play items."
+)
 @cluster_command
 async def create(target_: Target, **given: Any) -> int:
     """Create a campaign and print its id.

@@ -110,7 +110,7 @@ async def local_adds(target: Target) -> int:
         (one["key"], one["state"], one["count"], ago(one["taken_at"]), one["hand_in_by"], one["detail"])
         for one in found
     )
-    print_table(columns, rows, empty="this node has buffered no items")
+    print_table(columns, rows, empty="this node has buffered no items from work add --local")
     return ExitCode.OK
 
 

@@ -185,7 +185,7 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
 
 
 def _item(row: Mapping[str, Any], found: LegacyQueue) -> dict[str, Any]:
-    """Convert a row to the body of an add. Raises ValueError with the reason if that is impossible."""
+    """Convert a legacy row to a ``/work/add`` request body. Raises ValueError with the reason if that is impossible."""
     work_id = str(row["work_id"])
     if _status(row) not in WAITING | IN_PROGRESS:
         raise ValueError(f"its status {row['status']!r} is unknown; set it to pending, or to cancelled")
@@ -244,7 +244,7 @@ def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
 
 
 def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """Split the items, in order, into batches that fit one ``add_batch``."""
+    """Split the items, in order, into batches that each fit one ``/work/add_batch`` request."""
     batch: list[dict[str, Any]] = []
     size = 0
     for item in items:

@@ -90,7 +90,7 @@ async def acquire(target: Target, name: str, holder: str | None, ttl_s: float, w
     "ttl_s",
     type=click.FloatRange(0, min_open=True),
     metavar="S",
-    help="Seconds until the lock expires. Default: as when acquired.",
+    help="Seconds until the lock expires. Default: the TTL it was acquired with.",
 )
 @cluster_command
 async def renew(target: Target, name: str, fencing_token: int, ttl_s: float | None) -> int:

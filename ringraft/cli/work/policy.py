@@ -50,10 +50,18 @@ async def _set_paused(target: Target, work_type: str, verb: str) -> int:
 
 @click.command()
 @click.option(
-    "--type", "types", multiple=True, metavar="TYPE=WEIGHT", help="Set the weight of a work type. Repeatable."
+    "--type",
+    "types",
+    multiple=True,
+    metavar="TYPE=WEIGHT",
+    help="Set a work type's relative share of the workers. Repeatable.",
 )
 @click.option(
-    "--config", "configs", multiple=True, metavar="CONFIG=WEIGHT", help="Set the weight of a game config. Repeatable."
+    "--config",
+    "configs",
+    multiple=True,
+    metavar="CONFIG=WEIGHT",
+    help="Set the relative share of the workers for a game config, such as hex8_2p. Repeatable.",
 )
 @cluster_command
 async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ...]) -> int:
@@ -76,7 +84,7 @@ async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ..
         print_json(found)
         return ExitCode.OK
     rows = [(kind, name, weight) for kind in ("types", "configs") for name, weight in found[kind].items()]
-    print_table(("KIND", "!NAME", "WEIGHT#"), rows, empty="no weights are set")
+    print_table(("KIND", "!NAME", "WEIGHT#"), rows, empty="no scheduling weights are set")
     echo_err(f"the default weight is {found['default']}")
     return ExitCode.OK
 
@@ -90,7 +98,11 @@ def _weight(word: str) -> tuple[str, int]:
 
 @click.command()
 @click.option(
-    "--set", "given", multiple=True, metavar="TYPE=LIMIT", help="Set a limit; TYPE=none removes it. Repeatable."
+    "--set",
+    "given",
+    multiple=True,
+    metavar="TYPE=LIMIT",
+    help="Limit the running items of a work type per node; TYPE=none removes the limit. Repeatable.",
 )
 @click.option("--node", help="Set the limit for this node. Default: every node without its own limit.")
 @cluster_command
@@ -115,7 +127,7 @@ async def limits(target: Target, given: tuple[str, ...], node: str | None) -> in
     for one in found["items"]:
         held = ", ".join(f"{name} {count}" for name, count in one["held"].items() if count)
         rows.append((one["node_id"] or "every node", one["work_type"], one["limit"], held))
-    print_table(("NODE", "!TYPE", "LIMIT#", "RUNNING~"), rows, empty="no limits are set")
+    print_table(("NODE", "!TYPE", "LIMIT#", "RUNNING~"), rows, empty="no limits on running items are set")
     return ExitCode.OK
 
 
@@ -128,9 +140,9 @@ def _limit(word: str) -> dict[str, str | int | None]:
 
 @click.command()
 @click.option("--set", "submitter", metavar="NAME", help="The submitter to change, or '*' for the default.")
-@click.option("--weight", metavar="N", help="Weight relative to other submitters. Default: 10.")
-@click.option("--items", metavar="N", help="Maximum unfinished items; more are refused.")
-@click.option("--leases", metavar="N", help="Maximum running items; more wait.")
+@click.option("--weight", metavar="N", help="Scheduling weight relative to other submitters. Default: 10.")
+@click.option("--items", metavar="N", help="The submitter's maximum of unfinished items; more are refused.")
+@click.option("--leases", metavar="N", help="The submitter's maximum of running items; more wait.")
 @cluster_command
 async def shares(target: Target, submitter: str | None, **parts: str | None) -> int:
     """Show or set each submitter's weight and quotas.
@@ -206,7 +218,7 @@ async def quarantine(target: Target) -> int:
         for one in found["items"]
     ]
     columns = ("TYPE", "!CONFIG", "STATE", "?SINCE", "FAILURES#", "?NODES", "ERROR~")
-    print_table(columns, rows, empty="nothing is in quarantine")
+    print_table(columns, rows, empty="no game config is quarantined for repeated failures")
     return ExitCode.OK
 
 
@@ -215,7 +227,7 @@ async def quarantine(target: Target) -> int:
 @click.argument("config")
 @cluster_command
 async def unquarantine(target: Target, work_type: str, config: str) -> int:
-    """Let a quarantined game config run again.
+    """Resume a game config that was quarantined after failures.
 
     \b
     Examples:

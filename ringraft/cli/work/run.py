@@ -69,7 +69,7 @@ LINE_CHARS_MAX = 65_536
 @click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
 @click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
 @click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Wait, then download the files in {out} to DIR, or for a job array to DIR/WORK_ID.")  # fmt: skip
+              help="Wait, then download what the command wrote to {out} into DIR (an array: DIR/WORK_ID).")  # fmt: skip
 @cluster_command
 async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
     """Run a command on the workers.

@@ -41,7 +41,9 @@ def schedule() -> None:
     help="What to do if the previous item has not finished. Default: skip.",
 )
 @click.option(
-    "--catch-up-s", type=click.FloatRange(0), help="Run a missed firing up to this many seconds late. Default: 0."
+    "--catch-up-s",
+    type=click.FloatRange(0),
+    help="Still add an item whose due time was missed by up to this many seconds. Default: 0.",
 )
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @cluster_command

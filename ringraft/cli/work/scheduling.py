@@ -38,9 +38,9 @@ class TimeParamType(click.types.StringParamType):
 
 OPTIONS = (
     click.option("--id", "work_id", help="The item's id. Default: generated."),
-    click.option("--priority", type=click.IntRange(0, 100), help="Higher runs first. Default: 50."),
+    click.option("--priority", type=click.IntRange(0, 100), help="Higher priorities run first. Default: 50."),
     click.option("--group", help="Group name, to list, await or cancel items together."),
-    click.option("--depends-on", multiple=True, metavar="ID", help="Run after this item has completed. Repeatable."),
+    click.option("--depends-on", multiple=True, metavar="ID", help="Run only after item ID has completed. Repeatable."),
     click.option("--on-dependency-failure", type=click.Choice(["cancel", "run", "wait"]),
                  help="What to do if a dependency fails or is cancelled. Default: cancel."),
     click.option("--not-before", type=TimeParamType(), metavar="TIME|+10m", help="Do not start before this time."),

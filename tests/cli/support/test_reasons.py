@@ -23,8 +23,8 @@ def warning_for(**fields):
         ({"requirements": msgpack.packb({"cpus": 4})}, "2 with too few CPUs"),
         ({"requirements": msgpack.packb({"memory_gb": 4})}, "2 with too little memory"),
         ({"requirements": msgpack.packb({"labels": {"zone": "a"}})}, "2 without the required labels"),
-        ({"target_node": "w9"}, "2 other than its target node"),
-        ({"excluded_nodes": ("w1", "w2")}, "2 among its excluded nodes"),
+        ({"target_node": "w9"}, "2 other than the item's target node"),
+        ({"excluded_nodes": ("w1", "w2")}, "2 excluded by the item"),
     ],
 )
 def test_each_unmet_requirement_is_spelled_out(fields, expected):
