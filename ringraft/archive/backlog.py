@@ -37,7 +37,7 @@ RETRY_S = 5.0
 
 
 class Items(Protocol):
-    """The part of the state machine that the backlog reads."""
+    """The part of the state machine that is read to archive finished items."""
 
     @property
     def index(self) -> int: ...

@@ -119,7 +119,7 @@ def _find(connection: sqlite3.Connection, key: str) -> GameResult | None:
 
 
 def _count(connection: sqlite3.Connection, bucket: int, body: bytes, replaced: bytes | None) -> None:
-    """Update a bucket's digest. The digest is a sum, so it does not depend on insertion order."""
+    """Update the digest of a hash bucket of results. It is a sum, so it does not depend on insertion order."""
     found = connection.execute("SELECT count, digest FROM result_bucket WHERE bucket = ?", (bucket,)).fetchone()
     count, digest = (found[0], int(found[1], 16)) if found else (0, 0)
     digest += _hash(body) - (_hash(replaced) if replaced is not None else 0)
@@ -157,20 +157,20 @@ class Results:
         """Running computations by config. Callers share one, and it continues if they disconnect."""
 
     def close(self) -> None:
-        """Cancel the computations and release the thread without waiting for it."""
+        """Cancel the rating computations and release their thread without waiting for it."""
         for task in self._computing.values():
             task.cancel()
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     async def buckets(self) -> dict[int, Bucket]:
-        """Return the non-empty buckets. Raises ArchiveBusy."""
+        """Return the count and digest of each non-empty hash bucket of game results. Raises ArchiveBusy."""
         rows = await self._archive.read(
             lambda connection: connection.execute("SELECT bucket, count, digest FROM result_bucket").fetchall()
         )
         return {number: Bucket(count, digest) for number, count, digest in rows}
 
     async def page(self, bucket: int, after: str, limit: int) -> list[GameResult]:
-        """Return the results of one bucket after the key ``after``, in key order. Raises ArchiveBusy."""
+        """Return a hash bucket's game results after the key ``after``, in key order. Raises ArchiveBusy."""
         sql = "SELECT body FROM result WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?"
         return await self._archive.read(lambda connection: _results(connection.execute(sql, (bucket, after, limit))))
 
@@ -179,7 +179,7 @@ class Results:
         return await self._archive.write(lambda connection: add(connection, results))
 
     async def find(self, key: str) -> GameResult | None:
-        """The result of this key. Raises ArchiveBusy."""
+        """The game result with this key, or None. Raises ArchiveBusy."""
         return await self._archive.read(lambda connection: _find(connection, key))
 
     async def history(self, config: str | None, cursor: str | None, limit: int) -> tuple[list[GameResult], str | None]:
@@ -200,7 +200,7 @@ class Results:
         return page, f"{page[-1].at_wall_ms}~{page[-1].key}" if len(found) > limit else None
 
     async def configs(self) -> list[str]:
-        """Configurations with rated results. Raises ArchiveBusy."""
+        """The configs (such as ``hex8_2p``) that have rated game results. Raises ArchiveBusy."""
         # A rated result may have been replaced by an earlier, unrated result with the same key.
         sql = (
             "SELECT config FROM result_config WHERE rated > 0 AND EXISTS "

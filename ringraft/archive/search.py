@@ -1,4 +1,4 @@
-"""Searches live and finished items as one list, in which a group can be one row.
+"""Searches live (unfinished) and finished items as one list, in which a group can be one row.
 
 Live items are scanned in the state, in small steps. Finished items are counted and paged by SQLite, on the archive's
 thread. The order is: groups with live items, leased items, waiting items, then finished work, each newest first.
@@ -77,7 +77,7 @@ class Page:
 
 
 class Search:
-    """One search: run ``scan_live`` to its end on the event loop, then ``page`` on the archive's thread."""
+    """One search for items: run ``scan_live`` to its end on the event loop, then ``page`` on the archive's thread."""
 
     def __init__(self, query: Query) -> None:
         self._query = query
@@ -89,7 +89,7 @@ class Search:
         self._waiting: list[str] = []
 
     def scan_live(self, tables: Callable[[], Tables]) -> Iterator[None]:
-        """Scan the live items in steps. The state may change, or be replaced by a snapshot, between two steps."""
+        """Scan the unfinished items in steps. The state may change, or be replaced by a snapshot, between steps."""
         if self._query.signature is not None:
             return
         seq, last_seq = -1, tables().items.newest_seq

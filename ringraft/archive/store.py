@@ -1,6 +1,6 @@
 """The archive of finished items: the SQLite database ``state.db``, used from one thread.
 
-An item is read from here only after the state machine has retired it. A crash loses at most the rows not yet written.
+An item is read from here only after it has left the state machine. A crash loses at most the rows not yet written.
 The state keeps those items for ``queue.retention_s``, so the backlog writes them after the restart.
 """
 
@@ -94,7 +94,7 @@ class ArchiveDamaged(Exception):
     def __init__(self, path: Path, fault: str) -> None:
         super().__init__(
             f"the archive {path} cannot be opened ({fault}); move it away to start with an empty archive; "
-            "this node will then lack only the items that were already retired"
+            "this node will then lack only the finished items older than queue.retention_s"
         )
 
 
@@ -184,7 +184,7 @@ class Archive:
         return [self._render_body(body) for body in bodies], following
 
     async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[dict[str, Any]], str | None]:
-        """The first ``plan`` item of each plan that ``planner`` (such as ``gauntlet``) ran, paged like ``history``.
+        """The first item of each multi-step job that ``planner`` (such as ``gauntlet``) ran, paged like ``history``.
 
         Raises ArchiveBusy, BadCursor.
         """
@@ -214,7 +214,7 @@ class Archive:
         await self.write(lambda connection: self._add(connection, rows))
 
     async def filled(self) -> None:
-        """Record that the archive has copied all items that it lacked. Raises ArchiveBusy, sqlite3.Error."""
+        """Record that the items which this archive lacked have been copied. Raises ArchiveBusy, sqlite3.Error."""
         await self.write(lambda connection: _set_meta(connection, (("is_lacking", 0),)))
         self.is_lacking = False
 

@@ -59,7 +59,7 @@ class UsageTables:
 
 @dataclass(slots=True)
 class Report:
-    """Usage since the start of an hour."""
+    """GPU usage and machine cost over a period that starts on a full hour."""
 
     since_wall_ms: int | None
     """The start of the first sample; None without one."""
@@ -72,7 +72,7 @@ class Report:
 
 
 class Usage:
-    """Sums samples in memory, and writes them once a minute or before a report."""
+    """Sums samples of GPU usage and cost in memory, and writes them once a minute or before a report."""
 
     def __init__(self, archive: Archive, machines: Callable[[], list[Machine]], clock: Clock) -> None:
         self._archive = archive

@@ -46,11 +46,11 @@ class ProgramFailed(RuntimeError):
 
 
 class ProgramHung(RuntimeError):
-    """The program was killed after its timeout, so its effect is unknown."""
+    """The operator's scaling program was killed after its timeout, so its effect is unknown."""
 
 
 async def run_program(words: Sequence[str]) -> None:
-    """Run the program and wait for it. Raises ProgramFailed, ProgramHung, or OSError if it cannot start."""
+    """Run the operator's scaling program to its end. Raises ProgramFailed, ProgramHung, or OSError at its start."""
     process = await asyncio.create_subprocess_exec(
         *words, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL, start_new_session=True
     )
@@ -105,7 +105,7 @@ class Autoscaler:
         members: Callable[[], Mapping[str, Member]] = dict,
         run: Callable[[Sequence[str]], Awaitable[None]] = run_program,
     ) -> None:
-        """``default_run_s`` is the assumed run time of an item whose kind has never completed."""
+        """``default_run_s`` is the assumed run time for a work type and config with no completed item."""
         self._replica = replica
         self._consensus = consensus
         self._settings = settings
@@ -182,7 +182,7 @@ class Autoscaler:
     # Scaling up.
 
     async def _undrain_needed(self) -> None:
-        """Undrain nodes that are needed again. Only busy nodes qualify: the program may be removing the idle ones."""
+        """Undrain nodes that are needed again, if they are busy: the scaling program may be removing idle ones."""
         tables = self._replica.machine.tables
         missing = {name: one.workers - one.there for name, one in self.last.items()}
         for name, record in list(tables.drained.items()):
@@ -254,13 +254,13 @@ class Autoscaler:
                 await self._propose(DrainNode(node.node_id, BY))
 
     def _is_removable(self, node: NodeRecord) -> bool:
-        """Return True if the node has the scaling label, is not a voter and is not drained already."""
+        """Return True if the node is labelled for autoscaling, is not a voter and is not drained already."""
         tables, labels = self._replica.machine.tables, unpack_map(node.capabilities).get("labels") or {}
         is_free = not is_drained(tables, node.node_id) and node.node_id.lower() not in tables.voters
         return is_free and self._settings.label in labels
 
     async def _finish_removals(self, now_s: float) -> None:
-        """Ask the program to remove the drained nodes that hold no more leases."""
+        """Ask the operator's scaling program to remove the drained nodes that hold no more leases."""
         tables, ready = self._replica.machine.tables, []
         self._removal_requested_s = {
             name: requested_s for name, requested_s in self._removal_requested_s.items() if name in tables.drained

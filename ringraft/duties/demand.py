@@ -50,7 +50,7 @@ class RunTimes:
     """Mean time from start to completion, by work type and config."""
 
     def __init__(self, default_run_s: float) -> None:
-        """``default_run_s`` is the assumed run time of a kind that has never completed."""
+        """``default_run_s`` is the assumed run time for a work type and config with no completed item."""
         self._default_run_s = default_run_s
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
 
@@ -71,14 +71,14 @@ class RunTimes:
         self._means[kind] = mean_s + (run_s - mean_s) / runs, runs
 
     def expected_s(self, kind: tuple[str, str]) -> float:
-        """Return the expected run time of the next item of this kind."""
+        """Return the expected run time of the next item of this (work type, config)."""
         known = self._means.get(kind)
         return self._default_run_s if known is None else known[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Demand and supply for one GPU model."""
+    """The number of workers of one GPU model that are needed, and the number that are available."""
 
     workers: int
     """Workers that the queue needs."""
@@ -88,7 +88,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """The number of items of one kind that must run concurrently."""
+    """The number of items with one work type and one set of requirements that must run concurrently."""
 
     work_type: str
     requirements: bytes
@@ -118,7 +118,7 @@ class GpuClass:
         return max(1.0, self.leases / self.busy) if self.busy else 1.0
 
     def size(self, need: Need) -> float:
-        """Return the capacity that one item takes.
+        """Return how much of a worker's capacity one item takes: 1, or less if it shares a GPU.
 
         An item that needs a fraction of a GPU counts for more than that fraction if the busy workers lack the slots or
         CPUs to fill a GPU.
@@ -152,7 +152,7 @@ class GpuClass:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """Supply and demand, copied out of the state."""
+    """The workers by GPU model and the work that needs them, copied from the state."""
 
     classes: dict[str, GpuClass]
     """The workers by the name of their GPU."""
@@ -168,7 +168,7 @@ def survey(
     wall_ms: int,
     unwell: Container[str] = (),
 ) -> Survey:
-    """Copy supply and demand out of the state.
+    """Copy the workers by GPU model, and the work that needs them, from the state.
 
     ``wait_s`` is the longest time that an item should wait. ``rates`` has the campaigns' units per hour, by
     ``TYPE/CONFIG``. ``unwell`` has the lower-case ids of unhealthy workers, which claim nothing and do not count.
@@ -178,7 +178,7 @@ def survey(
 
 
 def wanted(found: Survey) -> dict[str, Wanted]:
-    """Return the needed and the existing workers by GPU model. Modifies the survey."""
+    """Return the numbers of needed and available workers by GPU model. Modifies ``found``."""
     classes, choices = found.classes, []
     for need in found.needs:
         fitting = [name for name, one in classes.items() if None in one.refusals(need)]
@@ -270,7 +270,7 @@ def _since_wall_ms(item: Item) -> int:
 
 
 def _for_target_rates(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
-    """Yield the concurrency needed for each target rate. It is one worker until the speed has been measured."""
+    """Yield the concurrency that each campaign's target rate needs: one worker until its speed is measured."""
     units_us: dict[str, list[int]] = {key: [] for key in rates}
     for record in tables.paces.values() if rates else ():
         for work_type, class_key, unit_us in record.paces:

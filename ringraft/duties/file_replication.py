@@ -86,7 +86,7 @@ class FileReplicator:
 
     @property
     def catalog(self) -> Catalog:
-        """The files that nodes have announced in the current epoch. Use it only on the leader."""
+        """The files that nodes have reported to this leader during its term. Use it only on the leader."""
         name = "-".join(map(str, self._consensus.status().epoch))
         if self._catalog is None or self._catalog.catalog_id != name:
             self._catalog = Catalog(
@@ -107,7 +107,7 @@ class FileReplicator:
             await self.carry_out(collect_garbage=is_due)
 
     async def carry_out(self, *, collect_garbage: bool) -> Plan:
-        """Make a plan and queue its orders. With ``collect_garbage``, also collect garbage, which scans every item."""
+        """Plan file copies and queue them for nodes. With ``collect_garbage``, also plan deletions (a full scan)."""
         async with self._lock:
             catalog, newest = self.catalog, self._replica.machine.tables.items.newest_seq
             if collect_garbage:
@@ -124,7 +124,7 @@ class FileReplicator:
         return found
 
     async def preview(self) -> Plan:
-        """Return the plan, including deletions, without carrying it out."""
+        """Return the file copies and deletions that are due, without carrying them out."""
         async with self._lock:
             return await self._plan(collect_garbage=True)
 
@@ -247,7 +247,7 @@ class FileReplicator:
         ]
 
     async def take(self, announcement: Mapping[str, Any]) -> dict[str, Any]:
-        """Process a node's announcement and return its orders."""
+        """Record the files that a node says it has, and return the files that it should fetch and delete."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
         is_voter = announcement["node_id"].lower() in self._replica.machine.tables.voters
         is_known = catalog.take(announcement, now_s, is_voter=is_voter)

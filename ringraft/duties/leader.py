@@ -50,7 +50,7 @@ STATUS_ROUND_S = 5.0
 
 
 class State(Protocol):
-    """The part of the state machine that the duties read."""
+    """The part of the state machine that the leader's background tasks read."""
 
     @property
     def log_ms(self) -> int: ...
@@ -79,7 +79,7 @@ class StateHolder(Protocol):
 
 
 class MembershipView(Protocol):
-    """The part of the membership that the duties use."""
+    """The part of the failure detector that the leader's background tasks use."""
 
     def members(self) -> Mapping[str, Member]: ...
 
@@ -106,7 +106,7 @@ def due_in_s(due: tuple[int | None, int | None], *, log_ms: int, since_applied_s
 
 
 class Duties:
-    """Starts the duties when this node becomes leader, and cancels them when it steps down."""
+    """Starts the leader's background tasks when this node becomes leader, and cancels them when it steps down."""
 
     def __init__(
         self,
@@ -212,7 +212,11 @@ class Duties:
                 return
             outcome = await self._propose(Configure(self._limits))
         if isinstance(outcome, Rejected):
-            log.error("the limits were rejected action=configure_refused code=%s %s", outcome.code, outcome.detail)
+            log.error(
+                "the initial cluster limits were rejected action=configure_refused code=%s %s",
+                outcome.code,
+                outcome.detail,
+            )
 
     async def _initialize(self) -> None:
         """Propose the initial commands that no earlier leader has written."""
@@ -278,7 +282,9 @@ class Duties:
         try:
             return await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:
-            log.info("a duty's proposal failed action=duty_failed op=%s fault=%s", type(op).__name__, fault)
+            log.info(
+                "a background command of the leader failed action=duty_failed op=%s fault=%s", type(op).__name__, fault
+            )
         await asyncio.sleep(RETRY_S)
         return None
 

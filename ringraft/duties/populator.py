@@ -82,7 +82,7 @@ class Populator:
         self._leads = leads
 
     async def run(self) -> None:
-        """Run one round and propose the changes."""
+        """Throttle, weight and stop campaigns once, by proposing the commands that are needed."""
         if not self._leads():
             return
         tables = self._replica.machine.tables
@@ -96,7 +96,7 @@ class Populator:
             await self._stop(tables, ratings)
 
     async def _hold(self, tables: Tables) -> None:
-        """Hold or release campaigns, with hysteresis between ``pending_low`` and ``pending_high``.
+        """Start or stop throttling campaigns, with hysteresis between ``pending_low`` and ``pending_high``.
 
         Only the cluster's own items count. Users' items have their own fair share, and counting them would starve the
         campaigns for as long as they are pending.
@@ -114,7 +114,7 @@ class Populator:
             try:
                 found[config] = await self._results.leaderboard(config), await self._results.first_seen(config)
             except (ArchiveBusy, sqlite3.Error) as fault:
-                log.info("ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
+                log.info("Elo ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
         return found
 
     async def _weigh(
@@ -163,7 +163,7 @@ class Populator:
                 await self._propose(EndCampaign(record.campaign_id, why, record.born))
 
     def _met(self, tables: Tables, record: CampaignRecord, rated: Rated | None) -> str:
-        """Describe the stop rule that is met. Return an empty string if none is."""
+        """Describe why the campaign should end (SPRT decided, or target Elo reached); empty if it should not."""
         order, tally = record.order, tables.tallies[record.campaign_id.lower()]
         if order.sprt is not None:
             elo0, elo1, alpha, beta = order.sprt
@@ -182,20 +182,24 @@ class Populator:
         try:
             outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:
-            log.info("the populator's proposal failed action=populator_failed op=%s fault=%s", type(op).__name__, fault)
+            log.info(
+                "a campaign update could not be proposed action=populator_failed op=%s fault=%s",
+                type(op).__name__,
+                fault,
+            )
             return
         if isinstance(outcome, Rejected):
             log.info(
-                "the populator's command was rejected action=populator_refused op=%s %s",
+                "a campaign update was rejected action=populator_refused op=%s %s",
                 type(op).__name__,
                 outcome.detail,
             )
         else:
-            log.info("the populator's command was applied action=populator op=%s", type(op).__name__)
+            log.info("a campaign update was applied action=populator op=%s", type(op).__name__)
 
 
 def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors) -> bool:
-    """Return True if the weights changed, or a factor changed by more than ``POINTS_NOISE``."""
+    """Return True if a scheduling weight changed, or one of its factors moved by more than ``POINTS_NOISE``."""
     known = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
     wanted: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
     wanted |= {("config", name): (weight, points) for name, weight, points in configs}

@@ -40,12 +40,12 @@ def staleness(age_s: float | None) -> float:
 
 
 def points(factors: Mapping[str, float]) -> tuple[tuple[str, int], ...]:
-    """Return each factor's contribution in thousandths."""
+    """Return each factor's contribution to a config's scheduling weight, in thousandths."""
     return tuple((name, round(most * min(1.0, max(0.0, factors[name])))) for name, most in POINTS.items())
 
 
 def weight(found: tuple[tuple[str, int], ...]) -> int:
-    """Convert the factors' contributions to a weight."""
+    """Convert the factors' contributions (from ``points``) to a config's scheduling weight."""
     return WEIGHT_LEAST + round((WEIGHT_MOST - WEIGHT_LEAST) * sum(count for _, count in found) / 1000)
 
 

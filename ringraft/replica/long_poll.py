@@ -47,7 +47,7 @@ class Ready(Protocol):
 
 
 class WaitingClaim:
-    """One waiting claim."""
+    """A worker's request for work that found none and is long polling."""
 
     __slots__ = ("_wake", "op")
 
@@ -134,7 +134,7 @@ class WaitingClaims:
             self.sweep(machine, 1)
 
     def sweep(self, machine: Ready, credits: int) -> None:
-        """Wake up to ``credits`` claims that could get work, longest-waiting first. Unused credits are dropped."""
+        """Wake up to ``credits`` claims that could get work, longest-waiting first. Any surplus is not saved."""
         for claim in self._claims.values():
             if credits <= 0:
                 break

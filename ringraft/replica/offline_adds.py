@@ -1,4 +1,4 @@
-"""A disk queue of adds that a node accepted while the cluster had no quorum.
+"""A disk queue of requests to add work (adds) that a node accepted while the cluster had no quorum.
 
 Each add is one file, written atomically before the caller gets an answer. That answer is not an acknowledgement by the
 cluster. The file is deleted when the cluster has answered the add. The add is always sent with the same idempotency
@@ -75,7 +75,7 @@ class LocalAdd:
         return (self.principal, self.key)
 
     def encoded(self) -> bytes:
-        """Return the file's content."""
+        """Encode the request as the content of its file."""
         return json.dumps({"version": 1, **asdict(self)}, allow_nan=False).encode()
 
     @classmethod
@@ -110,30 +110,30 @@ class LocalAdds:
         """Set on every change, to wake the task that submits the adds."""
 
     async def open(self) -> None:
-        """Load the adds of an earlier run. Damaged files are renamed. Raises OSError."""
+        """Load the add requests that an earlier run queued. Damaged files are renamed. Raises OSError."""
         for found in await asyncio.to_thread(_read, self._directory):
             self._hold(found)
 
     def __len__(self) -> int:
-        """Return the number of queued adds."""
+        """Return the number of add requests that wait to be sent."""
         return len(self._calls)
 
     def listed(self) -> list[LocalAdd]:
-        """Return all adds, oldest first."""
+        """Return all add requests stored on this node, oldest first."""
         return list(self._held.values())
 
     def next(self) -> LocalAdd | None:
-        """Return the oldest add that is queued, or whose outcome has not been published."""
+        """Return the oldest request that is still to be sent, or whose refusal or expiry is still to be reported."""
         return next((one for one in self._held.values() if one.state is LocalState.QUEUED or not one.was_told), None)
 
     def is_too_old(self, add: LocalAdd, retention_ms: int) -> bool:
-        """Return True if the add must not be sent, because its key may have expired or its age is unknown."""
+        """Whether a queued request must not be sent: its idempotency key may have expired, or its age is unknown."""
         since_ms = self._clock.wall_ms() - add.taken_wall_ms
         held_ms = (self._clock.monotonic_s() - self._since_s[add.number]) * 1000
         return since_ms < -CLOCK_BACK_MS_MAX or max(since_ms, held_ms) >= retention_ms // 2
 
     async def take(self, add: LocalAdd) -> LocalAdd:
-        """Queue an add durably. A retry of a queued call returns the existing add.
+        """Queue an add request on disk. A retry of a queued request returns the existing entry.
 
         Raises LocalFull, KeyTaken or OSError. Cancelling the caller does not cancel the write.
         """
@@ -159,7 +159,7 @@ class LocalAdds:
             return numbered
 
     async def end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
-        """Mark an add as refused or expired. It stays available for inspection."""
+        """Mark a queued add request as refused or expired. It stays available for inspection."""
         ended = replace(add, state=state, code=code, detail=detail, ended_wall_ms=self._clock.wall_ms())
         async with self._disk:
             await self._write(ended)
@@ -171,14 +171,14 @@ class LocalAdds:
                 self._forget(old)
 
     async def mark_published(self, add: LocalAdd) -> None:
-        """Record that the add's outcome was published."""
+        """Record that the cluster has emitted the event about this request's refusal or expiry."""
         published = replace(add, was_told=True)
         async with self._disk:
             await self._write(published)
             self._held[published.number] = published
 
     async def remove(self, add: LocalAdd) -> None:
-        """Delete an add that the cluster accepted. After a crash at this point it is sent once more."""
+        """Delete a queued request that the cluster accepted. After a crash just before, it is sent once more."""
         async with self._disk:
             await asyncio.to_thread(self._path(add).unlink, True)
             self._forget(add)
@@ -204,7 +204,7 @@ class LocalAdds:
         self._since_s.pop(add.number, None)
 
     def _settle(self, add: LocalAdd) -> None:
-        """Remove the add from the count and size of queued adds."""
+        """Stop counting a request against the limits on the number and size of queued requests."""
         if add.state is LocalState.QUEUED:
             self._calls.pop(add.call, None)
             self._bytes -= add.size_bytes

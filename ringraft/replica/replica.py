@@ -125,21 +125,21 @@ class Replica:
 
     @property
     def log_ms(self) -> int:
-        """The newest log time applied."""
+        """The cluster's monotonic clock (log time) at the last applied entry."""
         return self.machine.log_ms
 
     def log_now_ms(self) -> int:
-        """Estimate the current log time, for display. A leader's own log time is at least this value."""
+        """Estimate the cluster's monotonic clock now, for display. The leader's own reading is at least this."""
         return self.machine.log_ms + int((self._clock.monotonic_s() - self.applied_at_s) * 1000)
 
     @property
     def generation(self) -> int:
-        """The generation of the current epoch."""
+        """The first part of the leader's epoch. It rises at a restore, a recovery or a change of consensus mode."""
         return self.machine.epoch.generation
 
     @property
     def epoch(self) -> Epoch:
-        """The newest epoch that has begun."""
+        """The newest epoch (period of leadership) that has begun."""
         return self.machine.epoch
 
     @property
@@ -244,7 +244,7 @@ class Replica:
         return await self.claim_later(command, outcome, deadline_s=deadline_s, wait_s=wait_s)
 
     async def claim_later(self, command: Command, outcome: Outcome, *, deadline_s: float, wait_s: float) -> Outcome:
-        """Continue ``claim`` after a first attempt that returned empty."""
+        """Wait for work and propose the claim again, after a first attempt got nothing."""
         op = command.op
         assert isinstance(op, Claim)
         loop = asyncio.get_running_loop()

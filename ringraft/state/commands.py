@@ -274,7 +274,7 @@ class Audit:
 
 @record
 class ResetQueue:
-    """Cancel the next page of live items. Result: ``{count, after_seq}``; ``after_seq`` is None after the last page."""
+    """Cancel the next page of unfinished items. Result: ``{count, after_seq}``; ``after_seq`` is None at the end."""
 
     after_seq: int = -1
 
@@ -329,7 +329,7 @@ class LockRelease:
 
 @record
 class Tick:
-    """Advance log time so that due timers fire."""
+    """Advance the cluster's clock so that due timers fire."""
 
 
 @record
@@ -361,7 +361,7 @@ class NodeStatus:
 
 @record
 class LocalRefused:
-    """Emit an event for an offline add that was rejected when it reached the leader. Result: ``{}``."""
+    """Emit an event: the leader rejected work that a node had accepted while offline. Result: ``{}``."""
 
     node_id: str
     verb: str
@@ -408,7 +408,7 @@ class SetMode:
 class SetMembership:
     """Set the failure detector: ``http``, ``swim`` or ``hybrid``. Result: ``{status: set|exists, mode}``.
 
-    The first command records the initial mode. Node status is only advisory, so a change starts no new generation.
+    The first command records the initial mode. Node status is advisory, so a change starts no new leader epoch.
     """
 
     mode: str
@@ -472,7 +472,7 @@ class RemoveVoter:
 
 @record
 class Refound:
-    """Start a new generation of this state with new voters. Result: ``{status: refounded}``.
+    """Make this state that of a new cluster with new voters. Result: ``{status: refounded}``.
 
     This command is never in a log. Restore and recovery apply it to the snapshot that the new cluster starts from.
     """
@@ -482,12 +482,12 @@ class Refound:
 
 
 def refounded(formation_id: str, name: str) -> str:
-    """The formation id of a restored or recovered cluster: ``name``, followed by the original id."""
+    """The id of a restored or recovered cluster (its formation id): ``name``, followed by the original's id."""
     return f"r-{name}.{founding_id(formation_id)}"
 
 
 def founding_id(formation_id: str) -> str:
-    """The original cluster's formation id, which all of its restored and recovered generations share."""
+    """The id of the original cluster, which every cluster restored or recovered from it has in its own id."""
     return formation_id.rpartition(".")[2]
 
 
@@ -515,7 +515,7 @@ class ResumeCampaign:
 
 @record
 class SetTarget:
-    """Change or remove a campaign's target. Result: ``{status: set, campaign_id}``.
+    """Change or remove the amount of work at which a campaign ends. Result: ``{status: set, campaign_id}``.
 
     The campaign ends if it has already reached the new target.
     """
@@ -526,7 +526,7 @@ class SetTarget:
 
 @record
 class EndCampaign:
-    """End a campaign and cancel its live items. Result: ``{status: cancelled|done, campaign_id, count}``.
+    """End a campaign and cancel its unfinished items. Result: ``{status: cancelled|done, campaign_id, count}``.
 
     When a stop rule is met, the leader sets ``born`` to the campaign's creation sequence number, so that a newer
     campaign of the same name is not ended.
@@ -555,7 +555,7 @@ class SetFactors:
 
 @record
 class SetCurriculum:
-    """Set curriculum weights by config, 0 to 1000; None removes one. Result: ``{status, count}``."""
+    """Set the operator's emphasis on each config, 0 to 1000; None removes one. Result: ``{status, count}``."""
 
     configs: tuple[tuple[str, int | None], ...]
 

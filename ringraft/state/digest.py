@@ -45,7 +45,7 @@ class Digest:
         self._records: dict[object, tuple[Record | None, Record | None]] = {}
 
     def touch_item(self, old: Item | None, new: Item | None) -> None:
-        """Buffer the change of an item."""
+        """Buffer an item's change, to be hashed later."""
         item = old if new is None else new
         assert item is not None
         seq = item.spec.seq
@@ -53,7 +53,7 @@ class Digest:
         self._items[seq] = (old if first is None else first[0], new)
 
     def touch(self, name: object, old: Record | None, new: Record | None) -> None:
-        """Buffer the change of any other record. ``name`` identifies the record."""
+        """Buffer the change of a record that is not an item, to be hashed later. ``name`` identifies the record."""
         first = self._records.get(name)
         self._records[name] = (old if first is None else first[0], new)
 
@@ -62,11 +62,11 @@ class Digest:
         return self._items.items()
 
     def touched_records(self) -> Iterable[tuple[Record | None, Record | None]]:
-        """(last hashed version, current version) of the other buffered records."""
+        """(last hashed version, current version) of each buffered record that is not an item."""
         return self._records.values()
 
     def add(self, encoded: bytes) -> None:
-        """Add a new encoded record to the sum directly. Call ``flush`` afterwards."""
+        """Add a new encoded record's hash to the digest without buffering it. Call ``flush`` afterwards."""
         self._sum += _hash(encoded)
 
     def trim(self) -> None:

@@ -14,7 +14,7 @@ ARRAY_ITEMS_MIN = 50
 
 
 class Group:
-    """The items of one group that have not been retired."""
+    """The item counts of one group, without the items that were removed after the retention period."""
 
     __slots__ = ("by_state", "created_wall_ms", "name", "position", "total", "work_type")
 
@@ -63,7 +63,7 @@ class GroupCounts:
             self._listing.remove(group.position)
 
     def after(self, position: int) -> Iterator[Group]:
-        """The groups after this position, newest first."""
+        """The groups that follow ``position`` in the listing, which is newest first."""
         return self._listing.after(position)
 
     def containers(self) -> list[dict[Any, Any] | list[Any]]:

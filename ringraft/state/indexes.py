@@ -39,7 +39,7 @@ SEQ_BITS = 56
 
 
 class ClassIndex:
-    """A class's counts of live and ready items, and its shapes that have ready items."""
+    """For one (work type, config, submitter): counts of unfinished and ready items, and ready ones by requirements."""
 
     __slots__ = ("key", "live", "ready", "shapes")
 
@@ -51,7 +51,7 @@ class ClassIndex:
 
 
 class Shape:
-    """Live items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``sort_key``."""
+    """Unfinished items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``sort_key``."""
 
     __slots__ = ("key", "live", "of_class", "ready")
 
@@ -74,7 +74,7 @@ def priority_at(place: int) -> int:
 
 
 def seq_at(place: int) -> int:
-    """The ``seq`` in a sort key."""
+    """The item's sequence number, extracted from its sort key."""
     return place & ((1 << SEQ_BITS) - 1)
 
 
@@ -178,7 +178,7 @@ class Indexes:
             self._arm(spec, new)
 
     def _move(self, spec: ItemSpec, was: str | None, now: str | None, old: Item | None, new: Item | None) -> None:
-        """Index an item whose substate changes from ``was`` to ``now``. None means that it does not exist."""
+        """Re-index an item whose state (see ``substate_of``) changes from ``was`` to ``now``; None means absent."""
         work_type, counts = spec.new.work_type, self.counts
         if was is not None:
             key = work_type, was
@@ -226,7 +226,7 @@ class Indexes:
             self._end_live(spec, shape)
 
     def _change_in_place(self, old: Item, new: Item) -> None:
-        """Index an item whose substate is unchanged. Its priority or its gang's lease holders may have changed."""
+        """Re-index an item whose state is unchanged. Its priority or its gang's lease holders may have changed."""
         if old.members is not new.members and new.is_leased:
             for node_id in set(old.holders()).difference(new.holders()):
                 self._count_lease(old, node_id, -1)
@@ -254,7 +254,7 @@ class Indexes:
         return shape
 
     def _start_live(self, spec: ItemSpec, shape: Shape) -> None:
-        """Index an item that has become live."""
+        """Add a new or retried item to the indexes of unfinished items."""
         of_class = shape.of_class
         if not of_class.live:
             self.changed_classes[of_class.key] = None
@@ -272,7 +272,7 @@ class Indexes:
                 self.log_timers.drop(name)
 
     def _end_live(self, spec: ItemSpec, shape: Shape) -> None:
-        """Unindex an item that is no longer live."""
+        """Remove a finished item from the indexes of unfinished items."""
         of_class = shape.of_class
         shape.live -= 1
         of_class.live -= 1
@@ -400,7 +400,7 @@ class Indexes:
             self._replace_campaign(name, old, new)
 
     def _replace_campaign(self, name: str, old: CampaignRecord | None, new: CampaignRecord | None) -> None:
-        """Index a campaign that starts or ends, and mark its class as changed."""
+        """Index a campaign that starts or ends, and mark its fair-share record for an update."""
         either = old if new is None else new
         assert either is not None
         was, now = old is not None and not old.has_ended, new is not None and not new.has_ended

@@ -32,7 +32,7 @@ def check(machine: StateMachine) -> None:
         assert name == item.spec.id == item.spec.work_id.lower(), f"{name} is stored under the wrong key"
         check_item(tables, item)
     seqs = [item.spec.seq for item in tables.items.values()]
-    assert seqs == sorted(set(seqs)), "items are not ordered by seq"
+    assert seqs == sorted(set(seqs)), "items are not ordered by sequence number"
     check_limits(tables)
     check_classes(tables)
     check_keys(tables)
@@ -91,7 +91,7 @@ def check_item(tables: Tables, item: Item) -> None:
 def check_limits(tables: Tables) -> None:
     limits, indexes = tables.limits, tables.indexes
     assert len(tables.keys) <= max(limits.keys_max, 0), "too many idempotency keys"
-    assert tables.log_ms >= 0, "log time is negative"
+    assert tables.log_ms >= 0, "the cluster's monotonic clock (log_ms) is negative"
     for node_id, held in indexes.leases.items():
         assert held, f"{node_id} has an empty set of leases"
 
@@ -104,7 +104,7 @@ def check_classes(tables: Tables) -> None:
             live[key] = live.get(key, 0) + 1
     of_campaigns = {class_of(record.order) for record in tables.campaigns.values() if not record.has_ended}
     assert live.keys() | of_campaigns == tables.classes.keys(), (
-        "the class records differ from the live items and campaigns"
+        "the fair-share records do not match the unfinished items and campaigns"
     )
     for key, record in tables.classes.items():
         assert key == record.key, f"{key} is stored under the wrong key"
@@ -113,7 +113,7 @@ def check_classes(tables: Tables) -> None:
         else:
             assert record.turn <= tables.submitters[key[2]].clock, f"{key} is ahead of its submitter's virtual clock"
     assert tables.submitters.keys() <= {key[2] for key in tables.classes} | {""}, (
-        "a submitter without live items has a record"
+        "a submitter without unfinished items has a fair-share record"
     )
     assert all(one.turn <= tables.clock for one in tables.submitters.values()), (
         "a submitter is ahead of the global virtual clock"
@@ -146,7 +146,7 @@ def check_locks(tables: Tables) -> None:
 
 
 def check_paused(tables: Tables) -> None:
-    assert len(tables.paused) <= PAUSED_TYPES_MAX, "too many paused types"
+    assert len(tables.paused) <= PAUSED_TYPES_MAX, "too many paused work types"
 
 
 def check_weights(tables: Tables) -> None:
@@ -194,8 +194,10 @@ def check_voters(tables: Tables) -> None:
     for name, record in tables.voters.items():
         assert name == record.node_id.lower(), f"{record.node_id} is stored under the wrong key"
     has_voter = any(record.is_voter for record in tables.voters.values())
-    assert has_voter == bool(tables.voters) == bool(tables.formation_id), "voters and formation id must be set together"
-    assert tables.begun_index <= tables.index, "the epoch began in an unapplied entry"
+    assert has_voter == bool(tables.voters) == bool(tables.formation_id), (
+        "voters and the cluster's id must be set together"
+    )
+    assert tables.begun_index <= tables.index, "the leader's term began in an unapplied entry"
     assert tables.voters_index <= tables.index, "the voters were changed by an unapplied entry"
 
 
@@ -214,7 +216,7 @@ def check_campaigns(tables: Tables) -> None:
         name, born, units = item.spec.minted or ("", 0, 0)
         if name not in tables.campaigns or tables.campaigns[name].born != born:
             continue
-        assert units > 0, f"{item.spec.work_id} is a campaign item with no units"
+        assert units > 0, f"{item.spec.work_id} is a campaign item with no units of work"
         is_open[name] += units if item.end is None else 0
         done[name] += units if item.state is WorkState.COMPLETED else 0
     for name, record in tables.campaigns.items():
@@ -250,7 +252,7 @@ def check_indexes(tables: Tables) -> None:
         for name, stored in records.items():
             fresh.follow(kind, name, None, stored)
     current = tables.indexes
-    assert not current.changed_classes, "the fair-share records of changed classes were not updated"
+    assert not current.changed_classes, "the fair-share records were not updated after items or campaigns changed"
     for name in ("log_timers", "wall_timers", "key_timers", "lock_timers", "node_timers"):
         assert list(getattr(current, name).walk()) == list(getattr(fresh, name).walk()), (
             f"the index {name} differs from one rebuilt from the records"

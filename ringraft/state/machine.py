@@ -122,7 +122,7 @@ class StateMachine:
         return decision.outcome
 
     def _guarded(self, decider: Callable[..., Any], *args: Any) -> Any:
-        """Call a decider. Unless ``strict``, an exception rejects only this command."""
+        """Call a command's handler. Unless ``strict``, an exception rejects only this command."""
         try:
             return decider(self._tables, *args)
         except Exception as error:
@@ -302,9 +302,10 @@ class StateMachine:
         self.voter_table = tables.voter_table()
 
     def _sync_class_records(self) -> None:
-        """Create and remove class records. A class exists while it has live items or a campaign.
+        """Create and remove the fair-share record of each class (work type, config, submitter).
 
-        A new class starts at its submitter's current virtual time.
+        A class exists while it has unfinished items or a campaign. A new class starts at its submitter's current
+        virtual time.
         """
         tables, indexes = self._tables, self._tables.indexes
         for key in indexes.changed_classes:
@@ -389,7 +390,7 @@ class StateMachine:
 
     @property
     def log_ms(self) -> int:
-        """The log time of the last applied entry."""
+        """The cluster's monotonic clock (log time) at the last applied entry."""
         return self._tables.log_ms
 
     @property
@@ -399,7 +400,7 @@ class StateMachine:
 
     @property
     def epoch(self) -> Epoch:
-        """The newest epoch that has begun."""
+        """The newest epoch (period of leadership) that has begun."""
         return self._tables.epoch
 
     @property
@@ -432,7 +433,7 @@ class StateMachine:
         return snapshot.join_one(self._tables.version, spec, packed)
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """(log_ms, wall_ms) of the earliest timers. ``log_ms`` is the current log time if deferred work remains."""
+        """When the next timers are due, as (cluster's monotonic time, wall time) in ms. Deferred work is due now."""
         return time.next_due(self._tables)
 
     def lock(self, name: str) -> LockRecord | None:
@@ -479,7 +480,7 @@ class StateMachine:
         return [view.item(one) for one in found], following
 
     def records(self, *, state: str, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
-        """Like ``items`` for one state, but returns the immutable records."""
+        """A page of the immutable records of the items in one state, and the next cursor."""
         return view.page(self._tables, view.Filter(state, None, None, None), cursor, limit)
 
     def items_for_node(self, node_id: str) -> list[dict[str, Any]]:

@@ -33,7 +33,7 @@ WHOLE_GPU = 10**9
 
 
 def unpack_map(packed: bytes) -> dict[str, Any]:
-    """Decode a packed map; empty bytes are an empty map. Raises ValueError for anything else."""
+    """Decode a msgpack map; empty bytes give {}. Raises ValueError if the bytes are not a map."""
     if not packed:
         return {}
     try:
@@ -155,7 +155,7 @@ class Need(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def need_of(requirements: bytes) -> Need:
-    """The amounts in packed requirements. Labels must match but are not consumed."""
+    """The CPUs, memory and GPUs that packed requirements consume. Labels must match but are not consumed."""
     wanted = unpack_map(requirements)
     gpu = wanted.get("gpu")
     cpus, memory = _thousandths(wanted.get("cpus")), _thousandths(wanted.get("memory_gb"))
@@ -164,7 +164,7 @@ def need_of(requirements: bytes) -> Need:
 
 @lru_cache(maxsize=4096)
 def _offered(capabilities: bytes) -> tuple[int, int]:
-    """CPUs and memory in thousandths."""
+    """A node's CPUs and GB of memory, both in thousandths."""
     offered = unpack_map(capabilities)
     return _thousandths(offered.get("cpus")), _thousandths(offered.get("memory_gb"))
 

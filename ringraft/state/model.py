@@ -58,7 +58,7 @@ def fields_of(kind: Any) -> list[tuple[str, Any]]:
 
 
 def is_record_type(hint: Any) -> bool:
-    """Whether ``fields_of`` accepts this type."""
+    """Whether this type is a dataclass, ``Compact`` record or named tuple, as ``fields_of`` requires."""
     return isinstance(hint, type) and (is_dataclass(hint) or issubclass(hint, Compact) or hasattr(hint, "_fields"))
 
 
@@ -75,7 +75,7 @@ class Since(NamedTuple):
 
 @cache
 def later_fields(kind: type[Any]) -> dict[str, Since]:
-    """The fields of a record that were added after ``BASELINE``."""
+    """The fields that a record gained after the oldest supported command version (``BASELINE``)."""
     hints = get_type_hints(kind, include_extras=True)
     marks = {name: getattr(hint, "__metadata__", ()) for name, hint in hints.items()}
     return {name: mark for name, found in marks.items() for mark in found if isinstance(mark, Since)}
@@ -176,7 +176,7 @@ class NewItem:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The bounds of the state. Only commands change them, so every replica has the same values."""
+    """The cluster-wide limits on the state. Only commands change them, so every replica has the same values."""
 
     items_max: int = 2_000_000
     retention_ms: int = 3_600_000

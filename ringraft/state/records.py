@@ -42,7 +42,7 @@ HOLD = "campaigns"
 
 @record
 class CampaignOrder:
-    """A campaign as submitted."""
+    """The settings of a campaign (a source of work items), as submitted."""
 
     work_type: str
     config: bytes
@@ -136,7 +136,7 @@ class TallyRecord:
 
 @record
 class PaceRecord:
-    """A node's measured speed on campaign items: log time per unit of work, from start to completion."""
+    """A node's measured speed on campaign items: the time per unit of work (such as a game), from start to end."""
 
     node_id: str
     paces: tuple[tuple[str, str, int], ...]
@@ -157,7 +157,7 @@ class HeldRecord:
 
 @record
 class FactorRecord:
-    """A weight computed by the leader, or a curriculum weight set by an operator."""
+    """A scheduling weight of a work type or config: computed by the leader, or set in an operator's curriculum."""
 
     of: str
     """``type``, ``config`` or ``curriculum``."""
@@ -266,19 +266,19 @@ Items with equal shapes are interchangeable for scheduling.
 
 @lru_cache(maxsize=4096)
 def with_code(requirements: bytes) -> bytes:
-    """The requirements as they appear in the shape of an item that has a bundle."""
+    """Add ``code: true`` to packed requirements, so that only workers that run uploaded code match them."""
     packed: bytes = msgpack.packb({"code": True} | unpacked_map(requirements))
     return packed
 
 
 @lru_cache(maxsize=4096)
 def needs_code(requirements: bytes) -> bool:
-    """Whether these shape requirements belong to items with a bundle."""
+    """Whether these packed requirements ask for a worker that runs uploaded code."""
     return unpacked_map(requirements).get("code") is True
 
 
 def class_of_shape(shape: ShapeKey) -> ClassKey:
-    """The class that a shape belongs to."""
+    """The fair-share class (work type, config, submitter) in an item's scheduling key."""
     return (shape[0], shape[1], shape[6])
 
 
@@ -395,7 +395,7 @@ class Checkpoint(NamedTuple):
 
 
 class Item(Compact, frozen=True):
-    """The part of an item that changes."""
+    """The part of a work item that changes, such as its state, attempts and lease."""
 
     spec: ItemSpec
     state: WorkState
@@ -450,7 +450,7 @@ class Item(Compact, frozen=True):
         return self.shared_gpus[rank]
 
     def due_log_ms(self) -> int | None:
-        """The log time of the item's next timer. Live dependents postpone the retirement of a final item."""
+        """When the item's next timer is due. A finished item is not removed while it has unfinished dependents."""
         if self.state in LEASED:
             grant = self.grant
             assert grant is not None
@@ -487,7 +487,7 @@ class NodeRecord:
         return "worker" in self.roles
 
     def due_log_ms(self) -> int | None:
-        """The log time of the node's expiry timer. A down node without ``retire_log_ms`` is due immediately."""
+        """When a down node is to be forgotten, on the cluster's monotonic clock; at once without ``retire_log_ms``."""
         return None if self.is_up else self.retire_log_ms or 0
 
 
@@ -544,7 +544,7 @@ class KeyRecord:
     """When to check again, if a lease or the lock outlasted ``until_log_ms``."""
 
     def due_log_ms(self) -> int | None:
-        """The log time at which the key may expire."""
+        """When the idempotency key may expire, on the cluster's monotonic clock."""
         return self.until_log_ms if self.recheck_log_ms is None else self.recheck_log_ms
 
 
@@ -726,7 +726,7 @@ class ConfiguredRecord:
 
 @record
 class ClassRecord:
-    """The fair-share position of a class (work type, config, submitter) that has live items.
+    """The fair-share virtual time of a class (work type, config, submitter) that has unfinished items.
 
     ``turn`` is the virtual time of the class's last grant or its creation, on its submitter's clock.
     """
@@ -743,7 +743,7 @@ class ClassRecord:
 
 @record
 class SubmitterRecord:
-    """The fair-share position of a submitter that has live items. The cluster's own record has an empty name."""
+    """The fair-share virtual time of a submitter with unfinished items. The cluster itself has an empty name."""
 
     name: str
     turn: int

@@ -225,13 +225,13 @@ class Tables:
         self.forget_matches()
 
     def forget_matches(self) -> None:
-        """Clear the caches of ``policy`` and ``games`` after nodes or games changed. The caches are not replicated."""
+        """Clear the cached matches of items to workers, after nodes or games changed. They are not replicated."""
         self.satisfiable: dict[ShapeKey, str | None] = {}
         self.worker_counts: dict[ShapeKey, int] = {}
         self.offers: Offers | None = None
 
     def _by_kind(self) -> dict[str, dict[Any, Any]]:
-        """The tables of ``RECORD_IDS``, by kind."""
+        """The record tables, by the name of their kind of record (see ``RECORD_IDS``)."""
         return {
             "paused": self.paused,
             "weight": self.weights,
@@ -290,9 +290,9 @@ class Tables:
         return self.items.get(work_id.lower())
 
     def dependency(self, spec: ItemSpec, name: str) -> Item | None:
-        """The dependency of ``spec`` with this name; None if it has been retired.
+        """The dependency of ``spec`` with this name; None if it was removed after the retention period.
 
-        A dependency was added no later than its dependent. A newer item with that name has reused the id of a retired
+        A dependency was added no later than its dependent. A newer item with that name has reused the id of a removed
         one, and waiting for it could create a cycle.
         """
         item = self.items.get(name)
@@ -301,7 +301,7 @@ class Tables:
         return item
 
     def dependency_state(self, spec: ItemSpec, name: str) -> WorkState | None:
-        """The state of the dependency of ``spec`` with this name; None if it has been retired."""
+        """The state of ``spec``'s dependency with this name; None if it was removed after the retention period."""
         item = self.dependency(spec, name)
         return item.state if item is not None else None
 

@@ -17,7 +17,7 @@ PLAN_ATTEMPTS = 10
 
 
 def unpacked(packed: bytes | None) -> Any:
-    """Decode a payload; None if it is empty or not msgpack."""
+    """Decode a msgpack payload, such as an item's result; None if it is empty or not msgpack."""
     try:
         return msgpack.unpackb(packed, strict_map_key=False) if packed else None
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException):
@@ -25,7 +25,7 @@ def unpacked(packed: bytes | None) -> Any:
 
 
 def unpacked_map(packed: bytes | None) -> dict[str, Any]:
-    """Decode a payload; empty unless it is a map."""
+    """Decode a msgpack payload, such as an item's result; {} if it is not a map."""
     found = unpacked(packed)
     return found if isinstance(found, dict) else {}
 
@@ -71,7 +71,7 @@ def trained_model(result: Any, artifacts: Any) -> bytes | None:
 
 
 def evaluation_config(config: Any, model: bytes, *, is_of_campaign: bool) -> dict[str, Any] | None:
-    """The config of the plan that evaluates and promotes a trained model; None if the training requests none.
+    """The config of the item that evaluates and promotes a trained model; None if the training requests none.
 
     A campaign's trainings are evaluated unless their ``judge`` is null. Other trainings need an explicit ``judge``.
     """

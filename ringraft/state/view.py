@@ -46,7 +46,7 @@ def unpacked(packed: bytes | None) -> Any:
 
 
 def requirements_view(packed: bytes) -> dict[str, Any]:
-    """Requirements as they were submitted, without the internal keys of a ``run`` item."""
+    """Requirements as submitted, without the keys that the API adds to a ``ringraft run`` item."""
     return {name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets")}
 
 
@@ -117,7 +117,7 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
 
 
 def item_on(one: Item, node_id: str) -> dict[str, Any]:
-    """A work item with the lease of one of its holders (lower-case id)."""
+    """Render a work item for the API, showing the lease that this node (lower-case id) holds."""
     member = member_on(one, node_id)
     return item(one, None if member is None else member.token)
 
@@ -258,7 +258,7 @@ def work_status(tables: Tables) -> dict[str, Any]:
 
 
 def _empty_queue(tables: Tables, work_type: str) -> dict[str, Any]:
-    """A work type's row with the age of its oldest PENDING item and zero counts."""
+    """A work type's initial row in GET /work/status: zero counts, and the age of its oldest PENDING item."""
     row: dict[str, Any] = dict.fromkeys(QUEUE_OF.values(), 0)
     pending = tables.indexes.pending.get(work_type)
     oldest = pending.top() if pending is not None else None

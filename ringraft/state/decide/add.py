@@ -206,7 +206,7 @@ class NewItems:
                     own.append(("unsatisfiable", f"{pointer}/requirements", why))
 
     def _check_room(self) -> Rejected | None:
-        """Check the queue's capacity limits. A shape or class used only by the item being completed counts as free."""
+        """Check the queue's capacity limits. Capacity used only by the item being completed counts as free."""
         tables, limits, indexes = self._tables, self._tables.limits, self._tables.indexes
         if len(tables.items) + len(self.items) > limits.items_max:
             return full("items_max", limits.items_max, f"{len(tables.items)} items are held")
@@ -242,9 +242,11 @@ class NewItems:
         return None
 
     def _freed(self, planned: Set[Any]) -> int:
-        """The number of shapes or classes (0 or 1) that the item being completed frees by being their last live item.
+        """1 if completing the item frees a place under ``shapes_max`` or ``classes_max``, else 0.
 
-        ``planned`` holds either the shapes or the classes of the new items, and so selects which are counted.
+        Those limits count the distinct requirements (shapes) and the distinct (work type, config, submitter) triples
+        (classes) of unfinished items. ``planned`` holds either the shapes or the classes of the new items, and so
+        selects which are counted.
         """
         if self._finishing is None:
             return 0
@@ -255,9 +257,9 @@ class NewItems:
         return int(is_last_of_class if len(next(iter(planned))) == len(own) else is_last_of_shape)
 
     def _settle(self, fresh: list[tuple[Item, int]]) -> None:
-        """Set each item's initial state.
+        """Set each new item's initial state.
 
-        Dependencies in the same batch count as live, even if they are cancelled here.
+        Dependencies in the same batch count as unfinished, even if they are cancelled here.
         """
         at, limits = self._at, self._tables.limits
         changed: dict[str, Item] = {}
@@ -296,7 +298,7 @@ BROKEN = (WorkState.FAILED, WorkState.CANCELLED)
 
 
 def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
-    """The names that are on a cycle or between two cycles. Names that are not keys are ignored."""
+    """The names in a dependency graph that are on a cycle or between two cycles. Unknown dependencies are ignored."""
     below = {name: [one for one in names if one in dependencies] for name, names in dependencies.items()}
     left = _nodes_reaching_cycle(below)
     above: dict[str, list[str]] = {name: [] for name in left}

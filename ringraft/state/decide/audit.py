@@ -30,7 +30,7 @@ def note(tables: Tables, op: ops.Audit, at: EntryContext) -> Decision | Rejected
 
 
 def reset_queue(tables: Tables, op: ops.ResetQueue, at: EntryContext) -> Decision | Rejected:
-    """Cancel the next page of live items, oldest first."""
+    """Cancel the next page of unfinished items, oldest first."""
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     after_seq, is_whole = op.after_seq, True

@@ -94,7 +94,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
 
 
 def _oldest_ended(tables: Tables) -> str | None:
-    """The campaign to evict: the one that ended first and has no live items."""
+    """The campaign to evict: the one that ended first and has no unfinished items."""
     ended = [
         (record.changed_wall_ms, record.born, name)
         for name, record in tables.campaigns.items()
@@ -104,7 +104,7 @@ def _oldest_ended(tables: Tables) -> str | None:
 
 
 def _initial_time(tables: Tables, key: ClassKey) -> int:
-    """The initial fair-share virtual time of a new campaign: the lowest among the unfinished campaigns of its class."""
+    """A new campaign's fair-share virtual time: the lowest among unfinished campaigns of its work type and config."""
     spent = [
         tables.tallies[name].spent
         for name, record in tables.campaigns.items()
@@ -269,7 +269,7 @@ def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decis
 
 
 class _Counts:
-    """Accumulates the changes to campaigns, their progress counters and node speeds that a set of items causes."""
+    """Collects how finished or retried items change campaigns, their progress counters and measured node speeds."""
 
     def __init__(self, tables: Tables, at: EntryContext) -> None:
         self._tables = tables

@@ -111,7 +111,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
 
 
 def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether a gang of this shape may keep workers from other work (``is_binding``), and no gang does so already."""
+    """Whether such a gang may reserve workers and keep them from other work, and no gang does so already."""
     if not is_binding(tables, shape):
         return False
     found = current_gang_reservation(tables)
@@ -123,7 +123,7 @@ def _join(
 ) -> Decision | None:
     """Offer the claiming node to the gang that is reserving workers; None if the node cannot be a member.
 
-    With ``is_bound``, make the offer only if the gang's reservation is binding.
+    With ``is_bound``, make the offer only if the gang may keep its reserved workers from other work.
     """
     found = current_gang_reservation(tables)
     if found is None or (is_bound and not is_binding(tables, found[1].spec.shape)):
@@ -197,7 +197,7 @@ def spare_of(tables: Tables, op: ops.Claim) -> FreeCapacity:
 
 
 def could_claim(tables: Tables, op: ops.Claim) -> bool:
-    """Whether the claim would be granted anything now. Examines each shape with ready items at most once."""
+    """Whether the claim would be granted anything now. Checks each distinct set of requirements at most once."""
     if op.max_items < 1 or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
         return False
     spare = spare_of(tables, op)

@@ -59,9 +59,9 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
 
 
 def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:
-    """The changes that store ``record``.
+    """The changes that store a config's ``record``.
 
-    A full table evicts a config that has no model. If there is none, the result is empty and nothing is stored.
+    At ``CONFIGS_MAX`` configs, one without a model is evicted. If all have models, nothing is stored.
     """
     changed: dict[RecordId, ConfigRecord | None] = {("config", record.class_key): record}
     if record.class_key in tables.configs or len(tables.configs) < CONFIGS_MAX:
@@ -128,7 +128,7 @@ def _without_speeds(tables: Tables, class_key: str) -> dict[RecordId, Any]:
 
 
 def _promotion_of(result: bytes) -> tuple[bytes, bytes] | None:
-    """(new model, beaten model) from a result; None if the result has any other form."""
+    """(new model, model that it beat) from an item's result; None if the result has no valid promotion."""
     try:
         found = msgpack.unpackb(result, strict_map_key=False)
         given = found.get("promote") if isinstance(found, dict) else None

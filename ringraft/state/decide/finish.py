@@ -93,7 +93,7 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
 
 
 def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
-    """The plan item that evaluates a training's model and promotes it if it wins; None if none is requested."""
+    """The follow-up item that evaluates a trained model and promotes it if it wins; None if none is requested."""
     class_key = item.spec.new.class_key
     if not class_key or tables.version < GAMES_SINCE:
         return None
@@ -135,7 +135,7 @@ def _completed(end: End) -> Done:
 
 
 def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejected:
-    """Validate the item like any other and add it as COMPLETED."""
+    """Validate an item whose work was done elsewhere, and add it as COMPLETED."""
     planned = NewItems(tables, at, parent=None)
     fault = planned.plan((op.item,), ("",))
     if fault is not None:

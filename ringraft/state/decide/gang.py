@@ -241,7 +241,10 @@ def time_out(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
 
 def reservation_timeout_ms(tables: Tables, item: Item) -> int:
-    """How long a gang may reserve workers. This doubles after each timeout of its shape, to outlast long items."""
+    """How long a gang may reserve workers.
+
+    The time doubles whenever a gang with the same requirements times out, so that it outlasts long-running items.
+    """
     last, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
     return first_ms if last is None else max(first_ms, min(2 * last[2], RESERVATION_TIMEOUT_MS_MAX))
 

@@ -31,7 +31,7 @@ def lease_event_data(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
 def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkState | None]) -> WorkState:
     """The state of a waiting item according to its dependencies: PENDING, BLOCKED or CANCELLED.
 
-    A retired dependency counts as satisfied.
+    A dependency that was removed after the retention period counts as satisfied.
     """
     policy = spec.new.on_dependency_failure
     result = PENDING
@@ -63,7 +63,7 @@ def place(item: Item, state: WorkState, at: EntryContext) -> Item:
 
 
 def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None = None) -> tuple[Item, PendingEvent]:
-    """Cancel a live item. Returns the item and its event."""
+    """Cancel an unfinished item. Returns the item and its event."""
     grant, history, error = item.grant, item.history, item.error
     data = item_event_data(item.spec)
     if grant is not None:

@@ -32,7 +32,7 @@ def set_limits(tables: Tables, op: ops.SetNodeLimits, at: EntryContext) -> Decis
     changed = {key: record for key, record in given.items() if tables.node_limits.get(key) != record}
     gone = {key for key, record in changed.items() if record is None}
     if len((tables.node_limits.keys() | changed.keys()) - gone) > NODE_LIMITS_MAX:
-        return Rejected("conflict", f"there would be more than {NODE_LIMITS_MAX} limits: set some to null first")
+        return Rejected("conflict", f"there would be more than {NODE_LIMITS_MAX} node limits: set some to null first")
     listed = [
         {"node_id": key[0], "work_type": key[1], "limit": None if record is None else record.limit}
         for key, record in changed.items()

@@ -77,7 +77,7 @@ def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
 
 
 def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
-    """Whether ``other`` outranks ``one`` by the margin and would fit on the node once ``one`` is stopped."""
+    """Whether ``other``'s priority is higher by ``preempt_margin``, and it fits on the node once ``one`` stops."""
     if other.priority < one.priority + tables.limits.preempt_margin:
         return False
     spare = FreeCapacity(tables, node.node_id.lower(), node.capabilities)

@@ -1,4 +1,4 @@
-"""Timers and deferred work: lease expiry, timeouts, backoff, retirement, and notifying dependents of final items."""
+"""Timers and deferred work: lease expiry, timeouts, backoff, removing old finished items, unblocking dependents."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Before, dependents from the same command stayed BLOCKED forever.
 
 
 def next_due(tables: Tables) -> tuple[int | None, int | None]:
-    """(log_ms, wall_ms) of the earliest timers. ``log_ms`` is the current log time if deferred work remains."""
+    """When the next timers are due, as (cluster's monotonic time, wall time) in ms. Deferred work is due at once."""
     indexes = tables.indexes
     if tables.agenda:
         log_ms: int | None = tables.log_ms
@@ -59,7 +59,7 @@ def is_any_due(tables: Tables, at: EntryContext) -> bool:
 
 
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """Fire an item's timer: lease expiry, timeout, end of a back-off, or retirement."""
+    """Fire an item's timer: lease expiry, timeout, end of a back-off, or removal after the retention period."""
     item = tables.items[work_id]
     if item.is_leased:
         return _end_overdue_lease(tables, item, at)
@@ -120,7 +120,7 @@ def _retire(tables: Tables, item: Item) -> Decision:
 
 
 def is_key_live(tables: Tables, record: KeyRecord, log_ms: int) -> bool:
-    """Whether a repeat of the key's command still gets the first outcome."""
+    """Whether an idempotency key is still valid, so that a repeat of its command gets the first outcome."""
     if record.until_log_ms is None or log_ms < record.until_log_ms:
         return True
     if record.lock is not None and is_locked_as(tables, *record.lock):
@@ -212,5 +212,5 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContex
 
 
 def tick(tables: Tables, op: ops.Tick, at: EntryContext) -> Decision | Rejected:
-    """Do nothing: the entry has already advanced log time and fired the timers."""
+    """Do nothing: applying the entry has already advanced the cluster's clock and fired the timers."""
     return Decision(Done({}))

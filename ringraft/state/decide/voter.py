@@ -26,7 +26,7 @@ def try_again(detail: str) -> Rejected:
 
 
 def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
-    """The reason why the configuration cannot be changed now, or None."""
+    """The reason why the set of voters cannot be changed now, or None."""
     if at.epoch != tables.epoch or at.index <= tables.begun_index:
         return try_again("the leader has not yet committed the first entry of its term")
     if at.index == tables.voters_index:

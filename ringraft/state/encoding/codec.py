@@ -236,7 +236,7 @@ def pack_item(item: Item) -> bytes:
 
 
 def pack_untouched(seq: int) -> bytes:
-    """The result of ``pack_item`` for an item that has not changed since it was added."""
+    """The encoded status (``pack_item``) of an item that has not changed since it was added."""
     return _pack(("item", seq, *UNTOUCHED))
 
 

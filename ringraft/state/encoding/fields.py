@@ -203,7 +203,7 @@ class RecordCodec:
             raise CodecError(f"{path_of(where)} lacks {', '.join(sorted(self._required - value.keys()))}") from None
 
     def listed(self, value: Any) -> tuple[Any, ...]:
-        """The fields of the list form, not yet encoded."""
+        """A record's field values in order, without trailing defaults and not yet encoded."""
         parts = self.parts(value)
         count = len(parts)
         while count > self._shortest and parts[count - 1] == self._defaults[count - 1]:

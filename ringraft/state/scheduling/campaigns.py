@@ -50,7 +50,7 @@ SHARE_TURN = 1 << 16
 
 
 def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
-    """The shape of a campaign's items."""
+    """The scheduling key (work type, config, requirements and so on) that all of a campaign's items share."""
     shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
@@ -62,7 +62,10 @@ def class_of(order: CampaignOrder) -> ClassKey:
 
 
 def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> int | None:
-    """The units of work that the campaign could hand out now; None if unlimited. Live items count as done."""
+    """The units of work (such as games) that the campaign could hand out now; None if unlimited.
+
+    Unfinished items count as done.
+    """
     order, left = campaign.order, None
     if campaign.state != ACTIVE:
         return 0
@@ -174,7 +177,7 @@ class CampaignItemFactory:
         """The changed progress counters, by campaign."""
 
     def join(self, queues: dict[ClassKey, ClassQueue]) -> Iterable[tuple[ClassKey, ClassQueue | CampaignQueue]]:
-        """Combine each class's queue of ready items with the campaigns of that class.
+        """Combine each queue of ready items with the campaigns of the same work type and config.
 
         Throttled campaigns create items only if the node would otherwise get nothing.
         """
@@ -190,11 +193,11 @@ class CampaignItemFactory:
         return joined.items()
 
     def records(self) -> dict[RecordId, TallyRecord]:
-        """The changed progress counters, as ``Decision.records``."""
+        """The campaigns' changed progress counters, in the form of ``Decision.records``."""
         return {("tally", name): tally for name, tally in self.tallies.items()}
 
     def best(self, campaigns: list[CampaignRecord]) -> CampaignRecord | None:
-        """The next campaign within a class: the highest priority, then the lowest virtual time."""
+        """The campaign that creates the next item: the highest priority, then the lowest fair-share virtual time."""
         able = [campaign for campaign in campaigns if self.units(campaign)]
         return min(able, key=self._place) if able else None
 
@@ -206,7 +209,7 @@ class CampaignItemFactory:
         return self.tallies.get(name) or self._tables.tallies[name]
 
     def units(self, campaign: CampaignRecord) -> int:
-        """The number of units in the campaign's next item for this node; 0 if it creates none."""
+        """The units of work (such as games) in the campaign's next item for this node; 0 if it creates none."""
         if len(self.items) >= self._room or not self._has_room(campaign.order):
             return 0
         order = campaign.order
@@ -283,7 +286,7 @@ class CampaignItemFactory:
 
 
 class CampaignQueue:
-    """A class's ready items combined with its campaigns. It has the interface of ``fair_share.ClassQueue``."""
+    """Ready items combined with the campaigns of their work type and config. Used like ``fair_share.ClassQueue``."""
 
     __slots__ = ("_campaigns", "_factory", "_queue")
 
@@ -305,7 +308,7 @@ class CampaignQueue:
 
 
 def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:
-    """A node's microseconds per unit for this class, or None if it has not been measured."""
+    """A node's microseconds per unit of work (such as a game) for this work type and config; None if unmeasured."""
     record = tables.paces.get(node_id)
     if record is None:
         return None
@@ -313,7 +316,10 @@ def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:
 
 
 def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tables) -> bytes:
-    """The config of a new item, with sorted keys: the campaign's config plus its units or files, and the best model."""
+    """The config of a campaign's new item, with sorted keys.
+
+    It is the campaign's config plus the amount of work or the input files, and the best model.
+    """
     config: dict[str, Any] = msgpack.unpackb(order.config, strict_map_key=False)
     if order.games is None:
         config |= {order.unit: units} if order.unit or tables.version < CAMPAIGN_FIXES_SINCE else {}

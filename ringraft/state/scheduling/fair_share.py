@@ -28,12 +28,12 @@ from ringraft.state.tables import RecordId, Tables
 
 
 class ClassQueue:
-    """The ready items of one class that one node can run, strictly by priority and then age."""
+    """The ready items of one work type, config and submitter that one node can run, by priority and then age."""
 
     __slots__ = ("_heads", "_is_taken", "_left", "_shapes", "_spare")
 
     def __init__(self, shapes: list[Shape], spare: FreeCapacity) -> None:
-        """Each of ``shapes`` has ready items that fit beside the node's leases."""
+        """``shapes`` are sets of items with equal requirements. Each has ready items that fit on the node now."""
         self._spare = spare
         self._shapes: list[Shape] | None = shapes
         """Set until the heap is built. Building is deferred because a claim reads few of its queues."""
@@ -67,7 +67,7 @@ class ClassQueue:
         return name
 
     def take_more(self, count: int) -> list[str]:
-        """Fast path after ``take``: up to ``count`` more ids, if one shape is left and its items need no resources."""
+        """Fast path after ``take``: up to ``count`` more ids, if the items left are alike and need no resources."""
         if len(self._heads) != 1 or not self._is_taken or self._spare.has_shrunk:
             return []
         _, number, shape, walk = self._heads[0]
@@ -119,7 +119,7 @@ class ClassQueue:
 
 
 class ItemSource(Protocol):
-    """A source of items for one class: a ``ClassQueue``, possibly combined with campaigns."""
+    """The items of one work type, config and submitter: those queued, and those that campaigns would create."""
 
     def take(self) -> str: ...
 
@@ -127,7 +127,7 @@ class ItemSource(Protocol):
 
 
 class Account:
-    """One submitter's state during a claim: its virtual clock and its classes with items for the node."""
+    """One submitter's fair-share state during a claim: its virtual clock and its queues of items for the node."""
 
     __slots__ = ("clock", "cost", "left", "name", "turn", "turns", "waiting")
 
@@ -226,7 +226,7 @@ class FairQueue:
                 count -= len(more)
 
     def _take_uncontested(self, count: int) -> list[str]:
-        """Fast path when only one class has items left: take ``count`` items at once, as repeated ``take`` would."""
+        """Fast path when only one queue has items left: take ``count`` items at once, as repeated ``take`` would."""
         _, name, account = self._accounts[0]
         if len(account.waiting) != 1 or self._before is None:
             return []
@@ -283,7 +283,7 @@ class FairQueue:
         return None
 
     def give_back(self) -> None:
-        """Undo the last turn, whose item is not granted after all. ``take`` must not be called afterwards."""
+        """Undo the last ``take``, whose item is not granted after all. Do not call ``take`` afterwards."""
         assert self._before is not None
         account = self._before[0]
         _, self._clock, account.turn, account.clock, key, turn = self._before
@@ -293,18 +293,18 @@ class FairQueue:
             account.turns[key] = turn
 
     def clock(self) -> int:
-        """The global virtual clock after the turns taken."""
+        """The global fair-share virtual time after the items taken so far."""
         if self._version >= SHARES_SINCE or not self._had_turns:
             return self._clock
         return self._had_turns[0].clock
 
     def classes(self) -> dict[ClassKey, ClassRecord]:
-        """The updated records of the classes that had turns."""
+        """The updated fair-share records of each (work type, config, submitter) whose items were taken."""
         turns = ((key, turn) for account in self._had_turns for key, turn in account.turns.items())
         return {key: ClassRecord(key[0], key[1], turn, key[2]) for key, turn in turns}
 
     def submitters(self) -> dict[RecordId, SubmitterRecord]:
-        """The updated records of the submitters that had turns."""
+        """The updated fair-share records of the submitters whose items were taken."""
         if self._version < SHARES_SINCE:
             return {}
         return {

@@ -46,7 +46,7 @@ class Offer(NamedTuple):
     """The names in the worker's ``worker.secrets`` setting."""
 
     def names(self, work_type: str) -> frozenset[str] | None:
-        """The games offered for a work type; None for any game."""
+        """The games that the worker can play for a work type; None if it accepts any game."""
         return self.by_type.get(work_type)
 
 
@@ -86,12 +86,12 @@ def offer_fault(packed: bytes) -> str | None:
 
 
 def game_name(class_key: str) -> str:
-    """The game in a class key: ``nim`` for ``nim_2p``."""
+    """The game in a config name: ``nim`` for ``nim_2p``."""
     return class_key.rpartition("_")[0]
 
 
 def game_of(tables: Tables, work_type: str, class_key: str) -> GameRecord | None:
-    """The registered game whose bundle runs items of this type and config."""
+    """The registered game whose code runs items of this work type and config, or None."""
     return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
 
 
@@ -102,7 +102,7 @@ def anchor_of(tables: Tables, class_key: str) -> str | None:
 
 
 def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
-    """The reason why a worker that offers the games in ``packed`` cannot play the game of a shape, or None."""
+    """The reason why a worker that offers the games in ``packed`` cannot play such an item's game, or None."""
     work_type, name = shape[0], game_name(shape[1])
     offer = offer_of(packed)
     names = offer.names(work_type)
@@ -143,7 +143,7 @@ def offered_types(tables: Tables) -> frozenset[str] | None:
 
 
 def offered_games(tables: Tables) -> frozenset[str]:
-    """Every game that a registered worker names."""
+    """The names of all games that the registered workers say they can play."""
     return offers_of(tables).games
 
 
@@ -163,7 +163,7 @@ def offers_of(tables: Tables) -> Offers:
 
 
 def with_game(tables: Tables, new: NewItem) -> NewItem:
-    """The item with the current version of its game, and with its stage's defaults for fields that it does not set."""
+    """Bind the item to its game's current version, and fill unset fields from the game's defaults for its work type."""
     game = game_of(tables, new.work_type, new.class_key)
     if game is None:
         return new
@@ -190,7 +190,7 @@ def with_late_game(tables: Tables, item: Item) -> Item:
 
 
 def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
-    """A shape's effective requirements. Items added before their game use the defaults of its current version."""
+    """The requirements of such items. Items added before their game was registered get the game's current defaults."""
     if not tables.games or needs_code(shape[2]):
         return shape[2]
     game = game_of(tables, shape[0], shape[1])

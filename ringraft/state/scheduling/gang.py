@@ -42,7 +42,7 @@ OFFER_MS = 65_000
 
 
 def size_of(shape: ShapeKey) -> int:
-    """The gang size of a shape; 0 for single-worker items."""
+    """The number of workers that such a gang item needs; 0 for single-worker items."""
     return shape[5]
 
 

@@ -1,4 +1,4 @@
-"""Scheduling rules: which items a node may get, and when a class and its submitter are due.
+"""Scheduling rules: which items a node may get, and the fair-share order of submitters, work types and configs.
 
 ``fair_share`` takes items in that order.
 """
@@ -56,7 +56,7 @@ SATISFIABLE_MAX = 8192
 
 
 def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes, games: bytes) -> str | None:
-    """The first reason why a node (lower-case id) cannot run a shape, or None.
+    """The first reason why a node (lower-case id) cannot run items with these requirements, or None.
 
     The order is target_node, excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels.
     """
@@ -74,14 +74,14 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
 
 
 def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
-    """Like ``refused_because`` for a registered worker, which may offer only some work types."""
+    """The first reason why a registered worker cannot run such an item, including its work type, or None."""
     if node.work_types is not None and shape[0] not in node.work_types:
         return NO_CODE if is_run_shape(shape) else "work_type"
     return refused_because(tables, shape, node.node_id.lower(), node.capabilities, registered_offer(tables, node))
 
 
 def unsatisfiable_because(tables: Tables, shape: ShapeKey) -> str | None:
-    """Explain why no registered worker can run this shape; None if one can.
+    """Explain why no registered worker can run items with these requirements; None if one can.
 
     The text is replicated state, because an add's idempotency record stores it as a warning.
     """
@@ -124,7 +124,7 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
 
 
 def eligible_workers(tables: Tables, shape: ShapeKey) -> int:
-    """The number of registered workers that are up, not drained and able to run this shape."""
+    """The number of registered workers that are up, not drained and able to run items with these requirements."""
     memo = tables.worker_counts
     if shape not in memo:
         memo[shape] = sum(
@@ -154,7 +154,7 @@ def cooldown_until(tables: Tables) -> int:
 
 
 def is_binding(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether a gang of this shape may keep its workers from other work.
+    """Whether a gang with these requirements may keep its reserved workers from other work.
 
     It may if it can form, no cooldown is running, and it need not yield to another gang.
     """
@@ -164,7 +164,7 @@ def is_binding(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def last_timeout_of(tables: Tables, shape: ShapeKey) -> GangTimeout | None:
-    """The last time that a gang of this shape timed out waiting for workers, unless one has formed since."""
+    """When a gang with these requirements last timed out waiting for workers, unless one has formed since."""
     return next((one for cooldown in tables.gang_cooldowns.values() for one in cooldown.vain if one[0] == shape), None)
 
 
@@ -193,14 +193,14 @@ def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
-    """The index of the entry since which a shape's ready gangs have waited to reserve workers."""
+    """The log index since which the ready gangs with these requirements have waited to reserve workers."""
     timeout, first = last_timeout_of(tables, key), shape.ready.top()
     assert first is not None
     return seq_at(first[0]) // SEQS_PER_ENTRY if timeout is None else timeout[1]
 
 
 def can_form(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether there are enough workers, and a large enough lease quota, for a gang of this shape."""
+    """Whether there are enough workers, and a large enough lease quota, for a gang with these requirements."""
     return eligible_workers(tables, shape) >= shape[5] and is_allowed(tables, shape)
 
 
@@ -211,7 +211,7 @@ def is_allowed(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Iterator[tuple[ClassKey, ClassIndex]]:
-    """The classes of these work types with ready items that are not paused, quarantined or over quota."""
+    """Each (work type, config, submitter) of these types with ready items not paused, quarantined or over quota."""
     paused, faults, shares = tables.paused, tables.faults, tables.shares
     for key, of_class in tables.indexes.classes.items():
         if of_class.ready and (work_types is None or key[0] in work_types) and key[0] not in paused:
@@ -249,7 +249,7 @@ class FreeCapacity:
     __slots__ = ("_does_count", "_games", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
 
     def __init__(self, tables: Tables, node_id: str, capabilities: bytes, games: bytes | None = None) -> None:
-        """``games`` defaults to the node's registered offer."""
+        """``games`` is the packed list of games that the node can play; by default, the list that it registered."""
         if games is None:
             node = tables.nodes.get(node_id)
             games = b"" if node is None else registered_offer(tables, node)
@@ -263,17 +263,17 @@ class FreeCapacity:
         """Whether the claim has used any capacity, so that shapes must be checked again."""
 
     def refuses(self, shape: ShapeKey) -> str | None:
-        """The reason why the node could not run this shape even when idle, or None."""
+        """The reason why the node could not run an item with these requirements even when idle, or None."""
         return refused_because(self._tables, shape, self.node_id, self.capabilities, self._games)
 
     def has(self, shape: ShapeKey) -> bool:
-        """Whether the resources for a shape are free. Assumes that the idle node could run it."""
+        """Whether the node has free resources for such an item. Assumes that the idle node could run it."""
         if self._load is None or not (requirements := requirements_of(self._tables, shape)):
             return True
         return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
 
     def fits(self, shape: ShapeKey) -> bool:
-        """Like ``has``, but always true for a gang, which waits until the node is free."""
+        """Whether the node has free resources for such an item. Always true for a gang, which waits for them."""
         return shape[5] > 0 or self.has(shape)
 
     def give_back(self, item: Item) -> None:
@@ -306,7 +306,7 @@ class FreeCapacity:
 
 
 def share_of(tables: Tables, submitter: str, name: str) -> int | None:
-    """A submitter's ``weight``, ``items`` or ``leases``, or else the value for ``*``; None if neither is set."""
+    """A submitter's weight, item quota or lease quota (by ``name``), else the default (``*``), else None."""
     for key in (submitter, EVERYBODY):
         value: int | None = getattr(tables.shares.get(key), name, None)
         if value is not None:
@@ -332,7 +332,7 @@ def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) ->
 
 
 def has_leases(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether the submitter's quota has enough free leases for an item of this shape."""
+    """Whether the submitter's quota has enough free leases for such an item (a gang needs one per member)."""
     return leases_left(tables, shape[6], shape) >= max(1, shape[5])
 
 
@@ -342,7 +342,7 @@ def account_of(tables: Tables, submitter: str) -> SubmitterRecord:
 
 
 def cost_of(tables: Tables, key: ClassKey) -> int:
-    """The virtual time that one grant costs a class, which is inversely proportional to its weight."""
+    """The virtual time that one grant costs a (work type, config, submitter): inversely proportional to its weight."""
     weights, factors = tables.weights, tables.factors
     if not weights and not factors:
         return TURN
@@ -361,15 +361,18 @@ def cost_of_submitter(tables: Tables, submitter: str) -> int:
 
 
 def due_at(tables: Tables, key: ClassKey) -> tuple[int, str, int, ClassKey]:
-    """The sort key of a class's next grant: its submitter's due time, then its own. Ties go by name."""
+    """The fair-share sort key of a (work type, config, submitter); the lowest is served first.
+
+    The key is the submitter's next virtual time, then that of the work type and config. Ties go by name.
+    """
     account = account_of(tables, key[2]).turn + cost_of_submitter(tables, key[2])
     return account, key[2], tables.classes[key].turn + cost_of(tables, key), key
 
 
 def after_grant(tables: Tables, key: ClassKey) -> tuple[ClassRecord, int, SubmitterRecord | None]:
-    """Account for one grant made outside a ``FairQueue``.
+    """Advance the fair-share virtual times for one grant made outside a ``FairQueue``.
 
-    Returns the class record, the clock and the submitter record.
+    Returns the record of the class (work type, config, submitter), the global clock and the submitter's record.
     """
     due, _, due_by_own, _ = due_at(tables, key)
     if tables.version < SHARES_SINCE:

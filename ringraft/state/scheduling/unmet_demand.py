@@ -1,4 +1,4 @@
-"""The demand that no registered worker can meet."""
+"""Finds the waiting items and campaigns that no registered worker can run."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAIR_CHECKS_MAX = 10_000
 def runnable_items(tables: Tables, submitter: str) -> int:
     """The number of a submitter's ready items that a registered worker could run.
 
-    Paused and quarantined items are excluded. Shapes that have not been examined yet are included.
+    Paused and quarantined items are excluded. Items not yet matched against the workers are included.
     """
     count, checks_left = 0, PAIR_CHECKS_MAX
     for class_key, of_class in offered_classes(tables, None):
@@ -34,7 +34,7 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 
 
 def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
-    """The ready shapes and the campaigns that no registered worker can run, those with the most items first."""
+    """The ready items, grouped by requirements, and the campaigns that no registered worker can run; largest first."""
     found: list[dict[str, Any]] = []
     checks_left = PAIR_CHECKS_MAX
     for key, shape in tables.indexes.shapes.items():
