@@ -37,7 +37,7 @@ class Leader(Protocol):
 
 
 class Announcer:
-    """The replication loop of one node."""
+    """Reports this node's files to the leader, and fetches or deletes files as the leader orders."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Announcer:
         return sha256 in self._files.newest() or self._inventory.had(sha256)
 
     async def run(self) -> None:
-        """Announce and carry out orders until cancelled."""
+        """Report this node's files to the leader and carry out its copy and delete orders, until cancelled."""
         try:
             while True:
                 if not await self.announce():
@@ -88,7 +88,10 @@ class Announcer:
                 task.cancel()
 
     async def announce(self) -> bool:
-        """Send the changes since the last announcement and apply the answer. Returns whether more changes wait."""
+        """Report the changes in this node's files to the leader, and accept its orders.
+
+        Returns whether more changes wait.
+        """
         try:
             present = await self._files.on_disk(self._announceable)
             room_bytes = await self._files.on_disk(self._files.store.room_bytes)
@@ -129,7 +132,7 @@ class Announcer:
         return len(some) < len(new)
 
     def _announceable(self) -> dict[str, FileInfo]:
-        """Return the files to announce.
+        """Return the files to report to the leader.
 
         A worker omits its new checkpoints, because the leader would order copies that compete with the worker's own
         upload.

@@ -1,6 +1,6 @@
 """The leader's record of which node holds which file, and of its pending copy and delete orders.
 
-The catalog lasts for one leader's epoch and is not in the Raft log. A new leader starts with an empty one, and every
+The catalog lasts for one leader's term and is not in the Raft log. A new leader starts with an empty one, and every
 node sends its full inventory. A node reports only its own files. A file's age is taken from the voters that hold it, if
 any do. This module does no I/O and takes the time as an argument.
 """
@@ -40,7 +40,7 @@ class Entry:
 
 @dataclass(slots=True)
 class NodeReport:
-    """The state that one node has announced."""
+    """The files and free space that one node has reported to the leader."""
 
     node_id: str
     at_s: float
@@ -60,7 +60,10 @@ class Order:
 
 
 class Catalog:
-    """The files and orders of one leader's epoch."""
+    """Tracks which node holds which file, and the pending orders to copy or delete files.
+
+    Lasts for one leader's term.
+    """
 
     def __init__(self, catalog_id: str, now_s: float, *, link_bytes_per_s: int, link_bytes: int) -> None:
         """``link_bytes`` is the burst size of the rate limit between two nodes."""
@@ -83,7 +86,10 @@ class Catalog:
     # Announcements.
 
     def take(self, announcement: Mapping[str, Any], now_s: float, *, is_voter: bool) -> bool:
-        """Apply a validated announcement. Returns False if it is a delta against another leader's catalog."""
+        """Apply a node's validated report of its files.
+
+        Returns False if it is a delta against another leader's catalog.
+        """
         node_id = announcement["node_id"]
         if announcement.get("catalog") is None:
             self.forget(node_id)
@@ -104,7 +110,10 @@ class Catalog:
         return True
 
     def forget(self, node_id: str) -> None:
-        """Drop a node and its orders. Its copies stop counting once ``sweep`` has processed them."""
+        """Drop a node and its pending copy and delete orders.
+
+        Its copies stop counting once ``sweep`` has processed them.
+        """
         report = self.nodes.pop(node_id, None)
         if report is not None:
             self._leaving.setdefault(node_id, set()).update(report.files)
@@ -112,7 +121,7 @@ class Catalog:
         self._removals.pop(node_id, None)
 
     def sweep(self) -> Iterator[None]:
-        """Drop the copies of forgotten nodes, yielding after each slice."""
+        """Drop the copies on nodes passed to ``forget``. Yields regularly, so that the event loop is not blocked."""
         while self._leaving:
             node_id, files = next(iter(self._leaving.items()))
             for _ in range(min(SWEPT_AT_ONCE, len(files))):
@@ -201,7 +210,7 @@ class Catalog:
     # Orders.
 
     def order(self, plan: Plan, now_s: float) -> None:
-        """Queue a plan's orders. Each node receives its orders in the answer to its next announcement.
+        """Queue the plan's copies and deletions. Each node receives them in the answer to its next report of its files.
 
         Copies that were announced while the plan was computed are skipped. A node announces a file only once, so such
         an order would never be cleared.
@@ -224,7 +233,7 @@ class Catalog:
         return report is not None and sha256 in report.files
 
     def cancel_removals(self) -> None:
-        """Cancel all pending removals."""
+        """Cancel all pending orders to delete files."""
         self._removals.clear()
 
     def orders(self, node_id: str, now_s: float) -> tuple[Sequence[Copy], Sequence[Removal]]:

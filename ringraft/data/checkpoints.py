@@ -82,7 +82,7 @@ class CheckpointSweeper:
         self._watches: dict[str, _Watch] = {}
 
     async def run(self) -> None:
-        """Run one sweep. A node without checkpoint files makes no request."""
+        """Delete obsolete checkpoint files once. A node without checkpoint files sends no request to the cluster."""
         try:
             self._origins = await self._files.on_disk(self._list)
         except OSError as error:

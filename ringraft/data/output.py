@@ -39,7 +39,7 @@ class Position(NamedTuple):
     is_closed: bool = False
 
     def lacks(self, other: Position) -> bool:
-        """Whether ``other`` has anything that this copy does not."""
+        """Whether ``other`` has output, metric points or an end of stream that this copy has not received."""
         return self.size < other.size or self.points < other.points or self.is_closed < other.is_closed
 
 
@@ -57,7 +57,7 @@ class Point(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """The output and metrics of one attempt between two positions."""
+    """The output and metrics of one attempt from a start offset to an end offset."""
 
     work_id: str
     token: int
@@ -89,7 +89,7 @@ class Update:
         data = base64.b64decode(body["data"], validate=True)
         expected = sum(last - first for first, last in kept_ranges(start.size, end.size))
         if len(data) != expected:
-            raise ValueError(f"data has {len(data)} bytes, but start and end imply {expected}")
+            raise ValueError(f"the output has {len(data)} bytes, but its start and end imply {expected}")
         points = [_point(line, len(body["strides"]), end.points) for line in body["points"].split("\n") if line]
         strides = tuple(body["strides"])
         return cls(body["work_id"], body["token"], body["node_id"], body["rank"], start, end, data, points, strides)

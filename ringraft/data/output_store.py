@@ -79,7 +79,10 @@ class Stream:
 
 
 class OutputStore:
-    """Stores at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` free."""
+    """Stores the output and metrics of attempts.
+
+    It keeps at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` free.
+    """
 
     def __init__(self, path: Path, *, bytes_max: int, retention_s: float, free_bytes_min: int) -> None:
         self._path = path
@@ -124,12 +127,12 @@ class OutputStore:
         return Stream.of(rows[0]) if rows else None
 
     def streams(self, work_id: str, created_at: str) -> list[Stream]:
-        """The streams of an item, oldest first."""
+        """The stored output streams of an item, one per attempt and gang member, oldest first."""
         query = f"SELECT {COLUMNS} FROM streams WHERE work_id = ? AND created_at = ? ORDER BY token"
         return [Stream.of(row) for row in self._select(query, work_id.lower(), created_at)]
 
     def changes(self, after: int, limit: int) -> list[Stream]:
-        """The streams that changed after the change numbered ``after``, in the order of their last change."""
+        """The output streams that changed after the change numbered ``after``, in the order of their last change."""
         rows = self._select(f"SELECT {COLUMNS} FROM streams WHERE seq > ? ORDER BY seq LIMIT ?", after, limit)
         return [Stream.of(row) for row in rows]
 
@@ -146,7 +149,9 @@ class OutputStore:
             db.execute("INSERT OR REPLACE INTO cursors VALUES (?, ?, ?)", (node_id, store_id, seq))
 
     def apply(self, updates: Iterable[tuple[Update, str, float]]) -> list[Position]:
-        """Store updates, each with its item's creation time and its own wall time. Returns each stream's position.
+        """Store new output and metrics, and return how much of each stream is now stored.
+
+        Each update comes with its item's creation time and its own wall time.
 
         An update that starts beyond a stream's position is ignored, and the sender goes back to that position.
         """
@@ -201,7 +206,7 @@ class OutputStore:
             db.execute("DELETE FROM points WHERE stream = ? AND number >= ?", (stream_id, have))
 
     def evict(self) -> None:
-        """Delete expired streams, then the oldest ones while the store is too large or the disk too full."""
+        """Delete expired output, then the oldest output while the database is too large or the disk too full."""
         if not self._select("SELECT 1 FROM streams LIMIT 1"):
             return
         allowed = min(self._bytes_max, self._used_bytes() + shutil.disk_usage(self._path).free - self._free_bytes_min)

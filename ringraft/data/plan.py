@@ -47,7 +47,7 @@ class StorageNode:
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file and its holders."""
+    """A file in the content store, and the nodes that hold it."""
 
     sha256: str
     size_bytes: int
@@ -81,7 +81,7 @@ class Removal:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The orders of one round, and the number of under-replicated files."""
+    """The copies and deletions to order in one replication round, and the number of under-replicated files."""
 
     copies: tuple[Copy, ...] = ()
     removals: tuple[Removal, ...] = ()
@@ -99,7 +99,9 @@ def plan(
     links: Mapping[Link, int],
     kept: Set[str] | None = None,
 ) -> Plan:
-    """Plan the next replication round. ``links`` has the remaining byte budget of each recently used link.
+    """Plan the next replication round.
+
+    ``links`` has the bytes that each recently used pair of nodes may still transfer.
 
     ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is deleted,
     and files past their retention are not copied.
@@ -122,7 +124,7 @@ def plan(
 
 
 class _Placer:
-    """Places copies, and tracks the space and link budget that remain."""
+    """Chooses nodes for new copies, within their free space and the rate limits between them."""
 
     def __init__(self, sites: Mapping[str, StorageNode], rules: ReplicationRules, links: Mapping[Link, int]) -> None:
         self._sites = sites
@@ -139,7 +141,7 @@ class _Placer:
         return len(present) < self._copies or len(present & self._voters) < self._voter_copies
 
     def copies(self, file: File) -> Iterable[Copy]:
-        """Yield the new copies of a file that free space and the link budgets allow now."""
+        """Yield the new copies of a file that free space and the rate limits between nodes allow now."""
         holders = file.holders | file.in_transit
         sources = [name for name in file.holders if name in self._room]
         while sources and self.lacks(file, holders):
@@ -159,7 +161,10 @@ class _Placer:
     def _place(
         self, file: File, holders: Set[str], sources: Collection[str], allowed: Collection[str]
     ) -> tuple[str, str] | None:
-        """The source and target of the next copy. Trainers are preferred, then the node with the most space."""
+        """The source and target of the next copy.
+
+        Prefers a target that runs training, then the one with the most space.
+        """
         candidates = [name for name in allowed if name not in holders and self._room.get(name, -1) >= file.size_bytes]
         for to in sorted(candidates, key=lambda name: (not self._sites[name].is_trainer, -self._room[name], name)):
             source = max(sources, key=lambda name: (self._left((name, to)), name))

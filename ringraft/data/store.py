@@ -61,7 +61,7 @@ class HashMismatch(StoreError):
 
 
 class NoRoom(StoreError):
-    """The file would fill the disk, or exceeds the size limit."""
+    """The file would fill the disk, or is larger than ``data.file_bytes_max``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,10 +19,10 @@ ARGUMENTS: Final = schema.Object(
     {
         "files": schema.Field(
             schema.Array(schema.String(64, 64, "^[0-9a-f]{64}$", "a SHA-256 in hexadecimal"), FILES_MAX, 1),
-            "Only fetch these files to the worker. Choose the worker with target_node.",
+            "Fetch these files to one worker instead of replicating all files. Choose the worker with target_node.",
         ),
         "wait_s": schema.Field(
-            schema.Number(0, WAIT_S_MAX), f"How long to wait for missing copies; default {WAIT_S:g}."
+            schema.Number(0, WAIT_S_MAX), f"Seconds to wait until all files are replicated; default {WAIT_S:g}."
         ),
     }
 )

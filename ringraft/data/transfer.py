@@ -241,7 +241,7 @@ class Transfers:
         """Upload the file until ``copies`` nodes hold it. Returns the URLs of the peers that hold it.
 
         Fewer copies are accepted if there are too few peers, or if peers refuse or do not answer for ``PATIENCE_S``.
-        The leader's plan adds the rest later. Raises TransferFailed if no durable node holds the file.
+        The leader orders the missing copies later. Raises TransferFailed if no voter holds the file.
         """
         have: list[str] = []
         errors: dict[str, str] = {}
@@ -301,7 +301,10 @@ class Transfers:
         return True
 
     async def _piece(self, peer: Peer, sha256: str, offset: int, length: int | None = None) -> Piece:
-        """Request ``length`` bytes from ``offset``, by default one piece. The last piece may be shorter."""
+        """Fetch ``length`` bytes at ``offset`` from the peer; fewer at the end of the file.
+
+        ``length`` defaults to ``PIECE_BYTES``.
+        """
         length = length or download.PIECE_BYTES
         path = f"/data/file/{sha256}"
         headers = {

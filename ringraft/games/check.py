@@ -35,7 +35,7 @@ _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
 _USES: Final = (
     ("selfplay", {"seed"}, "items may all play the same games"),
-    ("selfplay", {"num_games"}, "each item is counted as num_games games unless its result reports 'games'"),
+    ("selfplay", {"num_games"}, "each item counts as having played num_games games unless its result reports 'games'"),
     ("train", {"files", "files_dir"}, "the trainer cannot find the self-play files"),
     ("match", {"candidate", "agents"}, "the program does not know which player is the candidate"),
     ("match", {"opponent", "agents"}, "the program does not know which player is the opponent"),
@@ -47,7 +47,7 @@ _USES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step of a check."""
+    """The outcome of one step of ``ringraft game check``."""
 
     name: str
     state: Literal["ok", "failed", "skipped"]
@@ -58,7 +58,7 @@ class Step:
 
 @dataclass(slots=True)
 class Report:
-    """The findings of a check."""
+    """The findings of ``ringraft game check``."""
 
     game: str | None = None
     steps: list[Step] = field(default_factory=list)
@@ -71,7 +71,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of a check."""
+    """The options of ``ringraft game check``."""
 
     on_step: Callable[[str], None]
     """Called with the name of each step as it starts."""

@@ -131,6 +131,6 @@ class _Tree:
                 continue
             for source in value if isinstance(value, list) else [value]:
                 if not isinstance(source, dict):
-                    raise ValueError(f"line {line}: << takes a map, such as *defaults")
+                    raise ValueError(f"line {line}: the YAML merge key << takes a map, such as *defaults")
                 merged = source | merged
         return merged | own

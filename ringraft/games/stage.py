@@ -181,7 +181,7 @@ class _Item:
         return run.counts(games if "num_games" in self.stage.placeholders else None)
 
     def game_of(self, seats: Sequence[str], own_seat: int, seed: int, out: Path | None = None) -> dict[str, Any]:
-        """Run a command that takes ``{agents}`` and plays one game."""
+        """Play one game with a match command that takes the agents of all seats as ``{agents}``."""
         pair = {"candidate": seats[own_seat], "opponent": seats[own_seat - 1]}
         return self.call({"agents": seats, "num_games": "1", "seed": str(seed), **pair}, out).points(len(seats))
 
@@ -283,7 +283,9 @@ def _unpacked(path: Path, scratch: Path) -> Iterator[Path]:
             for number, member in enumerate(archive):
                 name = FileName.of(member.name)
                 if name is None or member.type != tarfile.REGTYPE or not (content := archive.extractfile(member)):
-                    raise tarfile.ReadError(f"{member.name!r} is not a file")
+                    raise tarfile.ReadError(
+                        f"{member.name!r} in the artifact archive is not a regular file with a valid name"
+                    )
                 target = directory / str(number) / name.text
                 target.parent.mkdir()
                 with target.open("xb") as file:

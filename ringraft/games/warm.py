@@ -133,7 +133,7 @@ class _Exchange:
 
     @property
     def is_unread(self) -> bool:
-        """True if the process has not read any of the line."""
+        """True if the process has not read any of the request line that was sent to it."""
         return self._process.stdin is not None and unread_bytes(self._process.stdin.fileno()) >= self._sent
 
     @property

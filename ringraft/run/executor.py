@@ -19,7 +19,7 @@ from ringraft.worker.executors import Executor, Executors, SecretMissing, Setup
 def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir: Path | None) -> Executors:
     """Return ``executors`` with the executor of ``ringraft run`` items added.
 
-    With ``approved_dir``, that executor runs only the items that have an approval file there.
+    With ``approved_dir``, that executor runs only the items for which an operator has put an approval file there.
     """
     files = secrets.usable({name: Path(file).expanduser() for name, file in secret_files.items()})
     executor = Executor(

@@ -74,7 +74,7 @@ class NetworkEvaluator:
         return self._predict(state)[1]
 
     def prior(self, state: Any) -> list[tuple[int, float]]:
-        """Return the legal actions with their probabilities."""
+        """Return the legal actions with the probabilities that the network gives them."""
         if state.is_chance_node():
             outcomes: list[tuple[int, float]] = state.chance_outcomes()
             return outcomes

@@ -1,4 +1,4 @@
-"""The built-in games, the config schemas of their items, and the config key that identifies a game (``hex8_2p``)."""
+"""The built-in games, the config schemas of their items, and the key that identifies a game (``hex8_2p``)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ class Board:
 
     @property
     def config(self) -> str:
-        """The config key, such as ``hex8_2p``. It identifies the game's scheduling class, ratings, files and models."""
+        """The name of the game with its parameters and player count, such as ``hex8_2p``.
+
+        Scheduling, ratings, files and models are all grouped by this key.
+        """
         return f"{self.variant}_{self.players}p"
 
 
@@ -101,7 +104,10 @@ ARGUMENTS: Final = Object(
         "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "tree search simulations per move"),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
-        "temperature_moves": Field(Integer(0, 10_000), "opening moves sampled by visit count; later ones are greedy"),
+        "temperature_moves": Field(
+            Integer(0, 10_000),
+            "number of opening moves sampled by visit count; later moves take the most visited action",
+        ),
     }
 )
 """The config of a ``selfplay`` item."""
@@ -110,7 +116,10 @@ SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(Integer(1, GAMES_MAX), "Maximum games against one opponent; 400 when left out."),
     "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent in each round; 40 when left out."),
     "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
-    "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."),
+    "simulations": Field(
+        Integer(1, SIMULATIONS_MAX),
+        "Simulations per move for a model not written as MODEL@SIMULATIONS; 32 when left out.",
+    ),
     "elo0": Field(Number(-1000, 1000), "Elo difference of the null hypothesis; 0 when left out.", refers=True),
     "elo1": Field(Number(-1000, 1000), "Elo difference of the alternative hypothesis; 50 when left out.", refers=True),
     "alpha": Field(Number(0.001, 0.4), "The test's false positive rate; 0.05 when left out."),
@@ -130,7 +139,9 @@ TRAINING: Final = Object(
         "learning_rate": Field(Number(0, 1, above=True), "Adam's learning rate"),
         "engine": Field(Choice(("auto", "numpy")), "auto: PyTorch on a worker that has it; numpy: always NumPy"),
         "hidden": Field(Array(Integer(1, 4096), 2, 2), "sizes of a new network's two hidden layers"),
-        "positions_max": Field(Integer(1, 10_000_000), "use at most this many positions, from the last files"),
+        "positions_max": Field(
+            Integer(1, 10_000_000), "train on at most this many positions, taken from the last of `files`"
+        ),
         "seed": Field(Integer(0, INTEGER_MAX), "random seed of the training; derived from the work_id when left out"),
         "judge": Field(
             Nullable(Object(SPRT_FIELDS)),
@@ -149,8 +160,12 @@ EVALUATION: Final = Object(
         "candidate": Field(AGENT, "the agent to evaluate; the newest model when left out"),
         "opponent": Field(AGENT, "the candidate's opponent; the best model when left out"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
-        "first_game": Field(Integer(0, INTEGER_MAX), "number of the first game, if a match is split over items"),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
+        "first_game": Field(
+            Integer(0, INTEGER_MAX), "index of this item's first game, if a match is split over several items"
+        ),
+        "simulations": Field(
+            Integer(1, SIMULATIONS_MAX), "simulations per move for a model not written as MODEL@SIMULATIONS"
+        ),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
         "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
@@ -167,7 +182,9 @@ MATCH: Final = Object(
             Array(AGENT, openspiel.PLAYERS_MAX, 2), "one agent per seat; left out: a round robin of the newest models"
         ),
         "match": Field(Integer(0, INTEGER_MAX), "number of the match, which seeds its randomness"),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
+        "simulations": Field(
+            Integer(1, SIMULATIONS_MAX), "simulations per move for a model not written as MODEL@SIMULATIONS"
+        ),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
         "seed": Field(Integer(0, INTEGER_MAX), "random seed of the game; derived from the work_id when left out"),
@@ -182,7 +199,7 @@ def is_built_in(name: str) -> bool:
 
 
 def class_key(config: Mapping[str, Any], *, is_registered: bool = False) -> str:
-    """Return an item's config key, such as ``hex8_2p``, or an empty string if it names no game.
+    """Return the key of the game and player count in an item's config, such as ``hex8_2p``. Empty without a game.
 
     The parameters of an OpenSpiel game change its rules and are part of the key. Those of a registered game are not.
     """
@@ -201,7 +218,7 @@ _is_id = ID.predicate()
 
 
 def players_of(key: str) -> int:
-    """Return the number of players in a config key. The default is two."""
+    """Return the number of players in a game's key, such as 3 for ``hex8_3p``. The default is two."""
     found = re.search(r"_([2-9]|[1-9][0-9]{1,2})p\Z", key)
     return int(found[1]) if found else PLAYERS_DEFAULT
 

@@ -41,7 +41,9 @@ REPLAYS: Final = 2
 
 BODY: Final = Object(
     {
-        "board_type": Field(ID, "A game with a `tune` stage; the built-in evaluation when left out.", refers=True),
+        "board_type": Field(
+            ID, "A game with a `tune` stage; the built-in Connect Four player when left out.", refers=True
+        ),
         "num_players": PLAYERS,
         "params": PARAMS,
         "dimensions": Field(Integer(1, DIMENSIONS_MAX), "The number of weights, if `mean` is left out.", refers=True),
@@ -51,11 +53,13 @@ BODY: Final = Object(
         "sigma": Field(Number(0.001, 1e6), "The initial step size; 1 when left out."),
         "mean": Field(
             Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
-            "The initial weights; by default the stage's `weights`, or zeros.",
+            "The initial weights; by default `tune.weights` in game.yaml, or zeros.",
             refers=True,
             always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the search; derived from the id when left out."),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "Random seed of the search; derived from the search's id when left out."
+        ),
     }
 )
 """The body of ``/cmaes/start``."""
@@ -77,7 +81,7 @@ ARGUMENTS: Final = Object(
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """A search's parameters, with defaults filled in."""
+    """The parameters of a CMA-ES search, with defaults filled in."""
 
     game: Game
     population: int
@@ -105,7 +109,7 @@ class Search:
                 f"the only built-in game that can be tuned is {BUILT_IN_GAME} without params"
             )
         if game.is_built_in and (len(mean) != DIMENSIONS or max(map(abs, mean)) > WEIGHT_MAX):
-            raise ArgumentError(f"mean: the built-in evaluation has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
+            raise ArgumentError(f"mean: the built-in player has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
         return cls(
             game,
             config.get("population", 10),
@@ -189,7 +193,7 @@ def _trimmed_history(history: list[Any]) -> list[Any]:
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
-    """Report the progress of a search whose next plan is still waiting."""
+    """Report the progress of a CMA-ES search while its current candidates are being scored."""
     name = str(config.get("search", work_id))
     search = Search.of(config, name)
     scores, _ = _scores(search, config, done, name)

@@ -1,4 +1,4 @@
-"""The planners' common view of built-in games, registered games, and games that declared executors run."""
+"""The planners' view of a game, whether it is built in, from a game.yaml, or run by ``worker.executors``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PRIORITY: Final = 60
 
 @dataclass(frozen=True, slots=True)
 class Game:
-    """The settings of a game that a plan copies into each item that it adds."""
+    """The settings of a game that a planner copies into each item that it adds."""
 
     board_type: str
     players: int
@@ -39,7 +39,7 @@ class Game:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
-        """Read the game from a plan's config. Raises ArgumentError."""
+        """Read the game from the config of a planner's item. Raises ArgumentError."""
         name, source = config.get("board_type", default), config.get("source")
         key = class_key({**config, "board_type": name}, is_registered=source == BUNDLE)
         if not key:
@@ -63,8 +63,8 @@ class Game:
     def option(self, config: Mapping[str, Any], name: str, default: int) -> int | None:
         """Return an option of the built-in search or trainer, or None if the game's items do not get it.
 
-        The default applies only to built-in games. Declared executors get the option if the config sets it. Registered
-        games never get it.
+        The default applies only to built-in games. Programs in ``worker.executors`` get the option if the config sets
+        it. Games with a game.yaml never get it.
         """
         value: int | None = config.get(name, default if self.is_built_in else None)
         return None if self.is_registered else value

@@ -58,7 +58,9 @@ BODY: Final = Object(
         "promote": Field(
             Boolean(), "Promote the candidate to best model if it passes; false when left out.", refers=True
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "Random seed of the games; derived from the gauntlet's id when left out."
+        ),
     }
 )
 """The body of ``/gauntlet/start``."""
@@ -66,7 +68,7 @@ BODY: Final = Object(
 
 @dataclass(frozen=True, slots=True)
 class Gauntlet:
-    """A gauntlet's parameters, with defaults filled in."""
+    """The parameters of a gauntlet (one candidate's matches against several opponents), with defaults filled in."""
 
     game: Game
     candidate: str
@@ -167,7 +169,7 @@ def model_name(agent: str) -> str:
 
 
 def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """Promote a candidate that passed, or test it again if it has not played the current best model."""
+    """Promote a passing candidate to best model, or test it again if it has not played the current best."""
     best = config.get("promoted")
     if best is None or best in map(model_name, gauntlet.opponents):
         return Step({**report, "promote": {"model": model_name(gauntlet.candidate), "over": best}})
@@ -184,7 +186,7 @@ def _restart_against(best: str, name: str, config: Mapping[str, Any], report: Ma
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
-    """Report the results so far, for a plan that is still waiting."""
+    """Report the candidate's results so far, while the games of the current round are unfinished."""
     gauntlet = Gauntlet.of(config)
     return verdict(gauntlet, count_results(gauntlet, config, done)) | {
         "rounds": int(config.get("round", 0)),
@@ -208,7 +210,7 @@ def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) ->
 
 @dataclass(slots=True)
 class Count:
-    """A gauntlet's results so far."""
+    """The candidate's results so far against each of its opponents."""
 
     tallies: dict[str, Tally]
     """The candidate's wins, draws and losses against each opponent."""
@@ -218,7 +220,7 @@ class Count:
 
 
 def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
-    """Add the results in ``done`` to those of earlier rounds, which are in the plan's ``config``."""
+    """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
     before = config.get("tallies") or {}
     tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
     count = Count(tallies, config.get("errors") or 0, config.get("first_error"))

@@ -23,7 +23,7 @@ SIGMA_PINNED: Final = 1e-6
 
 
 class Ladder:
-    """The ratings of all agents in one game (one config key), updated match by match."""
+    """The ratings of all agents in one game with one number of players, updated match by match."""
 
     def __init__(self, config: str, players: int, anchors: Mapping[str, float] = ANCHORS) -> None:
         self._config = config
@@ -39,8 +39,8 @@ class Ladder:
     def take(self, matches: Iterable[GameResult]) -> None:
         """Process matches in (finish time, key) order. All must come after ``last``."""
         for match in matches:
-            assert match.points is not None, f"{match.key} has no points per seat"
-            assert (match.at_wall_ms, match.key) > self.last, f"{match.key} is out of order"
+            assert match.points is not None, f"match {match.key} has no points per seat"
+            assert (match.at_wall_ms, match.key) > self.last, f"match {match.key} is not in order of finish time"
             self._play(match.agents, match.points)
             self.folded += 1
             self.last = match.at_wall_ms, match.key

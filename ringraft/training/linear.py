@@ -20,7 +20,7 @@ BASELINE: Final = (4.0, 1.5, 0.3, -4.0, -1.5, -0.3, 0.5, -0.5)
 
 
 def _lines() -> npt.NDArray[np.intp]:
-    """Return the four cells of every line, as indexes into the flat board."""
+    """Return the cells of every possible four-in-a-row, as indexes into the flat board."""
     found = []
     for row in range(ROWS):
         for column in range(COLUMNS):

@@ -52,12 +52,18 @@ BODY: Final = Object(
             Integer(1, WINDOW_MAX),
             "Train on this many of the newest files; by default 60, or all files of a generation if more.",
         ),
-        "judge_games": Field(Integer(2, GAMES_MAX), "Games of a candidate against the best model; 40 when left out."),
-        "final_games": Field(Integer(2, GAMES_MAX), "Games of the last model against the first; 200 when left out."),
-        "threshold": Field(
-            Number(0.5, 1), "The score that a candidate needs for promotion, on a two-player scale; 0.55 if left out."
+        "judge_games": Field(
+            Integer(2, GAMES_MAX), "Games that each new model plays against the best one; 40 when left out."
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
+        "final_games": Field(
+            Integer(2, GAMES_MAX), "Games that the loop's last model plays against its first; 200 when left out."
+        ),
+        "threshold": Field(
+            Number(0.5, 1),
+            "The score against the best model that a new model needs to replace it; 0.55 if left out. "
+            "0.5 is an even score for any number of players.",
+        ),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the loop's id when left out."),
     }
 )
 """The body of ``/loop/start``."""
@@ -104,7 +110,7 @@ class Loop:
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Process the last step's results and create the next step."""
+    """Process the results of the training loop's last step, and create its next step."""
     name = str(config.get("loop", work_id))
     steps: Mapping[str, Callable[..., Step]] = {
         "play": _play,
@@ -117,7 +123,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
-    """Report the progress of a loop whose next plan is still waiting."""
+    """Report the progress of a training loop while the items of its current step are unfinished."""
     return _report(Loop.of(config, str(config.get("loop", work_id))), config) | {"state": "running"}
 
 
@@ -147,7 +153,7 @@ def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
 
 
 def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Create the first generation's self-play items."""
+    """Create the self-play items for the first round of the training loop."""
     start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
     if start is not None:
         config |= {"best": start, "first": start}
@@ -206,7 +212,7 @@ def _updated_window(
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
-    """Add a training and, on its first attempt, the next generation's games.
+    """Add a training item and, unless it is a retry, the self-play items for the loop's next round.
 
     The items in ``extra`` are added too, as far as the step's limit allows.
     """
@@ -225,7 +231,7 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
 
 
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Play the new model against the best one. The first model is promoted without a match."""
+    """Add a match of the new model against the best one. The first model becomes the best without a match."""
     generation = config.get("generation", 0)
     window = _updated_window(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
     if isinstance(window, str):

@@ -181,7 +181,7 @@ class Network:
 class FastPredictor:
     """Fast inference for a single position, which the search needs thousands of times a second.
 
-    The first layer skips the zero slots of the players who are not moving.
+    The first layer skips the parts of the input that belong to the other players, which are zero.
     """
 
     def __init__(self, network: Network) -> None:

@@ -115,7 +115,7 @@ def _history(played: Iterable[Played]) -> tuple[set[frozenset[str]], Counter[tup
 
 
 def _groups(order: Sequence[str], met: set[frozenset[str]], players: int) -> list[list[str]]:
-    """Group each remaining agent with the nearest lower agents that it has met least."""
+    """Split ``order`` into matches: each agent joins the nearest lower-ranked agents that it has met least."""
     groups: list[list[str]] = []
     rest = list(order)
     while rest:

@@ -44,7 +44,7 @@ def run(task: Task) -> Outcome:
         traceback.print_exc()
         raise ArgumentError(f"the {name} planner cannot continue with its config and results: {fault!r}") from fault
     if len(step.spawn) > STEPS_MAX:
-        raise ArgumentError(f"the plan adds {len(step.spawn)} items at once, the limit is {STEPS_MAX}")
+        raise ArgumentError(f"the planner's next step adds {len(step.spawn)} items at once, the limit is {STEPS_MAX}")
     return _packed(task, Outcome(step.result, spawn=step.spawn, then=step.then))
 
 
@@ -59,11 +59,13 @@ def _unpacked(task: Task) -> Mapping[str, Any]:
     try:
         return {**task.config, OPTIMISER_FIELD: json.loads(path.read_bytes())}
     except ValueError as fault:
-        raise ArgumentError(f"/config/{OPTIMISER_FIELD}: file {name} was not written by a plan: {fault}") from fault
+        raise ArgumentError(
+            f"/config/{OPTIMISER_FIELD}: file {name} is not a saved optimiser state: {fault}"
+        ) from fault
 
 
 def _packed(task: Task, outcome: Outcome) -> Outcome:
-    """Store the next step's optimiser state as an artifact, which is replicated before this plan completes."""
+    """Store the optimiser state for the next step as an artifact, which is replicated before this item completes."""
     then = outcome.then
     if then is None or not isinstance(then["config"].get(OPTIMISER_FIELD), Mapping):
         return outcome

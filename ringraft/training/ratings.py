@@ -1,7 +1,7 @@
 """Elo ratings for two-player games, as a pure function of the set of results.
 
 Ratings maximise the Bradley-Terry likelihood. Unlike game-by-game Elo updates, that does not depend on the order of the
-games, so every node computes the same values. Each config is rated separately.
+games, so every node computes the same values. Each board type and player count is rated separately.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Rating:
 
 
 class _Pair:
-    """The total of all games between two models."""
+    """The combined results of all games between two models."""
 
     __slots__ = ("games", "points")
 
@@ -80,7 +80,7 @@ class _Pair:
 
 
 def ratings(results: Iterable[Result], anchors: Mapping[str, float] = ANCHORS) -> list[Rating]:
-    """Return every model's rating, grouped by config key and strongest first."""
+    """Return every model's rating, grouped by board type and player count, strongest first."""
     by_config: dict[str, dict[str, Result]] = defaultdict(dict)
     for result in results:
         known = by_config[result.config].setdefault(result.key, result)
@@ -185,7 +185,7 @@ def _softplus(elo: float) -> float:
 
 
 def _derivatives(games: _Games, is_free: list[bool], elos: list[float]) -> tuple[list[float], list[float], list[float]]:
-    """Return the gradient by model, and the curvature by pair and by prior."""
+    """Return the log-likelihood's gradient for each model, and its curvature for each pair and each model's prior."""
     gradient, priors, weights = [0.0] * len(elos), [0.0] * len(elos), []
     for first, second, count, points in games:
         probability = _win_probability(elos[first] - elos[second])

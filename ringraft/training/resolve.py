@@ -29,7 +29,7 @@ Item = Mapping[str, Any]
 
 
 async def plan(cluster: Cluster, item: Item) -> Resolved:
-    """Fetch a plan's finished dependencies and the game's best model."""
+    """Fetch the inputs of a planner's item: its finished dependencies and the game's best model."""
     config = item.get("config") or {}
     is_registered = config.get("source") == BUNDLE
     if (
@@ -90,7 +90,7 @@ async def evaluation(cluster: Cluster, item: Item) -> Resolved:
 async def tournament(cluster: Cluster, item: Item) -> Resolved:
     """Turn a tournament item without ``seats`` into a round robin among the newest models.
 
-    Such an item plays no game. It adds the tournament's plan item and completes with that plan's id.
+    Such an item plays no game. It adds the item that plans the tournament, and completes with that item's id.
     """
     config = item["config"]
     if "seats" in config:

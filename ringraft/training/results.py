@@ -37,8 +37,8 @@ POINTS_MAX: Final = 1e9
 class GameResult:
     """Either the games between two agents, or one game with the points of each seat.
 
-    ``agents`` are identities; see ``identity``. Exactly one of ``counts`` (the first agent's wins, draws and losses)
-    and ``points`` is set.
+    ``agents`` are names as ``identity`` returns them. Exactly one of ``counts`` (the first agent's wins, draws and
+    losses) and ``points`` is set.
     """
 
     key: str
@@ -97,7 +97,7 @@ class GameResult:
 
     @classmethod
     def of_body(cls, body: str | bytes) -> GameResult | None:
-        """Decode a body from an untrusted source. Return None if it is not a valid result."""
+        """Decode a result's canonical encoding from an untrusted source. Return None if it is not valid."""
         try:
             reported = json.loads(body)
         except (ValueError, RecursionError):
@@ -106,7 +106,7 @@ class GameResult:
 
     @classmethod
     def of_map(cls, reported: object) -> GameResult | None:
-        """Build a result from a body's fields. Return None if they are invalid."""
+        """Build a result from the fields of its decoded JSON. Return None if they are invalid."""
         if not isinstance(reported, Mapping):
             return None
         key, config, work_id = reported.get("key"), reported.get("config"), reported.get("work_id")
@@ -131,7 +131,10 @@ class GameResult:
 
 
 def default_simulations(board_type: str, *, is_registered: bool) -> int | None:
-    """Return a model's default simulations. It is None for a user's game, whose models are rated by hash alone."""
+    """Return a model's default number of search simulations per move.
+
+    None for a user's game, whose models are rated by hash alone.
+    """
     return SIMULATIONS if is_built_in(board_type) and not is_registered else None
 
 

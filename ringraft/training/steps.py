@@ -1,8 +1,8 @@
 """The interface of planners: pure functions that turn the results of one step into the next step.
 
-A plan item waits for other items. When they have finished, a worker calls the planner with their results, and completes
-the plan together with the next items in one log entry. So a step happens completely or not at all, and any worker can
-compute the next. A planner reads no clock, file or random source.
+An item of type ``plan`` waits for other items. When they have finished, a worker calls the planner with their results,
+and one log entry completes that item and adds the next ones. So a step happens completely or not at all, and
+any worker can compute the next. A planner reads no clock, file or random source.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ TALLY: Final = "wins, draws and losses in its result"
 
 @dataclass(frozen=True, slots=True)
 class FinishedItem:
-    """The outcome of an item that a plan waited for. ``result`` is None unless it completed."""
+    """The outcome of an item whose result a planner waited for. ``result`` is None unless the item completed."""
 
     state: str
     result: Any = None
@@ -61,7 +61,7 @@ class FinishedItem:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A planner's output: its own result, the items to add, and the next plan, which waits for them."""
+    """A planner's output: its own result, the items to add, and the item that runs the planner again after them."""
 
     result: Mapping[str, Any]
     spawn: tuple[Mapping[str, Any], ...] = ()
@@ -79,7 +79,7 @@ Reporter = Callable[[str, Mapping[str, Any], Mapping[str, FinishedItem]], dict[s
 
 
 def check_step(parts: int, games: int, games_per_item: int) -> None:
-    """Raise ArgumentError if ``parts`` sets of ``games`` games need more items than one step may add."""
+    """Raise ArgumentError if ``parts`` sets of ``games`` games need more items than a planner may add at once."""
     items = parts * -(-games // games_per_item)
     if items > STEPS_MAX:
         raise ArgumentError(
@@ -89,7 +89,7 @@ def check_step(parts: int, games: int, games_per_item: int) -> None:
 
 
 def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Build a plan item. It runs even if its dependencies fail, because the planner handles failures."""
+    """Build an item that runs a planner. It runs even if its dependencies fail, as the planner handles failures."""
     return {
         "work_id": work_id,
         "work_type": WORK_TYPE,

@@ -58,9 +58,12 @@ BODY: Final = Object(
         ),
         "rounds": Field(Integer(1, AGENTS_MAX), "Rounds of a Swiss tournament; by default enough to find one winner."),
         "simulations": Field(
-            Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."
+            Integer(1, SIMULATIONS_MAX),
+            "Simulations per move for a model not written as MODEL@SIMULATIONS; 32 when left out.",
         ),
-        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the id when left out."),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "Random seed of the games; derived from the tournament's id when left out."
+        ),
     }
 )
 """The body of ``/tournament/start``."""
@@ -108,7 +111,7 @@ class Tournament:
 
     @property
     def shares(self) -> int:
-        """The denominator in which points are stored. Any number of tied winners divides it."""
+        """The number of units that make one point. Any number of tied winners can split a point into whole units."""
         return 12 if self.players <= FEW_PLAYERS else 840
 
     @property
@@ -156,7 +159,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
-    """Report the standings so far, for a plan that is still waiting."""
+    """Report the tournament's standings while its scheduled matches are unfinished."""
     tournament = Tournament.of(config)
     name = str(config.get("tournament", work_id))
     played, _ = _results(tournament, config, done, _schedule(tournament, config), name)

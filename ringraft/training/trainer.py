@@ -157,9 +157,9 @@ def run(task: Task) -> Outcome:
 
 
 def gauntlet_plan(task: Task, model: str) -> dict[str, Any] | None:
-    """Return the gauntlet plan that tests the new model, or None.
+    """Return the item that starts the new model's test against the best model, or None if no test is wanted.
 
-    From command version 6, voters add this plan for any trainer. Older voters do not.
+    From command version 6, voters add this item for any trainer. Older voters do not.
     """
     fields = evaluation_config(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
     if fields is None:
@@ -214,7 +214,7 @@ def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], see
 
 
 def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
-    """Load a checkpoint of this training. Raises FileDamaged."""
+    """Load a checkpoint of this training run. Raises FileDamaged."""
     metadata, arrays = unpack(path)
     try:
         shape = Shape(
@@ -222,7 +222,7 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
             (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
         )  # fmt: skip
         if (metadata["seed"], shape.board) != (plan.seed, plan.board.variant):
-            raise FileDamaged(f"checkpoint {path.name} belongs to another training")
+            raise FileDamaged(f"checkpoint {path.name} is from a training run with another seed or game")
         network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)
         adam.steps = int(metadata["steps"])

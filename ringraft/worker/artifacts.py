@@ -58,7 +58,10 @@ class Found:
 
 
 def find_artifacts(listed: list[Any], sources: Sources) -> Found:
-    """Resolve the listed artifacts and add the collected ones. Blocks on the disk. Raises StoreError."""
+    """Find the artifacts that the result lists, and the files collected from the output directory.
+
+    Blocks on the disk. Raises StoreError.
+    """
     found = Found()
     try:
         for entry in listed:
@@ -107,7 +110,9 @@ def _walk(top: Path, top_name: str, sources: Sources, notes: list[str]) -> Itera
         for path in sorted(directory.iterdir()):
             name = prefix + safe_name(path.name)
             if (count := count + 1) > FILES_MAX:
-                raise BadArtifacts(f"{top_name or 'the output'} has more than {FILES_MAX} files; write an archive")
+                raise BadArtifacts(
+                    f"{top_name or 'the output'} has more than {FILES_MAX} files; pack them into one tar or zip file"
+                )
             if not os.path.exists(path):
                 notes.append(f"{name} is not stored: it is a broken symbolic link")
                 continue
@@ -145,7 +150,7 @@ def _entry_bytes(artifact: Artifact) -> int:
 
 
 def _pack_overflow(found: Found, sources: Sources) -> None:
-    """Keep the listed and the largest files in the list, and put the others into one tar archive."""
+    """Keep the files that the result names, and the largest others. Pack the rest into one tar archive."""
     room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES
     packed: list[Artifact] = []
     for artifact in sorted(found.artifacts, key=lambda one: (not one.is_listed, -one.size_bytes)):

@@ -95,7 +95,7 @@ class Backlog:
         return [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
 
     def release_all(self) -> None:
-        """Release every waiting item, and stop claiming ahead until items are short again."""
+        """Return every prefetched item to the queue, and stop prefetching until items complete quickly again."""
         self._completed_s.clear()
         if self._timer is not None:
             self._timer.cancel()

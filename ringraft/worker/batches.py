@@ -36,7 +36,7 @@ Step = Callable[[], Awaitable[None]]
 
 
 class Stream(Protocol):
-    """The part of ``ringraft.client.Stream`` that batches use."""
+    """The part of ``ringraft.client.Stream``, the WebSocket to the cluster, that ``Batches`` uses."""
 
     def call(self, verb: str, body: Mapping[str, Any], *, deadline_s: float | None = None) -> asyncio.Future[Any]: ...
 
@@ -44,7 +44,7 @@ class Stream(Protocol):
 
 
 class Batches:
-    """Collects starts and reports, and sends them after ``LINGER_S`` or at ``flush``."""
+    """Collects items' start notices and reports, and sends them together after ``LINGER_S`` or at ``flush``."""
 
     def __init__(self, reports: Reports, open_stream: Callable[[], Stream] | None) -> None:
         self._reports = reports
@@ -71,7 +71,7 @@ class Batches:
     async def report(
         self, verb: str, work_id: str, token: int, body: dict[str, Any], *, after: Step | None = None
     ) -> None:
-        """Spool a report and queue it. The batch awaits each of its reports' ``after`` before it is sent."""
+        """Write a report to the spool and queue it for the next batch, which waits for ``after`` to finish."""
         spooled = await self._reports.put_for_batch(verb, work_id, token, body)
         if after is not None:
             self._steps.append(after)
@@ -120,7 +120,7 @@ class Batches:
         self._idling = asyncio.get_running_loop().call_later(IDLE_S, self._close_stream)
 
     async def close(self) -> None:
-        """Close the stream. Unanswered reports stay in the spool."""
+        """Close the WebSocket. Unanswered reports stay on disk in the spool."""
         for timer in (self._lingering, self._idling):
             if timer is not None:
                 timer.cancel()
@@ -159,7 +159,9 @@ class Batches:
         def done(future: asyncio.Future[Any]) -> None:
             error = future.exception()
             if error is not None and not isinstance(error, ApiError) and stream is self._stream:
-                logger.info("the stream is unreachable; reporting over HTTP action=batches_paused error=%s", error)
+                logger.info(
+                    "the WebSocket to the cluster failed; reporting over HTTP action=batches_paused error=%s", error
+                )
                 self._paused_until_s = asyncio.get_running_loop().time() + PAUSE_S
                 self._close_stream()
             answered(future.result() if error is None else None)

@@ -119,9 +119,9 @@ class Bundles:
                 remove_tree(entry)
 
     def _valid_for(self, entry: Path) -> list[str]:
-        """Return the path, user and boot id that a setup is valid for.
+        """Return the path, user and boot id that must stay the same for a bundle's finished setup to be reused.
 
-        Its files are not fsynced, so a reboot invalidates them.
+        The setup's files are not fsynced, so a reboot invalidates them.
         """
         user = self._context("").user
         return [str(entry), "" if user is None else user.name, boot_id()]

@@ -87,7 +87,7 @@ class Capture:
             self._timer.cancel()
 
     async def finish_metrics(self) -> None:
-        """Read the last lines of the metrics file. Call it while the output is still open."""
+        """Read the last lines of the metrics file. Call it before the attempt's output stream is closed."""
         self.stop_following()
         if self._reading is not None:
             await self._reading
@@ -95,7 +95,7 @@ class Capture:
             await self._read_metrics(self._metrics, is_last=True)
 
     async def close(self) -> None:
-        """End the capture and wait briefly for its upload, so that the output is complete when the attempt ends."""
+        """Stop capturing output and wait briefly for its upload, so that it is complete when the attempt ends."""
         if self.has_content:
             self._is_closed = True
             await self._uploader.flush(self)
@@ -115,7 +115,7 @@ class Capture:
         return len(self._head) + len(self._tail) + sum(len(point.text) for point in points)
 
     def update(self, node_id: str) -> Update:
-        """Return the data that the voters have not acknowledged."""
+        """Return the output and metrics that the voters have not acknowledged."""
         start, tail_start = self.stored, self._size - len(self._tail)
         data = b"".join(
             self._head[first:last] if first < HEAD_BYTES else self._tail[first - tail_start :]
@@ -129,7 +129,7 @@ class Capture:
 
 
 class Uploader:
-    """Sends the captures of one worker to the voters."""
+    """Uploads the printed output and the metrics of this worker's attempts to the voters."""
 
     def __init__(self, node_id: str, cluster: Cluster) -> None:
         self._node_id = node_id
@@ -142,17 +142,17 @@ class Uploader:
         self._is_failing = False
 
     def capture(self, item: dict[str, Any]) -> Capture:
-        """A new capture for a claimed item."""
+        """Return a new buffer for a claimed item's output and metrics."""
         return Capture(self, item["work_id"], item["lease"]["token"], (item.get("gang") or {}).get("rank") or 0)
 
     def notice(self, capture: Capture) -> None:
-        """Include a capture in the next upload."""
+        """Include an attempt's new output and metrics in the next upload."""
         if capture not in self._waiting and capture.stored.lacks(capture.position):
             self._waiting[capture] = None
             self._has_new_data.set()
 
     async def flush(self, capture: Capture) -> None:
-        """Upload a capture now. Waits at most ``CLOSE_S``, and not at all while uploads fail."""
+        """Upload an attempt's output and metrics now. Waits at most ``CLOSE_S``, and not at all while uploads fail."""
         self.notice(capture)
         if self._is_failing:
             return

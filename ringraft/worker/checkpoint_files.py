@@ -105,13 +105,15 @@ def scan(directory: Path) -> dict[str, Entry]:
                     times = found.st_mtime_ns, found.st_ctime_ns
                     tree[prefix + one.name] = Entry(found.st_mode, found.st_size, found.st_ino, *times)
                 if len(tree) > ENTRIES_MAX:
-                    raise BadCheckpoint(f"the directory has more than {ENTRIES_MAX} files; write fewer, or one archive")
+                    raise BadCheckpoint(
+                        f"the checkpoint has more than {ENTRIES_MAX} files; write fewer, or pack them into one"
+                    )
     return tree
 
 
 @dataclass(frozen=True, slots=True)
 class Packer:
-    """Packs one save of a checkpoint directory into the store."""
+    """Packs the current content of a checkpoint directory into the content store."""
 
     store: Store
     directory: Path
@@ -216,7 +218,7 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
             for count, member in enumerate(tar):
                 parent, _, last = member.name.rpartition("/")
                 if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
-                    raise BadCheckpoint(f"the archive has the path {member.name!r}, which is outside the directory")
+                    raise BadCheckpoint(f"the checkpoint has the path {member.name!r}, which is outside its directory")
                 path = directory / member.name
                 if member.isdir():
                     path.mkdir(mode=0o700 | member.mode & 0o777)
@@ -232,14 +234,14 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
                     _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
         for member in links:
             if member.name in directories:
-                raise BadCheckpoint(f"the archive has the path {member.name!r} twice")
+                raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
             (directory / member.name).symlink_to(member.linkname)
         if user is not None:
             _chown(directory, scan(directory), user)
         tree = scan(directory)
         separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
     except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
-        raise BadCheckpoint(f"the archive is not valid: {error!r}") from error
+        raise BadCheckpoint(f"the checkpoint's archive is not valid: {error!r}") from error
     return Packed(tree, archive, separate)
 
 

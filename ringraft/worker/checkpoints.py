@@ -100,7 +100,7 @@ class Checkpoints:
         self._noted: str | None = None
 
     async def restore(self) -> None:
-        """Fill the directory from the item's checkpoint, if it has one. Raises TransferFailed, StoreError, OSError.
+        """Unpack the item's checkpoint, if any, into its directory. Raises TransferFailed, StoreError, OSError.
 
         If the checkpoint cannot be fetched, the attempt fails, because starting over would overwrite it. Only the
         item's last attempt starts without it.
@@ -124,7 +124,10 @@ class Checkpoints:
         logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item["work_id"])
 
     def start(self, pid: Callable[[], int | None], every_s: float) -> None:
-        """Save the directory every ``every_s`` while the program runs. ``pid`` returns None until it has started."""
+        """Save the checkpoint directory every ``every_s`` while the program runs.
+
+        ``pid`` returns None until the program has started.
+        """
         self._pid = pid
         if self._may_save:
             self._timer = asyncio.get_running_loop().call_later(every_s, self._begin_saving, every_s)
@@ -144,7 +147,10 @@ class Checkpoints:
             await asyncio.sleep(every_s)
 
     async def _settled_tree(self) -> Tree | None:
-        """Wait until the directory has stopped changing, and return its listing. None if there is nothing new."""
+        """Wait until the checkpoint directory has stopped changing, and return its listing.
+
+        None if there is nothing new.
+        """
         before: Tree = await asyncio.to_thread(scan, self._directory)
         replaced_before, rounds = None, 0
         while before and before != self._recorded:
@@ -167,7 +173,7 @@ class Checkpoints:
         return scan(self._directory), writing
 
     def has_files(self) -> bool:
-        """Whether the directory is not empty."""
+        """Whether the checkpoint directory has any entry."""
         try:
             with os.scandir(self._directory) as entries:
                 return next(entries, None) is not None
@@ -175,7 +181,7 @@ class Checkpoints:
             return False
 
     def before_sigterm(self) -> None:
-        """Stop the periodic saves, and remember the state of the directory."""
+        """Stop the periodic saves, and record the checkpoint directory's files to detect an interrupted write later."""
         self.cancel_periodic()
         self._at_sigterm = {}, []
         if self._may_save and self.has_files():
@@ -231,7 +237,9 @@ class Checkpoints:
                 await self._post_last(body)
         except ClientError as error:
             logger.warning(
-                "cannot store the last progress action=progress_lost work_id=%s error=%s", self._item["work_id"], error
+                "cannot store an item's final progress action=progress_lost work_id=%s error=%s",
+                self._item["work_id"],
+                error,
             )
 
     async def _post_last(self, body: dict[str, Any]) -> None:
@@ -260,7 +268,7 @@ class Checkpoints:
                     error, ApiError
                 )
                 if not (tries_left and is_transient):
-                    return self._warn(str(error) or "its files keep changing")
+                    return self._warn(str(error) or "the checkpoint's files keep changing")
             await asyncio.sleep(RETRY_S)
 
     def _why_torn(self, tree: Tree, fatal_signal: int | None, ended_ns: int) -> str | None:
@@ -270,7 +278,7 @@ class Checkpoints:
         if self._at_sigterm is not None and fatal_signal in (signal.SIGTERM, signal.SIGKILL):
             before, writing = self._at_sigterm
             if fatal_signal == signal.SIGKILL and tree != before:
-                return "the program was killed while it saved; raise its grace_s"
+                return "the program was killed while it saved; raise the item's grace_s"
             # A handler may save and then raise the signal again, so a file that changed since then is complete.
             if cut := [name for name in writing if name in tree and (tree == before or fatal_signal == signal.SIGKILL)]:
                 return f"{cut[0]} was being written when SIGTERM ended the program"

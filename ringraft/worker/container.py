@@ -21,7 +21,7 @@ PROC: Final = Path("/proc/self")
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """Memory sizes in bytes."""
+    """The total and available memory, in bytes."""
 
     total: int
     available: int
@@ -64,7 +64,7 @@ def _mounted_groups() -> Iterator[tuple[str, Path, bool]]:
 
 
 def _folder(controller: str) -> Path | None:
-    """The group whose limits for ``controller`` apply to this process, or None without control groups."""
+    """The control group whose limits for ``controller`` apply to this process, or None without control groups."""
     try:
         found = [group for group in _mounted_groups() if group[0] in (controller, "")]
     except OSError:
@@ -74,7 +74,10 @@ def _folder(controller: str) -> Path | None:
 
 
 def _levels(folder: Path | None) -> tuple[Path, ...]:
-    """A group and its ancestors. Directories above the mount point have no limit files, so they are harmless."""
+    """A control group and its ancestors.
+
+    Directories above the mount point have no limit files, so they are harmless.
+    """
     return () if folder is None else (folder, *folder.parents)
 
 
@@ -96,7 +99,7 @@ def _statistics(file: Path) -> dict[str, int]:
 
 
 def memory(folder: Path | None = None) -> Memory:
-    """The memory of a group, by default this process's."""
+    """The memory limit and usage of a control group, by default this process's."""
     host = psutil.virtual_memory()
     total, available = host.total, host.available
     for level in _levels(folder or _folder("memory")):
@@ -116,7 +119,7 @@ def memory(folder: Path | None = None) -> Memory:
 
 
 def cpu_quota(folder: Path | None) -> tuple[float, Path] | None:
-    """The smallest quota, in CPUs, among a group and its ancestors, and the group that sets it."""
+    """The smallest CPU quota among a control group and its ancestors, in CPUs, and the group that sets it."""
     quotas = []
     for level in _levels(folder):
         words = _words(level / "cpu.max") or _words(level / "cpu.cfs_quota_us") + _words(level / "cpu.cfs_period_us")
@@ -152,7 +155,7 @@ class CpuMeter:
         """The time of the last reading, and the CPU seconds that the group had used by then."""
 
     def percent(self) -> float:
-        """The load since the previous call. The first call returns 0."""
+        """The CPU utilisation since the previous call, in percent. The first call returns 0."""
         allowed, loads = _allowed_cpus(), psutil.cpu_percent(percpu=True)
         folder = _folder("cpu")
         quota = cpu_quota(folder)

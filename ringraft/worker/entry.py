@@ -58,7 +58,10 @@ def enter(user: str) -> None:
 
 
 def run(item: dict[str, Any], directory: Path, *, is_first: bool) -> dict[str, Any] | int:
-    """Call the function. Returns the fields of its completion, or an exit code after recording its error."""
+    """Call the item's entry point.
+
+    Returns the fields for ``/work/complete``, or an exit code after recording an error.
+    """
     pid = os.getpid()
     # Training code often calls ``parse_args()``, which must not see this module's arguments.
     sys.argv = [item["entry_point"]]
@@ -143,7 +146,7 @@ def report_error(error: BaseException, directory: Path) -> int:
 
 
 def stop_waiting() -> None:
-    """Let the interpreter exit without waiting for threads and children, and kill it after ``EXIT_S`` otherwise.
+    """Let the interpreter exit without waiting for threads and children. Kill it if it still runs after ``EXIT_S``.
 
     ``os._exit`` would skip ``atexit`` functions and lose the buffers of open files, such as a logger's last lines.
     """

@@ -220,7 +220,10 @@ class Executors:
         return sorted({*self.offered, *self.bundled})
 
     def games(self) -> dict[str, list[str]]:
-        """Return the games that the worker can run without a bundle, by work type. An absent type accepts any game."""
+        """Return the games that the worker can run without a bundle, by work type.
+
+        A work type that is not listed accepts any game.
+        """
         named = {name: list(each.games) for name, each in self.offered.items() if each.games is not None}
         return {name: [] for name in self.bundled if name not in self.offered} | named
 

@@ -23,7 +23,7 @@ SAME_MEMORY_GB: Final = 1.0
 
 @dataclass(slots=True)
 class Detection:
-    """The GPUs to offer, and the messages for the operator."""
+    """The detected GPUs that the worker offers, and the notes and errors about them for the operator."""
 
     gpus: dict[str, Gpu] = field(default_factory=dict)
     """Keyed by the id used in ``CUDA_VISIBLE_DEVICES``."""
@@ -161,14 +161,14 @@ def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Devi
 
 
 def _add(found: Detection, one: Device | Gpu) -> None:
-    """Offer a slice, a card, or all the slices of a card in MIG mode."""
+    """Add to the offered GPUs a MIG slice, a whole card, or all the slices of a card in MIG mode."""
     gpus: Sequence[Gpu] = ()
     if isinstance(one, Gpu):
         gpus = (one,)
     elif one.card is None:
         found.failures.append(f"GPU {one.index} does not answer and is not offered ({one.error}): see nvidia-smi")
     elif one.slices == ():
-        found.notes.append(f"GPU {one.index} is in MIG mode and has no slices here, so it is not offered")
+        found.notes.append(f"GPU {one.index} is in MIG mode and has no visible MIG instances, so it is not offered")
     else:
         gpus = one.slices or (one.card,)
     found.gpus |= {gpu.uuid or "": gpu for gpu in gpus}

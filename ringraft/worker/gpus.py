@@ -28,7 +28,7 @@ class Gpus:
     """This worker's GPUs, and the leases that hold them.
 
     The cluster grants only items that fit, so an item normally gets its GPUs at once. It waits only while they are
-    still used by the process of a lost or cancelled lease, or by an item that borrowed them.
+    still used by the process of a lost or cancelled lease, or by an item that was lent them while they were free.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Gpus:
         return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
 
     async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:
-        """The ids of the GPUs that an admitted item's program may see. None means all that the worker sees."""
+        """The ids of the GPUs that a claimed item's program may see. None means all that the worker sees."""
         token, wanted, shared_gpu = _request(item)
         if wanted is not None:
             return await self.take(token, wanted, shared_gpu)
@@ -119,7 +119,7 @@ class Gpus:
         return self._holds[token].ids
 
     def cards_of(self, token: int) -> tuple[str, ...]:
-        """The ids of the GPUs that a lease holds or has borrowed."""
+        """The ids of the GPUs that an item has leased, or uses without a lease while they are free."""
         if token in self._lent:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
@@ -135,7 +135,10 @@ class Gpus:
         return WHOLE_GPU - sum(hold.part for hold in self._holds.values() if name in hold.ids)
 
     def end_loan(self, token: int) -> None:
-        """Take back a borrowed GPU when the item's process has exited. Storing its files needs no GPU."""
+        """Free a GPU that an item used without leasing it.
+
+        Call it when the process exits, before artifacts are stored.
+        """
         if self._lent.pop(token, None):
             self._freed.set()
 
@@ -173,5 +176,5 @@ class Gpus:
 
 
 def _request(item: Mapping[str, Any]) -> tuple[int, Wanted, int | None]:
-    """The token of a granted item, the GPUs that it asks for, and the id of its shared GPU."""
+    """A claimed item's fencing token, the GPUs that it asks for, and the id of the GPU that it shares, if any."""
     return item["lease"]["token"], (item.get("requirements") or {}).get("gpu"), item["lease"].get("shared_gpu")

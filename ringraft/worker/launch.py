@@ -201,7 +201,7 @@ def execute(command: list[str], variables: dict[str, str]) -> None:
 
 
 def main(open_files: int) -> None:
-    """Set up the state that all programs inherit, and serve the worker."""
+    """Set up the limits and signal handling that programs inherit, then start programs at the worker's request."""
     # A service manager may signal every process of the worker. The launcher must outlive the drain that follows.
     signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE})
     # An ignored signal stays ignored across execve. Python ignores SIGPIPE, and nohup ignores SIGHUP.

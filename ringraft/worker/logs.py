@@ -81,7 +81,10 @@ class ItemLog:
             self._file.close()
 
     def _drop_older_half(self, file: BinaryIO) -> BinaryIO:
-        """Continue in a new file, so that a reader of the full one can still read it to its end."""
+        """Copy the newer half of a full log to a new file and continue there.
+
+        A reader of the old file can still finish it.
+        """
         file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
         tail = file.read()
         place = self.path.with_suffix(".next")

@@ -18,13 +18,13 @@ RETENTION_S: Final = 86_400.0
 
 
 def mark(path: Path) -> None:
-    """Mark a file as stored. On a file system without extended attributes the file is never cleaned up."""
+    """Mark an output file as stored as an artifact, so that ``tidy`` may delete it. Needs extended attributes."""
     with contextlib.suppress(OSError):
         os.setxattr(path, MARK, _state(path))
 
 
 def tidy(output: Path, now_s: float) -> int:
-    """Remove marked files that have not changed for ``RETENTION_S``, and return their number.
+    """Remove output files that are stored as artifacts and unchanged for ``RETENTION_S``. Return their number.
 
     ``now_s`` is wall-clock time.
     """

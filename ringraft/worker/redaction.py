@@ -37,7 +37,10 @@ class Redactor:
         return self._pattern.sub(MASK.encode(), data[:cut])
 
     def flush(self) -> bytes:
-        """Return the held suffix, redacted. Call it at the end of the output."""
+        """Return the last bytes, which were held back as the possible start of a secret.
+
+        Call it at the end of the output.
+        """
         held, self._held = self._held, b""
         return self._masked(held, is_truncated=True)
 

@@ -50,7 +50,7 @@ class Cluster(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A report's last error, and the time of its next retry."""
+    """The last error in delivering a report, and the time of its next retry."""
 
     not_before_s: float
     error: str
@@ -65,7 +65,7 @@ class Held:
 
 
 class Reports:
-    """The spool and its delivery loop.
+    """Stores the outcomes of items on disk (the spool) and delivers them to the cluster.
 
     A report that causes a server error backs off on its own while later reports proceed. When the cluster is
     unreachable all reports wait. Each retry then starts with a different report, so that a report which breaks every
@@ -117,7 +117,7 @@ class Reports:
         return spooled
 
     def end_batch(self) -> None:
-        """Start a new segment, so that the reports sent so far can be deleted together."""
+        """Start a new spool file, so that the reports sent so far can be deleted together."""
         self._spool.end_segment()
 
     def settle(self, spooled: Spooled, *, is_accepted: bool) -> None:
@@ -133,7 +133,11 @@ class Reports:
             try:
                 spooled = self._spool.put(report)
             except OSError as error:
-                logger.error("cannot spool a report action=spool_failed work_id=%s error=%s", work_id, error)
+                logger.error(
+                    "cannot write an item's report to disk; retrying action=spool_failed work_id=%s error=%s",
+                    work_id,
+                    error,
+                )
                 await asyncio.sleep(DISK_RETRY_S)
             else:
                 self._idle.clear()
@@ -145,10 +149,10 @@ class Reports:
                 await self.on_disk(self._spool.sync, segments)
         except OSError as error:
             # The reports are still in memory, and are delivered from there.
-            logger.error("cannot sync the spool action=spool_failed error=%s", error)
+            logger.error("cannot fsync the undelivered reports action=spool_failed error=%s", error)
 
     async def sync_loop(self) -> None:
-        """Periodically fsync the reports of short items, until cancelled."""
+        """Periodically fsync the reports of short-running items, until cancelled."""
         while True:
             await self._is_unsynced.wait()
             await asyncio.sleep(SYNC_S)
@@ -221,7 +225,7 @@ class Reports:
         return sorted(due, key=lambda spooled: self._unreachable[spooled.number])
 
     async def _wait_for_change(self) -> None:
-        """Wait until a new report arrives or a held one is due."""
+        """Wait until a new report arrives or a failed one is due for a retry."""
         wait_s = None
         if self._held:
             wait_s = max(0.0, min(held.not_before_s for held in self._held.values()) - self._clock.monotonic_s())
@@ -280,7 +284,7 @@ class Reports:
             return True
         self.refused += 1
         logger.warning(
-            "dropped a stale report action=report_refused verb=%s work_id=%s token=%d code=%s",
+            "the cluster refused a report; dropped it action=report_refused verb=%s work_id=%s token=%d code=%s",
             report.verb, report.work_id, report.token, error.code,
         )  # fmt: skip
         self._remove(spooled)

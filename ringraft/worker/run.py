@@ -54,7 +54,7 @@ class _Stopped(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """The parts of a worker that all its runs use."""
+    """The components of a worker that all its attempts share."""
 
     staging: Staging
     gpus: Gpus
@@ -66,7 +66,7 @@ class Services:
 
 
 class Run:
-    """An item that this worker holds a lease on."""
+    """Takes one leased item through its attempt: inputs, program, artifacts and report."""
 
     def __init__(
         self,
@@ -164,7 +164,10 @@ class Run:
         self._stopper.stop(0 if at_once else GRACE_S if self.grace_s is None else self.grace_s)
 
     def lose(self, code: str) -> None:
-        """Handle a lost lease. ``code`` is the error from the renewal."""
+        """Handle a lost lease: stop the attempt, unless it has finished and its result can still count.
+
+        ``code`` is the renewal's error code.
+        """
         is_waiting = code in ("wrong_state", "preempted")
         # After expiry or preemption a finished result still counts, unless another worker has claimed the item.
         if not (self._has_finished and is_waiting):
@@ -263,7 +266,10 @@ class Run:
         return verb, body
 
     async def _report(self, reports: Reports, verb: str | None, body: dict[str, Any]) -> None:
-        """Spool the report. It is sent after the output is stored, so that a finished item's output is complete."""
+        """Write the report to the spool.
+
+        It is sent after the printed output is uploaded, so that a finished item's output is complete.
+        """
         if verb is not None and self._batches is not None:
             after = self._capture.close if self._capture.has_content else None
             await self._batches.report(verb, self.work_id, self.token, self._redactor.report(body), after=after)

@@ -333,7 +333,9 @@ class Worker:
             # Not in the disk thread, where a scan of a million files would block lease renewals.
             removed = await asyncio.to_thread(tidy, self._output_dir, time.time())
             if removed:
-                logger.info("removed output files that are also in the store action=output_tidied files=%d", removed)
+                logger.info(
+                    "removed output files that are also stored as artifacts action=output_tidied files=%d", removed
+                )
             await asyncio.sleep(TIDY_S)
 
     async def _clear_leftovers(self) -> None:
@@ -349,7 +351,10 @@ class Worker:
             await self._reports.on_disk(remove_tree, leftover.directory)
 
     async def _store_artifacts(self, leftover: Leftover) -> Any:
-        """Store and replicate a leftover's artifacts. Raises StoreError, or TransferFailed once the lease is lost."""
+        """Store and replicate the artifacts of an item that finished before the worker restarted.
+
+        Raises StoreError, or TransferFailed once the lease is lost.
+        """
         context = self._context(leftover.directory.name)
         if not context.output.is_dir():
             context = replace(context, output=self._output_dir)
@@ -422,7 +427,7 @@ class Worker:
         return answer
 
     async def _announce_games(self) -> None:
-        """Register again until the voters record this worker's games, which they do once all are upgraded."""
+        """Register again until the voters record which games this worker can run. They do so once all are upgraded."""
         while self._are_games_unknown:
             await asyncio.sleep(ANNOUNCE_S)
             if self._phase == "working":
@@ -441,7 +446,10 @@ class Worker:
             if (count := self._claim_size()) <= 0:
                 continue
             if len(self._reports) + len(self._runs) + len(self._backlog) + count > REPORTS_MAX:
-                logger.error("the spool is full; claims are paused action=spool_full spooled=%d", len(self._reports))
+                logger.error(
+                    "too many reports await delivery; claims are paused action=spool_full spooled=%d",
+                    len(self._reports),
+                )
                 await asyncio.sleep(self._poll_s)
             elif not await self._is_healthy():
                 # Idle warm processes may be using the memory that the machine lacks.
@@ -550,7 +558,10 @@ class Worker:
         self._is_drained = is_drained
 
     def _context(self, name: str, output: Path | None = None) -> RunContext:
-        """The context for the run ``name``. Without ``output`` it has its own output directory."""
+        """The directories, user and control groups for the run ``name``.
+
+        Without ``output`` it has its own output directory.
+        """
         run = self._runs_dir / name
         return RunContext(
             run,
@@ -596,7 +607,7 @@ class Worker:
             self._slot_free.set()
         if not task.cancelled() and task.exception() is not None:
             logger.error(
-                "a run failed with an internal error action=run_broke work_id=%s",
+                "an attempt failed with an internal error action=run_broke work_id=%s",
                 run.work_id,
                 exc_info=task.exception(),
             )
@@ -681,7 +692,7 @@ class Worker:
             await asyncio.wait({run.task}, timeout=SAVE_S_MAX)
 
     async def _release_unknown(self) -> None:
-        """Release items that were granted to a claim which the shutdown interrupted."""
+        """Release the items that the cluster granted in a claim whose answer the worker missed by shutting down."""
         try:
             held = await self._client.get(f"/work/for-node/{self._node_id}", deadline_s=FINAL_REPORT_S)
         except ClientError as error:

@@ -26,7 +26,10 @@ class Speeds:
         self._mean_s[work_type] = (1 - WEIGHT) * before + WEIGHT * took_s
 
     def is_short(self, work_type: str) -> bool:
-        """Whether recent items of this type were short. False for a type that has not completed here."""
+        """Whether recent items of this type averaged under ``SHORT_S``.
+
+        False for a type that has not completed here.
+        """
         return self._mean_s.get(work_type, SHORT_S) < SHORT_S
 
     def per_hour(self) -> Mapping[str, float]:

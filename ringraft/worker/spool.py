@@ -77,7 +77,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Spooled:
-    """A report and its place in the spool."""
+    """An undelivered report, and where it is stored on disk."""
 
     number: int
     segment: Path
@@ -86,7 +86,10 @@ class Spooled:
 
 
 class Spool:
-    """The unacknowledged reports. Only ``sync`` and the constructor wait for the disk."""
+    """Stores reports on disk until the cluster acknowledges them.
+
+    Only ``sync`` and the constructor wait for the disk.
+    """
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -133,18 +136,18 @@ class Spool:
         return self._add(self._last, segment, len(line), report)
 
     def end_segment(self) -> None:
-        """Close the open segment. The next report starts a new one."""
+        """Close the spool file that is being appended to. The next report starts a new one."""
         if self._open is not None:
             descriptor, self._open = self._open[1], None
             os.close(descriptor)
 
     def take_unsynced(self) -> set[Path]:
-        """The segments that have changed since the last call, for ``sync``."""
+        """Return and forget the spool files that have changed since the last call, for ``sync``."""
         segments, self._unsynced = self._unsynced, set()
         return segments
 
     def sync(self, segments: Iterable[Path]) -> None:
-        """Make segments durable. Call it in a thread. Raises OSError."""
+        """Fsync these spool files. Call it in a thread. Raises OSError."""
         for segment in segments:
             with contextlib.suppress(FileNotFoundError), segment.open("rb") as file:
                 os.fsync(file.fileno())
@@ -158,7 +161,7 @@ class Spool:
         self._held[spooled.number] = dataclasses.replace(spooled, report=report)
 
     def remove(self, spooled: Spooled) -> None:
-        """Forget an acknowledged report, and delete its segment if it was the last one there."""
+        """Forget an acknowledged report, and delete its spool file if no other report is left in it."""
         segment = spooled.segment
         del self._held[spooled.number]
         self._counts[segment] -= 1

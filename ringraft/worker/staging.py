@@ -124,7 +124,7 @@ class Staging:
                     raise outcome
 
     async def keep(self, listed: Any, sources: Sources, note: Callable[[str], None]) -> StoredArtifacts:
-        """Put the listed and the collected artifacts into this node's store. Raises StoreError, naming the file."""
+        """Copy an attempt's artifacts into this node's content store. Raises StoreError, naming the file."""
         if not isinstance(listed, list):
             if not sources.collect:
                 return StoredArtifacts(listed)

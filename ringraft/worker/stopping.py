@@ -44,7 +44,7 @@ class Stopper:
             self._timer.cancel()
 
     def stop(self, grace_s: float) -> None:
-        """Send SIGTERM unless that was done, and SIGKILL after ``grace_s`` at the latest. With 0, only SIGKILL."""
+        """Send SIGTERM if not yet sent, and SIGKILL after ``grace_s`` at the latest. With 0, send only SIGKILL."""
         self._kill_at_s = min(self._kill_at_s, asyncio.get_running_loop().time() + grace_s)
         if self._process is not None:
             self._signal(self._process)

@@ -69,7 +69,7 @@ class _StartSpec:
 
 
 class _Process:
-    """One warm process and its three pipes."""
+    """A process that stays alive between items, with the pipes for its input, answers and log."""
 
     def __init__(self, spec: _StartSpec, context: RunContext, session: Session, pipes: Sequence[int]) -> None:
         self.spec = spec
@@ -398,7 +398,8 @@ class WarmPool:
     async def _free_gpus(self, gpus: Sequence[str] | None, key: Hashable) -> None:
         """End the idle processes that do not fit on these GPUs beside the running items, and wait until they are gone.
 
-        A process keeps its GPU memory while it is idle. Those with ``key`` stay, because they are about to be reused.
+        A process keeps its GPU memory while it is idle. Those whose reuse key equals ``key`` stay, because they are
+        about to be reused.
         """
         if not gpus:
             return

@@ -80,7 +80,7 @@ async def test_a_replaced_attempt_is_killed_without_notice_and_stores_nothing(ma
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        ("trap 'echo half >$d/model; sleep 600' TERM; wait_here", "killed while it saved; raise its grace_s"),
+        ("trap 'echo half >$d/model; sleep 600' TERM; wait_here", "killed while it saved; raise the item's grace_s"),
         ("exec 3>$d/model; echo half >&3; wait_here", "model was being written when SIGTERM ended the program"),
     ],
 )

@@ -23,7 +23,7 @@ AGENTS: dict[str, Callable[[int], float]] = {
 
 
 def load_table(path: str) -> list[float]:
-    """The model in a file, or one that knows nothing if the path is empty."""
+    """Load a model's table of values. An empty path gives an untrained table."""
     return list(json.loads(Path(path).read_text())) if path else [0.0] * (LARGEST_PILE + 1)
 
 
