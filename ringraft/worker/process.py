@@ -263,7 +263,7 @@ class ItemProcess:
         return self._session.explain(ending(self.context.run, code, self._log))
 
     def release(self) -> bool:
-        """Call this once the artifacts are stored. Returns whether the run directory is reused and must be kept."""
+        """Return False: the run directory is not reused, so it may be removed once the artifacts are stored."""
         return False
 
 
@@ -332,7 +332,7 @@ def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None
 
 
 def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -> dict[str, Any]:
-    """The contents of the item file."""
+    """Return the content of ``item.json``, which describes the item to its program."""
     config = item.get("config") or {}
     description: dict[str, Any] = {
         "work_id": item["work_id"],
@@ -358,7 +358,7 @@ def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -
 
 
 def restore_access(directory: Path) -> None:
-    """Make a shared directory writable again. An earlier item may have copied a read-only directory onto it."""
+    """Make a directory that items share writable again. An earlier item may have made it read-only."""
     if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
         directory.chmod(mode | stat.S_IRWXU)
 
@@ -460,7 +460,7 @@ def read_json(path: Path, uid: int | None = None) -> Any:
 
 
 def load_json(path: Path, uid: int | None = None) -> Any:
-    """Like ``read_json``, but raises one of ``UNREADABLE`` with the reason."""
+    """Parse a JSON file that a program wrote. Unlike ``read_json``, raises one of ``UNREADABLE`` on failure."""
     with open_plain(path, owner(path.parent) if uid is None else uid) as file:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
