@@ -44,7 +44,10 @@ def inherited(passed: Collection[str] = ()) -> dict[str, str]:
 
 
 def launcher_environment() -> dict[str, str]:
-    """The variables that the worker's interpreter needs to start. Relative library paths could point into a bundle."""
+    """The variables that the worker's interpreter needs to start.
+
+    Relative entries of ``LD_LIBRARY_PATH`` are left out, because they could point into a bundle.
+    """
     directories = inherited_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
     absolute = os.pathsep.join(filter(os.path.isabs, directories))
     return {"LANG": "C.UTF-8"} | ({"LD_LIBRARY_PATH": absolute} if absolute else {})
