@@ -120,7 +120,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
 
 
 def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) -> tuple[str | None, int]:
-    """The reason why no worker can take this shape now (None if one can), and the number of workers examined."""
+    """Why no worker can take items with these requirements now (None if one can), and how many workers were checked."""
     codes: set[str] = set()
     held = _held_for_a_gang(tables, None) if tables.gang_reservations and not size_of(shape) else None
     examined = 0
@@ -308,13 +308,13 @@ def _worker_reasons(
 
 
 def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:
-    """The FairShare reason: the submitters or classes that are due first."""
+    """The FairShare reason: the submitters, or work types and configs, that are served before the item."""
     others = [key[2] or OPERATOR for key in competitors if key[2] != one.spec.submitter]
     if others:
         yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
     elif competitors:
         names = _listed(["/".join(part for part in key[:2] if part) for key in competitors])
-        yield "FairShare", f"fair-share scheduling serves other classes first: {names}"
+        yield "FairShare", f"fair-share scheduling serves other work types or configs first: {names}"
 
 
 def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
@@ -344,17 +344,20 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
-    """The LowerPriority reason: the items that are ahead of the item in its class."""
+    """The LowerPriority reason: how many items of the same work type, config and submitter go first."""
     if position is None:
-        yield "LowerPriority", f"more than {POSITION_SCAN_MAX} items of its class go first"
+        yield (
+            "LowerPriority",
+            f"more than {POSITION_SCAN_MAX} items of the same work type, config and submitter go first",
+        )
     elif position == 1:
-        yield "LowerPriority", "1 item of its class goes first"
+        yield "LowerPriority", "1 item of the same work type, config and submitter goes first"
     elif position > 1:
-        yield "LowerPriority", f"{position} items of its class go first"
+        yield "LowerPriority", f"{position} items of the same work type, config and submitter go first"
 
 
 def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> Iterator[Reason]:
-    """The LowerPriority reason, if a campaign in the item's class has a higher priority."""
+    """The LowerPriority reason, if a campaign of the item's work type and config has a higher priority."""
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
@@ -364,7 +367,7 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
 
 
 def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
-    """The classes that are due before the item's class on a suitable worker, earliest first.
+    """The fair-share classes (work type, config, submitter) served before the item's on a suitable worker, in order.
 
     Each other submitter is represented by its first class.
     """
@@ -392,7 +395,7 @@ def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> li
 
 
 def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, competitors: int) -> float:
-    """Estimate the grants to suitable workers before this item's: those in its class, plus other classes' turns."""
+    """Estimate how many items the suitable workers will be granted before this one under fair-share scheduling."""
     own = class_of_shape(one.spec.shape)
     own_cost, turns = cost_of(tables, own), 0.0
     ready_of: dict[str, int] = {}
@@ -443,7 +446,7 @@ def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[
 def _rejection(
     tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unhealthy: UnhealthyWorkers
 ) -> str | None:
-    """The first reason why a worker would not get this shape. ``held`` are the workers reserved for a gang."""
+    """The first reason why a worker would not get such an item. ``held`` are the workers reserved for a gang."""
     name = node.node_id.lower()
     code = worker_refused_because(tables, shape, node)
     if code is not None:
@@ -477,7 +480,9 @@ def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
 
 
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
-    """The number of ready items ahead of the item in its class; None above ``POSITION_SCAN_MAX``.
+    """The number of ready items of the same work type, config and submitter that go first.
+
+    Returns None above ``POSITION_SCAN_MAX``.
 
     Only items that one of the ``fitting`` workers can run are counted. If ``fitting`` is empty or checking would
     exceed ``PAIR_CHECKS_MAX``, all items are counted.
