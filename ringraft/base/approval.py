@@ -29,7 +29,7 @@ def refusal(directory: Path, sha256: str) -> str | None:
 
 
 def directory_fault(directory: Path) -> str | None:
-    """Return the reason why the approval directory cannot be trusted, or None if it can."""
+    """Return an error if the directory of approved code is unreadable or other users can write to it, else None."""
     try:
         found = directory.lstat()
     except OSError as error:

@@ -395,7 +395,7 @@ class Indexes:
     # -- campaigns ---------------------------------------------------------------------------------------------
 
     def follow(self, kind: str, name: Any, old: Any, new: Any) -> None:
-        """Update the indexes for one changed record of ``Decision.records``."""
+        """Update the campaign indexes when a campaign's record changes. Records of other kinds are ignored."""
         if kind == "campaign":
             self._replace_campaign(name, old, new)
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.state.decide.audit import AUDIT_MAX
-from ringraft.state.decide.config import CONFIGS_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.decide.credential import TOKENS_MAX
 from ringraft.state.decide.drain import DRAINED_MAX
 from ringraft.state.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
 from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
+from ringraft.state.decide.promotion import CONFIGS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
 from ringraft.state.indexes import Indexes, substate_of
 from ringraft.state.machine import StateMachine

@@ -775,5 +775,5 @@ class AgendaRecord:
 
 
 def member_on(item: Item, node_id: str) -> Member | None:
-    """The gang member on a node (lower-case id)."""
+    """The item's gang member on this node, or None. ``node_id`` must be in lower case."""
     return next((member for member in item.members if member.node_id.lower() == node_id), None)

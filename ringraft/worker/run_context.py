@@ -1,4 +1,4 @@
-"""The directories of one attempt, and the user and control groups that its program runs with."""
+"""The directories of one attempt, and the Unix user and cgroups that its program runs under."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TEMPORARY_DIRECTORY: Final = "tmp"
 
 @dataclass(frozen=True, slots=True)
 class RunContext:
-    """The directories, user and control groups of an attempt's process."""
+    """The directories, Unix user and cgroups of an attempt's process."""
 
     run: Path
     """The attempt's directory. It is removed once the attempt's report is spooled."""

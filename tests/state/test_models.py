@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
-from ringraft.state.decide import config as config_rules
+from ringraft.state.decide import promotion
 from ringraft.state.model import Limits
 from tests.state.support import Queue, code, create, new_item, order, played, restored
 
@@ -91,7 +91,7 @@ def test_self_play_speed_is_measured_again_after_the_first_promotion() -> None:
 
 
 def test_config_records_are_bounded_and_those_with_models_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_rules, "CONFIGS_MAX", 16)
+    monkeypatch.setattr(promotion, "CONFIGS_MAX", 16)
     queue = Queue()
     queue.done(ops.PromoteModel("a_2p", FIRST))
     for number in range(16 + 3):

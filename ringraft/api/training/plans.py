@@ -197,7 +197,7 @@ class Plans:
         return {**requested, **simple, "created_at": first["created_at"]}
 
     async def _report(self, call: Call, name: str, item: dict[str, Any]) -> dict[str, Any]:
-        """The progress report of the run ``name``, found by following its chain of steps from ``item`` on."""
+        """Report the progress of ``name`` (a gauntlet or the like) by following its chain of items from ``item``."""
         before, ended, following = item, item, None
         for _ in range(STEPS_FOLLOWED_MAX):
             following = await self._next(call, ended)

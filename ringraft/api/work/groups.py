@@ -72,8 +72,8 @@ def routes() -> list[Route]:
             answers=[Answer(200, "A page, newest first.", page(row), {"items": [example], "next_cursor": None})],
             query=query, consistency=Consistency.STALE,
             doc="Items that finished more than `queue.retention_s` ago are not counted. "
-                "`work_type` is that of the group's first item. An array is a group of "
-                f"several `{RUN_TYPE}` items, or of at least {ARRAY_ITEMS_MIN} others. `POST /work/cancel` and "
-                "`POST /work/retry` take a `group`.",
+                "`work_type` is that of the group's first item. `is_array` is true for a group of two or more "
+                f"`{RUN_TYPE}` items, and for a group of {ARRAY_ITEMS_MIN} or more items of another type. "
+                "`POST /work/cancel` and `POST /work/retry` take a `group`.",
         )
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Starts a node: ``ringraft node`` (the legacy command line), ``ringraft-voter`` and ``ringraft-worker``."""
+"""The commands that start a node: ``ringraft node``, ``ringraft-voter`` and ``ringraft-worker``."""
 
 from __future__ import annotations
 

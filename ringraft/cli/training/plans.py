@@ -149,7 +149,7 @@ async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
                 count += await _cancel_items(client, {"work_id": plan_id})
             report = await status()
     if report["state"] != "cancelled":
-        problem = f"is already {report['state']}" if report["state"] in ENDED else "is still running; try again"
+        problem = f"is already {report['state']}" if report["state"] in ENDED else "was not cancelled; try again"
         raise CommandFailed(ExitCode.ERROR, f"{plan_id} {problem}")
     if target.as_json:
         print_json({"id": plan_id, "status": "cancelled", "count": count})

@@ -10,7 +10,6 @@ from msgspec import structs
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import Fault, NewItems, refusal
-from ringraft.state.decide.config import GAMES, PLAN_TYPE, promoted, with_games
 from ringraft.state.decide.file import TRAINING, model_of, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
@@ -22,6 +21,7 @@ from ringraft.state.decide.item import (
     wrong_state,
 )
 from ringraft.state.decide.preempt import PREEMPTED
+from ringraft.state.decide.promotion import GAMES, PLAN_TYPE, promoted, with_games
 from ringraft.state.decide.quarantine import after_failure, after_success
 from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Item

@@ -34,7 +34,7 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 
 
 def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
-    """The ready items, grouped by requirements, and the campaigns that no registered worker can run; largest first."""
+    """The work that no registered worker can run, largest first: ready items by requirements, and campaigns."""
     found: list[dict[str, Any]] = []
     checks_left = PAIR_CHECKS_MAX
     for key, shape in tables.indexes.shapes.items():

@@ -71,9 +71,10 @@ def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord |
 
 
 def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext) -> Decision | Rejected | None:
-    """The promotion that an item's result requests, if any.
+    """Promote the model that the result of a ``plan`` item names, if it names one.
 
-    The result's ``promote`` is ``{model, over}``, both SHA-256 in hex. ``over`` is null for a config's first model.
+    In the result, ``promote.model`` is the new best model and ``promote.over`` is the one that it beat, both as SHA-256
+    in hex. ``over`` is null if this game and number of players has no best model yet.
     """
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != PLAN_TYPE or not class_key or not result or tables.version < CONFIGS_SINCE:
