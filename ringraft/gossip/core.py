@@ -190,7 +190,7 @@ class Gossip:
             self._publish(stored.entry.content, now_s, is_quick=True)
 
     def publish(self, content: Mapping[str, Any], now_s: float) -> None:
-        """Publish this node's state. Changes are sent at once, but load figures only once per gossip interval.
+        """Publish this node's state. Changes go out within ``QUICK_S``, but load figures once per gossip interval.
 
         If the state exceeds ``ENTRY_BYTES_MAX``, fields are dropped, ``files`` first.
         """

@@ -187,7 +187,9 @@ MATCH: Final = Object(
         ),
         "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
-        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the game; derived from the work_id when left out"),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "random seed, combined with `match`; derived from the work_id when left out"
+        ),
     }
 )
 """The config of a ``tournament`` item: one match."""

@@ -58,7 +58,7 @@ class Answers:
         start = self._line.lstrip(_PADDING)
         if len(self._line) > ANSWER_BYTES_MAX:
             if start.startswith(b"{"):
-                error = f"the answer is longer than {ANSWER_BYTES_MAX} bytes; write large data to a file"
+                error = f"the program's answer is longer than {ANSWER_BYTES_MAX} bytes; store large data as an artifact"
                 self.found.append({"error": error, "retryable": False})
             del self._line[1000:]
         elif not start or start.startswith(b"{"):

@@ -212,7 +212,7 @@ def test_oversized_answer_is_refused():
     answers = Answers(lambda data: None)
     answers.feed(b'{"a": "' + b"x" * ANSWER_BYTES_MAX)
     assert interpret(answers.found, "w") == AttemptFailure(
-        f"the answer is longer than {ANSWER_BYTES_MAX} bytes; write large data to a file", False
+        f"the program's answer is longer than {ANSWER_BYTES_MAX} bytes; store large data as an artifact", False
     )
 
 

@@ -82,7 +82,7 @@ async def cluster_status(client: Client) -> Answer:
 
 
 async def _ask(client: Client, url: str | None, path: str, *, deadline_s: float = LEADER_S) -> Any:
-    """Ask one specific node. Return None if it does not answer."""
+    """GET ``path`` from the node at ``url`` only. Return None if ``url`` is None or the request fails."""
     if url is not None:
         with suppress(ClientError):
             return (await client.request("GET", path, address=url, deadline_s=deadline_s)).body

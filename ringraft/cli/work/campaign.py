@@ -75,7 +75,7 @@ async def create(target_: Target, **given: Any) -> int:
     else:
         print(done["campaign_id"])
         if done["status"] == "exists":
-            echo_err("the campaign already exists")
+            echo_err("an identical campaign already exists; nothing was changed")
         for warning in done.get("warnings", ()):
             echo_err(f"warning: {readable(warning)}")
     return ExitCode.OK
@@ -240,5 +240,5 @@ async def change_target(target: Target, campaign_id: str, units: str) -> int:
       ringraft campaign target hex8-selfplay 500000
     """
     if units != "none" and not units.isdecimal():
-        raise CommandFailed(ExitCode.USAGE, f"{units}: expected a number or none")
+        raise CommandFailed(ExitCode.USAGE, f"{units}: expected a whole number, or 'none' to remove the target")
     return await _change(target, campaign_id, "target", {"target": None if units == "none" else int(units)})

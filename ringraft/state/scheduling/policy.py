@@ -306,7 +306,7 @@ class FreeCapacity:
 
 
 def share_of(tables: Tables, submitter: str, name: str) -> int | None:
-    """A submitter's weight, item quota or lease quota (by ``name``), else the default (``*``), else None."""
+    """The field ``name`` (a weight or quota) of the submitter's share, else that of the default share, else None."""
     for key in (submitter, EVERYBODY):
         value: int | None = getattr(tables.shares.get(key), name, None)
         if value is not None:
