@@ -302,8 +302,11 @@ class Listener:
         if self._bound.fileno() >= 0:
             self._loop.remove_reader(self._bound.fileno())
             self._bound.close()
-        for task in self._opening:
-            task.cancel()
+        # Without TLS, ``_open`` aborts its own connection. If it were cancelled, uvloop would close the socket without
+        # telling the protocol, and the response to a request that has already arrived would raise RuntimeError.
+        if self._contexts is not None:
+            for task in self._opening:
+                task.cancel()
 
     def _resume(self) -> None:
         if self._bound.fileno() >= 0:
@@ -328,9 +331,12 @@ class Listener:
 
     async def _open(self, accepted: socket.socket) -> None:
         try:
-            await self._loop.connect_accepted_socket(lambda: self._make(on_connect=None), accepted)
+            transport, _ = await self._loop.connect_accepted_socket(lambda: self._make(on_connect=None), accepted)
         except OSError:  # The client has already disconnected.
             accepted.close()
+            return
+        if self._bound.fileno() < 0:  # The listener was closed meanwhile.
+            transport.abort()
 
     async def _open_tls(self, accepted: socket.socket, address: str, contexts: Contexts) -> None:
         is_reserved = self._limiter.acquire(address)
