@@ -190,6 +190,13 @@ def test_commands_of_version_5_are_as_they_were_written(request: pytest.FixtureR
     assert encode_entry(entry) == stored
 
 
+def test_commands_of_version_6_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_6)
+    stored = golden("entry_commands_v6.msgpack", encode_entry(entry), request)
+    assert decode_entry(stored) == entry
+    assert encode_entry(entry) == stored
+
+
 LOG_SINCE_5 = (
     ops.Add(NewItem("training", msgpack.packb({"files": ["ab" * 32]}), work_id="learned", class_key="hex8_2p")),
     ops.Claim("w3", ("training",), 1, None, None),
@@ -212,6 +219,20 @@ LOG_SINCE_5 = (
     ops.Renew("w7", (ops.LeaseRef("gives", CAMPAIGN_ENTRY * 4096 + 9, msgpack.packb({"files": ["ab"]})),)),
 )
 """Commands that create every record type and field that version 5 introduced."""
+
+LOG_SINCE_6 = (
+    *LOG_SINCE_5,
+    NIM,
+    ops.Add(NewItem("selfplay", b"\x80", work_id="of-nim", class_key="nim_2p")),
+    ops.Add(NewItem("selfplay", b"\x80", work_id="played", class_key="hex5_2p", target_node="w6", priority=100)),
+    ops.Claim("w6", ("selfplay",), 1, None, None),
+    ops.Start("played", CAMPAIGN_ENTRY * 4096 + 10),
+    ops.SaveCheckpoint("played", CAMPAIGN_ENTRY * 4096 + 10, 1, (bytes(32),), 9, b"\x80", 0, "w6"),
+    ops.Add(NewItem("selfplay", b"\x80", work_id="kept", class_key="hex5_2p", target_node="w5", priority=100)),
+    ops.Claim("w5", ("selfplay",), 1, None, None),
+    ops.Complete("kept", CAMPAIGN_ENTRY * 4096 + 11, msgpack.packb({"sha256": "ef" * 32, "games": 3})),
+)
+"""``LOG_SINCE_5``, followed by commands that create a game, a checkpoint and a file of games."""
 
 
 def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateMachine:
@@ -300,11 +321,21 @@ def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, 
     assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
 
 
+def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, monkeypatch):
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
+    machine = every_record(6, LOG_SINCE_6)
+    stored = golden("snapshot_v6.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([stored])
+    assert restored.digest() == machine.digest()
+    assert b"".join(restored.snapshot()) == stored
+    items = [machine.tables.items[name] for name in ("of-nim", "played", "kept")]
+    stored = golden("items_v6.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(stored)] == items
+
+
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
-    machine = every_record(
-        COMMAND_VERSION, (*LOG_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
-    )
+    machine = every_record(COMMAND_VERSION, LOG_SINCE_6)
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.by_kind.values()), "the log does not create every record type"
