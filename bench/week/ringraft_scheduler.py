@@ -21,7 +21,7 @@ from ringraft.state.commands import CreateCampaign
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, NewItem, Outcome
 from ringraft.state.records import CampaignOrder
-from ringraft.training.ratings import Rating
+from ringraft.training.ratings.elo import Rating
 
 LEASE_MS: Final = 600_000
 """Leases are renewed twice in this time. Shorter leases would only slow the simulation."""

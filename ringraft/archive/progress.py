@@ -13,7 +13,7 @@ from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.store import backfill
 from ringraft.state.records import Item
 from ringraft.state.training import games_played, sha256_of, trained_model, unpacked, unpacked_map
-from ringraft.training.results import GAMES_MAX
+from ringraft.training.ratings.results import GAMES_MAX
 
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS played (

@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive, backfill, parse_cursor
-from ringraft.training.ladder import Ladder
-from ringraft.training.ratings import ANCHORS, Rating, Result, ratings
-from ringraft.training.results import WORK_TYPES, GameResult, result_of
+from ringraft.training.ratings.elo import ANCHORS, Rating, Result, ratings
+from ringraft.training.ratings.ladder import Ladder
+from ringraft.training.ratings.results import WORK_TYPES, GameResult, result_of
 
 log = logging.getLogger(__name__)
 

@@ -27,8 +27,8 @@ from ringraft.state.scheduling.policy import WEIGHT_DEFAULT, worker_refused_beca
 from ringraft.state.scheduling.unmet_demand import runnable_items
 from ringraft.state.tables import Tables
 from ringraft.training.boards import players_of
-from ringraft.training.ratings import Rating
-from ringraft.training.statistics import Decision, Sprt, Tally
+from ringraft.training.ratings.elo import Rating
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally
 
 log = logging.getLogger(__name__)
 

@@ -18,13 +18,13 @@ from ringraft.games import child, manifest, stage
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.worker import workdir
-from ringraft.worker.artifacts import Found, find_artifacts
-from ringraft.worker.environment import environment
 from ringraft.worker.executors import Executor
-from ringraft.worker.gpu_detection import given_gpus
+from ringraft.worker.files import workdir
+from ringraft.worker.files.artifacts import Found, find_artifacts
 from ringraft.worker.inherited import find_program, for_installers
-from ringraft.worker.run_context import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext
+from ringraft.worker.machine.gpu_detection import given_gpus
+from ringraft.worker.process.environment import environment
+from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext
 from ringraft.worker.task import CHECKPOINT_DIRECTORY, ArgumentError, Task, artifact
 
 GAMES: Final = 4

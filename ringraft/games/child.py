@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ProgramFailed
 from ringraft.config import environment_with
-from ringraft.worker.launch import SIGNAL_FILE, bind_to_worker
+from ringraft.worker.process.fork_server import SIGNAL_FILE, bind_to_worker
 
 LINE_BYTES_MAX: Final = 1_000_000
 """A longer line of output is forwarded, but not parsed."""

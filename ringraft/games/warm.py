@@ -19,8 +19,8 @@ from typing import Any, Final
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, WrongResult
 from ringraft.games import child
 from ringraft.games.child import POLL_S, READ_BYTES, Host, Lines, Output
-from ringraft.worker.answers import Answers, interpret, unread_bytes
-from ringraft.worker.workdir import copy_file
+from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.process.answers import Answers, interpret, unread_bytes
 
 MODELS_MAX: Final = 16
 """Maximum number of models that are kept at a stable path. A game of eight players needs eight at once."""

@@ -67,8 +67,8 @@ from ringraft.telemetry.rates import Rates
 from ringraft.tls.channel import CLEAR, Channel
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.executors import ExecutorError
+from ringraft.worker.files.staging import Staging
 from ringraft.worker.runtime import Worker
-from ringraft.worker.staging import Staging
 
 log = logging.getLogger(__name__)
 

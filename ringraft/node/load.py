@@ -14,9 +14,9 @@ import psutil
 
 from ringraft.base.gpu_models import with_memory
 from ringraft.membership.machines import WORK_IDS_MAX, is_idle
-from ringraft.worker import container
-from ringraft.worker.gpu_detection import detect
-from ringraft.worker.nvml import Gpu
+from ringraft.worker.machine import container
+from ringraft.worker.machine.gpu_detection import detect
+from ringraft.worker.machine.nvml import Gpu
 
 SAMPLE_S = 2.0
 

@@ -16,11 +16,11 @@ from ringraft.games.stage import is_warm, setup_of
 from ringraft.state.scheduling.games import OPEN_SPIEL
 from ringraft.training import openspiel, resolve
 from ringraft.training.boards import BOARDS
-from ringraft.training.cmaes import BUILT_IN_GAME
+from ringraft.training.planners.cmaes import BUILT_IN_GAME
 from ringraft.training.stages import STAGES
 from ringraft.training.steps import OPTIMISER_FIELD, WORK_TYPE
 from ringraft.worker.executors import Executor, Executors, Resolved
-from ringraft.worker.reports import Cluster
+from ringraft.worker.reporting.reports import Cluster
 
 Resolver = Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]]
 
@@ -38,7 +38,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
     games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
     plan = Executor(
         WORK_TYPE,
-        entry_point="ringraft.training.planning:run",
+        entry_point="ringraft.training.planners.planning:run",
         inputs=(OPTIMISER_FIELD,),
         resolve=resolve.plan,
         warm=True,

@@ -15,7 +15,7 @@ from ringraft.training.boards import class_key, players_of
 from ringraft.training.game import BASELINES, BUNDLE
 from ringraft.training.steps import plan_item
 from ringraft.worker.executors import Resolved
-from ringraft.worker.reports import Cluster
+from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import ArgumentError
 
 READS_AT_ONCE: Final = 16

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from ringraft.base.schema import Array, Field, Number, Object
-from ringraft.training import boards, cmaes, openspiel
+from ringraft.training import boards, openspiel
 from ringraft.training.boards import ANY_AGENT, BOARD, PARAMS, PLAYERS
+from ringraft.training.planners import cmaes
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,18 +32,18 @@ def _stage(entry_point: str, arguments: Object, inputs: tuple[str, ...], *shared
 
 
 STAGES: Final = {
-    "selfplay": _stage("selfplay:run", boards.ARGUMENTS, ("model",), "model", "num_games"),
-    "training": _stage("trainer:run", boards.TRAINING, ("model", "files"), "model", "files", "judge"),
+    "selfplay": _stage("builtin.selfplay:run", boards.ARGUMENTS, ("model",), "model", "num_games"),
+    "training": _stage("builtin.trainer:run", boards.TRAINING, ("model", "files"), "model", "files", "judge"),
     "evaluation": _stage(
-        "evaluation:run", boards.EVALUATION, ("candidate", "opponent"), "num_games", "first_game",
+        "builtin.evaluation:run", boards.EVALUATION, ("candidate", "opponent"), "num_games", "first_game",
         candidate=Field(ANY_AGENT), opponent=Field(ANY_AGENT),
     ),
     "tournament": _stage(
-        "evaluation:run_match", boards.MATCH, ("seats",), "match",
+        "builtin.evaluation:run_match", boards.MATCH, ("seats",), "match",
         seats=Field(Array(ANY_AGENT, openspiel.PLAYERS_MAX, 2)),
     ),
     "cmaes": _stage(
-        "cmaes:run", cmaes.ARGUMENTS, (), "num_games", "candidate",
+        "planners.cmaes:run", cmaes.ARGUMENTS, (), "num_games", "candidate",
         weights=Field(Array(Number(-1e300, 1e300), 4096, 1), required=True),
     ),
 }  # fmt: skip

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
-from ringraft.training.statistics import Tally
+from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
 
 WORK_TYPE: Final = "plan"

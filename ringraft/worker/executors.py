@@ -16,7 +16,7 @@ from typing import Any, Final
 from ringraft.base import schema
 from ringraft.data import sync
 from ringraft.worker.inherited import find_program
-from ringraft.worker.reports import Cluster
+from ringraft.worker.reporting.reports import Cluster
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
 ALIASES: Final = {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}

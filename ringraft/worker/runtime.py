@@ -24,30 +24,30 @@ from ringraft.client.work import UNFIT
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import TransferFailed
-from ringraft.worker import resources
+from ringraft.worker.attempt.run import Run, Services
 from ringraft.worker.backlog import Backlog
-from ringraft.worker.batches import Batches, Stream
-from ringraft.worker.bundles import Bundles
-from ringraft.worker.capture import CLOSE_S, Uploader
-from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
+from ringraft.worker.bundles.cache import Bundles
+from ringraft.worker.bundles.setup_failover import PAUSE_S, SetupFailover
 from ringraft.worker.executors import Executor, ExecutorError, Executors
-from ringraft.worker.gpus import Gpus
-from ringraft.worker.health import Health, HealthConfig
-from ringraft.worker.launcher import Launcher
-from ringraft.worker.logs import Logs
-from ringraft.worker.output import tidy
-from ringraft.worker.process import Leftover, clear_leftovers, read_progress
-from ringraft.worker.reports import Cluster, Reports
-from ringraft.worker.run import Run, Services
-from ringraft.worker.run_context import COLLECTED_DIRECTORY, RunContext
-from ringraft.worker.scratch import remove_tree
-from ringraft.worker.setup_failover import PAUSE_S, SetupFailover
+from ringraft.worker.files.output_cleanup import tidy
+from ringraft.worker.files.scratch import remove_tree
+from ringraft.worker.files.staging import Staging, storage_failure
+from ringraft.worker.machine import resources
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.machine.health import Health, HealthConfig
+from ringraft.worker.machine.user import NoSuchUser, User
+from ringraft.worker.process.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
+from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
+from ringraft.worker.process.session import Leftover, clear_leftovers, read_progress
+from ringraft.worker.process.stopping import GRACE_S
+from ringraft.worker.process.warm import WarmPool
+from ringraft.worker.reporting.batches import Batches, Stream
+from ringraft.worker.reporting.capture import CLOSE_S, Uploader
+from ringraft.worker.reporting.logs import Logs
+from ringraft.worker.reporting.reports import Cluster, Reports
+from ringraft.worker.reporting.spool import REPORTS_MAX, Spool
 from ringraft.worker.speeds import Speeds
-from ringraft.worker.spool import REPORTS_MAX, Spool
-from ringraft.worker.staging import Staging, storage_failure
-from ringraft.worker.stopping import GRACE_S
-from ringraft.worker.user import NoSuchUser, User
-from ringraft.worker.warm import WarmPool
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ import pytest
 from ringraft.api.server.verbs import capabilities
 from ringraft.base.gpu_models import card, memory_gb, nominal_gb
 from ringraft.state.matching import mismatch
-from ringraft.worker.gpu_detection import detect
+from ringraft.worker.machine.gpu_detection import detect
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ import pytest
 from ringraft.data import curve
 from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, TAIL_BYTES, Point, Position, Update
 from ringraft.data.output_store import CURVE_POINTS_MAX, OutputStore
-from ringraft.worker.capture import Capture, Uploader
-from ringraft.worker.metrics import MetricsReader
-from ringraft.worker.redaction import Redactor
+from ringraft.worker.reporting.capture import Capture, Uploader
+from ringraft.worker.reporting.metrics import MetricsReader
+from ringraft.worker.reporting.redaction import Redactor
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import ScheduleOrder
-from ringraft.training.ratings import Rating
+from ringraft.training.ratings.elo import Rating
 from tests.duties.kit import LONG, WALL_MS, Log, campaign
 from tests.state.support import Queue, new_item
 

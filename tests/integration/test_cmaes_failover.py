@@ -12,7 +12,7 @@ import pytest
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
-from ringraft.training import cmaes
+from ringraft.training.planners import cmaes
 from ringraft.training.steps import FinishedItem, plan_item
 from ringraft.worker.task import Task
 from tests.integration.waiting import until

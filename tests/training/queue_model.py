@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 
-from ringraft.training.planning import PLANNERS
+from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.steps import STEPS_MAX, WORK_TYPE, FinishedItem, Step
 
 Play = Callable[[Mapping[str, Any]], FinishedItem]

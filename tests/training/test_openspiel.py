@@ -3,9 +3,10 @@
 import numpy as np
 import pytest
 
-from ringraft.training import evaluation, openspiel, selfplay, trainer
-from ringraft.training.agents import load_game
+from ringraft.training import openspiel
 from ringraft.training.boards import BOARDS, board, class_key
+from ringraft.training.builtin import evaluation, selfplay, trainer
+from ringraft.training.builtin.agents import load_game
 from ringraft.worker.task import ArgumentError, Task
 
 

@@ -12,8 +12,8 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.executors import Executors
+from ringraft.worker.files.staging import Staging, Transfer
 from ringraft.worker.runtime import Worker
-from ringraft.worker.staging import Staging, Transfer
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start
 

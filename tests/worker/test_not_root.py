@@ -8,10 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.worker.scratch import remove_tree
+from ringraft.worker.files.scratch import remove_tree
 from tests.worker.kit import HERE
 
-FILES = tuple(f"test_{name}.py" for name in ("programs", "process", "files", "artifacts", "bundles", "output", "spool"))
+FILES = (
+    "process/test_programs.py", "process/test_process.py", "files/test_files.py", "files/test_artifacts.py",
+    "bundles/test_bundles.py", "reporting/test_output.py", "reporting/test_spool.py",
+)  # fmt: skip
 """The test files that depend on file modes."""
 WRAPPERS = (
     ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"),

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from ringraft.worker import logs, resources
 from ringraft.worker.executors import ExecutorError, Executors, declare
-from ringraft.worker.gpu_detection import Detection
-from ringraft.worker.gpus import Gpus
+from ringraft.worker.machine import resources
+from ringraft.worker.machine.gpu_detection import Detection
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.reporting import logs
 from ringraft.worker.task import Task
 
 

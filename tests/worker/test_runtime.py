@@ -18,7 +18,7 @@ import pytest
 from ringraft.base.clock import ManualClock
 from ringraft.client import Unreachable
 from ringraft.telemetry import trace
-from ringraft.worker.spool import Report, Spool, Spooled
+from ringraft.worker.reporting.spool import Report, Spool, Spooled
 from tests.recorder import Recorder
 from tests.worker.cluster import FakeCluster, refusal
 from tests.worker.kit import WORKLOADS, Config, Start, alive, entry, until
@@ -458,7 +458,7 @@ async def test_error_too_long_for_the_cluster_is_truncated(make: Start, cluster:
 async def test_refused_credential_loses_no_result_and_blocks_no_other_report(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringraft.worker.reports.FORBIDDEN_RETRY_S", 0.2)
+    monkeypatch.setattr("ringraft.worker.reporting.reports.FORBIDDEN_RETRY_S", 0.2)
     cluster.faults["/work/complete"] = [refusal(403, "forbidden")]
     await make().start()
     cluster.add("a", "answer")
@@ -491,7 +491,7 @@ async def test_report_that_causes_server_errors_backs_off_without_blocking_other
 async def test_restarted_worker_does_not_wait_forever_for_a_failing_report(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringraft.worker.reports.RETRY_BASE_S", 0.001)
+    monkeypatch.setattr("ringraft.worker.reporting.reports.RETRY_BASE_S", 0.001)
     cluster.server_errors_for = {"a"}
     first = make()
     await first.start()
@@ -545,7 +545,7 @@ async def test_registration_is_retried_until_the_incarnation_is_high_enough(make
 async def test_a_full_disk_delays_a_report_and_loses_none(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("ringraft.worker.reports.DISK_RETRY_S", 0.05)
+    monkeypatch.setattr("ringraft.worker.reporting.reports.DISK_RETRY_S", 0.05)
     full = [OSError(28, "No space left on device")] * 2
     put = Spool.put
 

@@ -22,7 +22,7 @@ def on_any_machine(monkeypatch):
     monkeypatch.setattr(speeds, "SHORT_S", 1000)
     monkeypatch.setattr(backlog, "AHEAD_S", 1000)
     monkeypatch.setattr(backlog, "WAIT_S_MAX", 1000)
-    monkeypatch.setattr("ringraft.worker.run.BATCHED_S_MAX", 1000)
+    monkeypatch.setattr("ringraft.worker.attempt.run.BATCHED_S_MAX", 1000)
 
 
 @pytest.fixture

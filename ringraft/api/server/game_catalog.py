@@ -18,8 +18,8 @@ from ringraft.state.scheduling.games import has_own_executor, offered_games
 from ringraft.state.tables import Tables
 from ringraft.training import openspiel
 from ringraft.training.boards import AGENT, BOARDS, Board, board, class_key
-from ringraft.training.cmaes import BUILT_IN_GAME
 from ringraft.training.game import BASELINES, BUNDLE, EXECUTOR
+from ringraft.training.planners.cmaes import BUILT_IN_GAME
 
 BUILT_IN: Final = "built_in"
 RESERVED: Final = frozenset({*BOARDS, "maedn"})

@@ -39,8 +39,8 @@ from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Numb
 from ringraft.state.commands import Add, Record
 from ringraft.state.view import rfc3339
 from ringraft.training.boards import SIMULATIONS, SIMULATIONS_MAX, class_key
-from ringraft.training.ratings import Rating
-from ringraft.training.results import (
+from ringraft.training.ratings.elo import Rating
+from ringraft.training.ratings.results import (
     BUCKETS,
     CONFIG_CHARS_MAX,
     GAMES_MAX,

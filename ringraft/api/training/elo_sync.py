@@ -19,7 +19,7 @@ from ringraft.api.server.service import Service
 from ringraft.archive.results import Bucket, Results, digest_of
 from ringraft.archive.store import ArchiveBusy
 from ringraft.state.view import rfc3339
-from ringraft.training.results import BUCKETS, GameResult
+from ringraft.training.ratings.results import BUCKETS, GameResult
 
 log = logging.getLogger(__name__)
 

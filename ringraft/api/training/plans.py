@@ -31,8 +31,8 @@ from ringraft.state.records import ItemSpec
 from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
-from ringraft.training import cmaes, gauntlet, loop, tournament
 from ringraft.training.game import BUNDLE, EXECUTOR, Game
+from ringraft.training.planners import cmaes, gauntlet, loop, tournament
 from ringraft.training.steps import WORK_TYPE, FinishedItem, Reporter, plan_item
 from ringraft.worker.task import ArgumentError
 

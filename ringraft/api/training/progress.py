@@ -28,8 +28,8 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
 from ringraft.state.view import rfc3339
-from ringraft.training.ratings import Rating
-from ringraft.training.results import model_of
+from ringraft.training.ratings.elo import Rating
+from ringraft.training.ratings.results import model_of
 
 MODELS_MAX = 1000
 BASELINES_MAX = 16

@@ -42,8 +42,8 @@ from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
 from ringraft.training.boards import players_of
+from ringraft.training.ratings.statistics import Sprt, Tally
 from ringraft.training.stages import STAGES
-from ringraft.training.statistics import Sprt, Tally
 
 Body = dict[str, Any]
 

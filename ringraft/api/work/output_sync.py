@@ -31,7 +31,7 @@ from ringraft.base.schema import ID, NODE_ID, Array, Boolean, Field, Integer, Ob
 from ringraft.data.output import METRICS_BYTES_MAX, SERIES_MAX, Position, Update
 from ringraft.data.output_store import OUTPUT_FILE, OutputStore
 from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
-from ringraft.worker.capture import BATCH_UPDATES_MAX, UPLOAD_PATH
+from ringraft.worker.reporting.capture import BATCH_UPDATES_MAX, UPLOAD_PATH
 
 log = logging.getLogger(__name__)
 

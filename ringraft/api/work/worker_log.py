@@ -15,7 +15,7 @@ from ringraft.api.server.route import Call, Reply
 from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.auth.problems import Problem
 from ringraft.relay.wire import Head
-from ringraft.worker.logs import HALF_BYTES
+from ringraft.worker.reporting.logs import HALF_BYTES
 
 TAIL_BYTES_MAX = 256 * 1024
 """The number of bytes that are sent from the end of a log file."""

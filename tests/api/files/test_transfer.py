@@ -9,8 +9,8 @@ import pytest
 
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client import ApiError, Client, Queue, TransferError, artifacts
-from ringraft.worker import artifacts as worker_artifacts
-from ringraft.worker.staging import Staging
+from ringraft.worker.files import artifacts as worker_artifacts
+from ringraft.worker.files.staging import Staging
 from tests.api.fake_node import SECRET, FakeCluster
 
 DATA = random.Random(1).randbytes(1_500_000)

@@ -16,8 +16,8 @@ from ringraft.archive.row import to_row
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
-from ringraft.training.ratings import ratings
-from ringraft.training.results import GameResult
+from ringraft.training.ratings.elo import ratings
+from ringraft.training.ratings.results import GameResult
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode, until
 
 A, B = "ab" * 32, "cd" * 32

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ringraft.archive.row import to_row
-from ringraft.training.planning import PLANNERS
+from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.steps import FinishedItem
 from tests.api.fake_node import ApiClient, FakeCluster
 

@@ -14,7 +14,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.matching import gpu_count
 from ringraft.state.model import Command, NewItem
 from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord, VoterTable
-from ringraft.training import gauntlet
+from ringraft.training.planners import gauntlet
 from tests.breadth import by_tier
 from tests.state.support import LIMITS, Queue, code, restored
 

@@ -17,7 +17,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.matching import fits_gpu
 from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
-from ringraft.worker.gpus import Gpus
+from ringraft.worker.machine.gpus import Gpus
 from tests.breadth import examples
 from tests.state.support import Queue, new_item, row
 

@@ -1,0 +1,342 @@
+"""The CMA-ES planner. Each generation is a set of evaluation items and a plan item that waits for them.
+
+It tunes the weights of a game's ``tune`` stage or, by default, of the built-in linear evaluation of Connect Four.
+
+The optimiser's whole state passes from one plan item to the next as an artifact. Each step is a pure function of that
+state and the generation's results, so any worker can compute it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.base.extras import missing_extra
+from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
+from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.training.boards import FEATURES, PARAMS, PLAYERS
+from ringraft.training.game import Game
+from ringraft.training.ratings.statistics import Tally, wilson
+from ringraft.training.seeds import derived_seed
+from ringraft.training.steps import OPTIMISER_FIELD, FinishedItem, Step, plan_item
+from ringraft.worker.task import ArgumentError, Outcome, Task
+
+DIMENSIONS: Final = len(FEATURES)
+BUILT_IN_GAME: Final = "connect_four"
+DIMENSIONS_MAX: Final = 512
+"""Maximum number of weights. The optimiser's matrices grow quadratically, and are stored in one file."""
+IN_CONFIG_MAX: Final = 1024
+"""A generation's candidates are stored in the plan's config up to this many weights, else in the optimiser's file."""
+POPULATION_MAX: Final = 64
+GENERATIONS_MAX: Final = 500
+GENERATIONS_SHOWN: Final = 100
+WEIGHT_MAX: Final = 100.0
+SIGMA: Final = 1.0
+GENERATIONS: Final = 10
+GAMES: Final = DEFAULT_GAMES["cmaes"]
+REPLAYS: Final = 2
+"""Retries of a failed evaluation before its candidate gets the worst score."""
+
+BODY: Final = Object(
+    {
+        "board_type": Field(
+            ID, "A game with a `tune` stage; the built-in Connect Four player when left out.", refers=True
+        ),
+        "num_players": PLAYERS,
+        "params": PARAMS,
+        "dimensions": Field(Integer(1, DIMENSIONS_MAX), "The number of weights, if `mean` is left out.", refers=True),
+        "population": Field(Integer(4, POPULATION_MAX), "Candidates per generation; 10 when left out."),
+        "generations": Field(Integer(1, GENERATIONS_MAX), "Maximum number of generations; 10 when left out."),
+        "num_games": Field(Integer(2, 2000), "Games of one candidate against the baseline; 40 when left out."),
+        "sigma": Field(Number(0.001, 1e6), "The initial step size; 1 when left out."),
+        "mean": Field(
+            Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
+            "The initial weights; by default `tune.weights` in game.yaml, or zeros.",
+            refers=True,
+            always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
+        ),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "Random seed of the search; derived from the search's id when left out."
+        ),
+    }
+)
+"""The body of ``/cmaes/start``."""
+
+ARGUMENTS: Final = Object(
+    {
+        "board_type": Field(Choice((BUILT_IN_GAME,)), "the game"),
+        "num_players": Field(Integer(2, 2), "the number of players"),
+        "weights": Field(
+            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "one weight per feature", required=True
+        ),
+        "num_games": Field(Integer(1, 2000), "games against the baseline; seats alternate"),
+        "candidate": Field(Integer(0, POPULATION_MAX), "the candidate's index in its generation"),
+        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
+    }
+)
+"""The config of a ``cmaes`` item: one candidate of one generation."""
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """The parameters of a CMA-ES search, with defaults filled in."""
+
+    game: Game
+    population: int
+    generations: int
+    games: int
+    sigma: float
+    mean: tuple[float, ...]
+    seed: int
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
+        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
+        game = Game.of(config, BUILT_IN_GAME)
+        dimensions = config.get("dimensions", DIMENSIONS if game.is_built_in else 0)
+        mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
+        if not mean:
+            raise ArgumentError(f"the number of weights of {game.board_type} is unknown: give mean=[…] or dimensions=N")
+        if len(mean) > DIMENSIONS_MAX:
+            raise ArgumentError(f"{game.board_type} has {len(mean)} weights; CMA-ES tunes at most {DIMENSIONS_MAX}")
+        if "dimensions" in config and dimensions != len(mean):
+            raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
+        if game.is_built_in and (game.board_type != BUILT_IN_GAME or game.params):
+            raise ArgumentError(
+                f"board_type {game.board_type} has no tune stage: "
+                f"the only built-in game that can be tuned is {BUILT_IN_GAME} without params"
+            )
+        if game.is_built_in and (len(mean) != DIMENSIONS or max(map(abs, mean)) > WEIGHT_MAX):
+            raise ArgumentError(f"mean: the built-in player has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
+        return cls(
+            game,
+            config.get("population", 10),
+            config.get("generations", GENERATIONS),
+            config.get("num_games", GAMES),
+            float(config.get("sigma", SIGMA)),
+            mean,
+            config.get("seed", derived_seed(name, "cmaes")),
+        )
+
+
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Update the optimiser with the generation's scores, and create the next generation's items."""
+    if absent := missing_extra("selfplay", "numpy", "cmaes"):
+        # Not an ArgumentError, because the next attempt may run on a worker that has the extra.
+        raise RuntimeError(f"a worker that plans CMA-ES needs {absent}")
+    # The promoted model is irrelevant here, and later steps must not inherit a stale value.
+    config = {name: value for name, value in config.items() if name != "promoted"}
+    name = str(config.get("search", work_id))
+    search, generation = Search.of(config, name), int(config.get("generation", 0))
+    state = config.get(OPTIMISER_FIELD)
+    candidates = config.get("candidates") or (state or {}).get("candidates")
+    scores, failed = _scores(search, config, done, name)
+    tries = int(config.get("tries", 0))
+    if failed and tries < REPLAYS:
+        following = dict(config) | {"tries": tries + 1, "scores": scores}
+        spawn = tuple(_item(search, name, generation, candidates, place, tries + 1) for place in failed)
+        then = plan_item(f"{name}.{generation}.{tries + 1}", name, following)
+        return Step(report(work_id, following, {}) | {"next": then["work_id"]}, spawn, then)
+    if failed and len(failed) == len(scores):
+        why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "no evaluation has finished")
+        return Step(report(work_id, config, {}) | {"state": "failed", "why": f"no candidate has a score: {why}"})
+    history = list(config.get("shown", ()))
+    if candidates:
+        worst = 0.0 if search.game.is_built_in else min(score for score in scores if score is not None)
+        filled_scores = [worst if score is None else score for score in scores]
+        best = scores.index(max(score for score in scores if score is not None))
+        state = tell(config[OPTIMISER_FIELD], candidates, filled_scores)
+        history.append(
+            [
+                _rounded(filled_scores[best]),
+                _rounded(sum(filled_scores) / len(filled_scores)),
+                round(state["_sigma"], 5),
+                candidates[best],
+            ]
+        )
+    if generation >= search.generations or (state is not None and should_stop(state)):
+        return Step(_report(search, history, _position(state), generation, len(failed)) | {"state": "done"})
+    if state is None:
+        state = begin(search)
+    candidates = ask(state, search, generation)
+    asked = {"candidates": candidates}
+    is_small = len(candidates) * len(search.mean) <= IN_CONFIG_MAX
+    following = {name_: value for name_, value in config.items() if name_ not in ("scores", "tries")} | {
+        "search": name,
+        "generation": generation + 1,
+        "place": _position(state),
+        "shown": _trimmed_history(history),
+        **({OPTIMISER_FIELD: state, **asked} if is_small else {OPTIMISER_FIELD: {**state, **asked}}),
+    }
+    spawn = tuple(_item(search, name, generation + 1, candidates, place, 0) for place in range(len(candidates)))
+    then = plan_item(f"{name}.{generation + 1}.0", name, following)
+    return Step(
+        _report(search, history, _position(state), generation, 0) | {"state": "running", "next": then["work_id"]},
+        spawn,
+        then,
+    )
+
+
+def _rounded(score: float) -> float:
+    """Round a score for display: to four decimals, or to four significant digits near zero."""
+    return round(score, 4) if abs(score) >= 0.1 else float(f"{score:.4g}")
+
+
+def _trimmed_history(history: list[Any]) -> list[Any]:
+    """Trim the history to the newest generations and the best one. Only the best keeps its weights."""
+    best = max(history, key=lambda each: each[0], default=None)
+    newest = history[-GENERATIONS_SHOWN:]
+    kept = newest if best is None or best in newest else [best, *newest[1:]]
+    return [each if each is best else [*each[:3], None] for each in kept]
+
+
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+    """Report the progress of a CMA-ES search while its current candidates are being scored."""
+    name = str(config.get("search", work_id))
+    search = Search.of(config, name)
+    scores, _ = _scores(search, config, done, name)
+    history, place = list(config.get("shown", ())), config.get("place")
+    found = _report(search, history, place, max(0, int(config.get("generation", 0)) - 1), 0)
+    return found | {"state": "running", "evaluated": sum(score is not None for score in scores)}
+
+
+def _report(
+    search: Search, history: list[Any], place: Mapping[str, Any] | None, generation: int, failed: int
+) -> dict[str, Any]:
+    best = max(history, key=lambda each: each[0]) if history else None
+    return {
+        "board_type": search.game.board_type,
+        "features": list(FEATURES) if search.game.is_built_in else [],
+        "generation": generation,
+        "generations": search.generations,
+        "population": search.population,
+        "best": None if best is None else {"score": best[0], "weights": best[3]},
+        **(place or {"mean_weights": list(search.mean), "sigma": None}),
+        "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
+        "failed": failed,
+    }
+
+
+def _position(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
+    """Return the optimiser's mean and step size, for display."""
+    if state is None:
+        return None
+    return {"mean_weights": [round(value, 6) for value in state["_mean"]], "sigma": round(state["_sigma"], 6)}
+
+
+def _scores(
+    search: Search, config: Mapping[str, Any], done: Mapping[str, FinishedItem], name: str
+) -> tuple[list[float | None], list[int]]:
+    """Return each candidate's score or None, and the indexes of the candidates without one."""
+    generation = config.get("generation", 0)
+    scores: list[float | None] = list(config.get("scores", [None] * (search.population if generation else 0)))
+    for place in range(len(scores)):
+        ended = done.get(f"{name}.g{generation}.c{place}.{config.get('tries', 0)}")
+        score = None if ended is None else ended.reported.get("fitness", ended.reported.get("score"))
+        if isinstance(score, int | float) and not isinstance(score, bool):
+            scores[place] = float(score)
+    return scores, [place for place, score in enumerate(scores) if score is None]
+
+
+def _item(search: Search, name: str, generation: int, candidates: Any, place: int, tries: int) -> dict[str, Any]:
+    config: dict[str, Any] = {
+        "weights": candidates[place],
+        "num_games": search.games,
+        "candidate": place,
+        # All candidates of a generation use the same seed, so only their weights differ.
+        "seed": derived_seed(search.seed, generation, bits=53 if search.game.is_built_in else 31),
+    }
+    if search.game.is_built_in:
+        # Workers of release 0.1 refuse a cmaes item that names its game.
+        config |= {"board_type": None, "num_players": None}
+    return search.game.item(f"{name}.g{generation}.c{place}.{tries}", name, "cmaes", config)
+
+
+# The optimiser, stored as plain numbers between steps.
+
+
+def begin(search: Search) -> dict[str, Any]:
+    """Return a new optimiser's state."""
+    import numpy as np
+    from cmaes import CMA
+
+    bounds = np.asarray([(-WEIGHT_MAX, WEIGHT_MAX)] * DIMENSIONS) if search.game.is_built_in else None
+    optimiser = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
+    return _to_json(optimiser.__getstate__())
+
+
+def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[float]]:
+    """Sample the candidates of ``generation``."""
+    optimiser = _optimiser(state)
+    optimiser.reseed_rng(derived_seed(search.seed, "ask", generation))
+    return [[float(value) for value in optimiser.ask()] for _ in range(search.population)]
+
+
+def tell(state: Mapping[str, Any], candidates: list[list[float]], scores: list[float]) -> dict[str, Any]:
+    """Update the optimiser with the candidates' scores, and return its new state. A higher score is better."""
+    import numpy as np
+
+    optimiser = _optimiser(state)
+    optimiser.tell([(np.asarray(each), -score) for each, score in zip(candidates, scores, strict=True)])
+    return _to_json(optimiser.__getstate__())
+
+
+def should_stop(state: Mapping[str, Any]) -> bool:
+    """Return True if the optimiser has converged or stalled."""
+    return bool(_optimiser(state).should_stop())
+
+
+def _optimiser(state: Mapping[str, Any]) -> Any:
+    import numpy as np
+    from cmaes import CMA
+
+    optimiser = CMA.__new__(CMA)
+    state = {name: value for name, value in state.items() if name != "candidates"}
+    # JSON may have turned whole floats into integers.
+    arrays = {name: np.asarray(value, np.float64) for name, value in state.items() if isinstance(value, list)}
+    optimiser.__setstate__({**state, **arrays})
+    return optimiser
+
+
+def _to_json(state: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert arrays to lists for JSON, without losing precision."""
+    return {name: value.tolist() if hasattr(value, "tolist") else value for name, value in sorted(state.items())}
+
+
+# The executor of one candidate
+
+
+def run(task: Task) -> Outcome:
+    """The executor of ``cmaes``: scores one candidate by playing it against the baseline."""
+    import pyspiel
+
+    from ringraft.training.builtin.evaluation import finish
+    from ringraft.training.builtin.linear import BASELINE, BOARD, LinearPlayer
+
+    if not all(abs(value) < float("inf") for value in task.config["weights"]):
+        raise ArgumentError("/config/weights: a weight is not finite")
+    seed = task.config.get("seed", derived_seed(task.work_id, "cmaes", bits=53))
+    game, tally = pyspiel.load_game(BOARD), Tally()
+    games = task.config.get("num_games", GAMES)
+    for number in range(games):
+        game_seed = derived_seed(seed, number // 2)
+        own = number % 2
+        players = [LinearPlayer(BASELINE, derived_seed(game_seed, seat)) for seat in range(2)]
+        players[own] = LinearPlayer(task.config["weights"], derived_seed(game_seed, "own"))
+        returns, _ = finish(game, players, random.Random(game_seed), opening_moves=2)
+        tally += Tally(returns[own] > 0, returns[own] == 0, returns[own] < 0)
+    interval = wilson(tally)
+    return Outcome(
+        {
+            "candidate": task.config.get("candidate"),
+            "score": round(tally.score, 6),
+            "low": round(interval.low, 4),
+            "high": round(interval.high, 4),
+            "wins": tally.wins,
+            "draws": tally.draws,
+            "losses": tally.losses,
+            "seed": seed,
+        }
+    )

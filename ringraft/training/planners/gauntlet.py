@@ -1,0 +1,288 @@
+"""The gauntlet planner: plays one candidate against several opponents in rounds, until a sequential test decides.
+
+Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
+passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
+them. Games that raised an error and the games of failed items count as errors, not as games.
+
+With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
+must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
+once.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
+from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, PARAMS, PLAYERS, SIMULATIONS, SPRT_FIELDS
+from ringraft.training.game import Game
+from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
+from ringraft.training.steps import TALLY, FinishedItem, Step, check_step, plan_item
+from ringraft.worker.task import ArgumentError
+
+OPPONENTS_MAX: Final = 16
+GAMES_PER_ITEM: Final = 20
+GAMES_PER_ROUND: Final = 40
+GAMES_PER_OPPONENT: Final = 400
+SHOWN_DIGITS: Final = 4
+SHA256_CHARS: Final = 64
+EMPTY_ROUNDS_MAX: Final = 3
+"""The gauntlet fails after this many rounds without a finished game."""
+ERROR_CHARS_MAX: Final = 1000
+MATCH_ID: Final = re.compile(r"\.o(\d+)\.(\d+)\Z")
+"""The suffix of an evaluation's id: the opponent's index, and the number of the first game."""
+RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
+"""Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
+ROUND_STATE: Final = frozenset(
+    {"gauntlet", "round", "asked", "tallies", "errors", "first_error", "opponents", "over", "promoted"}
+)
+"""The fields of a plan's config that hold the gauntlet's progress and not its parameters."""
+
+BODY: Final = Object(
+    {
+        "board_type": BOARD,
+        "num_players": PLAYERS,
+        "params": PARAMS,
+        "candidate": Field(
+            ANY_AGENT, "The candidate: a model's SHA-256, or an agent.", required=True, refers=True, always_valid=AGENT
+        ),
+        "opponents": Field(
+            Array(ANY_AGENT, OPPONENTS_MAX, 1, unique=True),
+            "The opponents that the candidate must beat; the game's agents and the best model if left out.",
+            refers=True,
+        ),
+        **SPRT_FIELDS,
+        "promote": Field(
+            Boolean(), "Promote the candidate to best model if it passes; false when left out.", refers=True
+        ),
+        "seed": Field(
+            Integer(0, INTEGER_MAX), "Random seed of the games; derived from the gauntlet's id when left out."
+        ),
+    }
+)
+"""The body of ``/gauntlet/start``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Gauntlet:
+    """The parameters of a gauntlet (one candidate's matches against several opponents), with defaults filled in."""
+
+    game: Game
+    candidate: str
+    opponents: tuple[str, ...]
+    games_max: int
+    games_per_round: int
+    games_per_item: int
+    simulations: int | None
+    test: Sprt
+    seed: int | None
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any]) -> Gauntlet:
+        """Parse a validated request body. Raises ArgumentError if the fields contradict each other."""
+        game = Game.of(config)
+        opponents = _opponents(config, game)
+        if config["candidate"] in opponents:
+            raise ArgumentError(f"opponents: the candidate {config['candidate']} cannot play against itself")
+        if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
+            raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
+        try:
+            test = Sprt(
+                config.get("elo0", 0.0),
+                config.get("elo1", 50.0),
+                config.get("alpha", 0.05),
+                config.get("beta", 0.05),
+                game.players,
+            )
+        except ValueError as fault:
+            raise ArgumentError(str(fault)) from fault
+        gauntlet = cls(
+            game,
+            config["candidate"],
+            opponents,
+            config.get("num_games", GAMES_PER_OPPONENT),
+            config.get("games_per_round", GAMES_PER_ROUND),
+            config.get("games_per_item", GAMES_PER_ITEM),
+            game.option(config, "simulations", SIMULATIONS),
+            test,
+            config.get("seed"),
+        )
+        check_step(len(opponents), min(gauntlet.games_per_round, gauntlet.games_max), gauntlet.games_per_item)
+        return gauntlet
+
+
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Count the results, then decide or play another round against the undecided opponents."""
+    gauntlet, round_number = Gauntlet.of(config), int(config.get("round", 0))
+    name = str(config.get("gauntlet", work_id))
+    found = count_results(gauntlet, config, done)
+    report = verdict(gauntlet, found)
+    best = config.get("promoted")
+    if config.get("promote") and best == model_name(gauntlet.candidate):
+        return Step(
+            report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
+        )
+    asked = int(config.get("asked", 0))
+    rest = min(gauntlet.games_per_round, gauntlet.games_max - asked)
+    if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
+        why = f"no game finished: {found.first_error}"
+        return Step(report | {"rounds": round_number, "state": "failed", "why": why})
+    if report["decision"] != Decision.UNDECIDED or rest <= 0:
+        report |= {"rounds": round_number, "state": "done"}
+        return _promote(gauntlet, name, config, report) if report["passed"] and config.get("promote") else Step(report)
+    if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
+        return _restart_against(best, name, config, report)
+    spawn: list[dict[str, Any]] = []
+    for index, opponent in enumerate(gauntlet.opponents):
+        if gauntlet.test.decide(found.tallies[opponent]) is Decision.UNDECIDED:
+            spawn += _games(gauntlet, name, index, asked, rest)
+    following = dict(config) | {
+        "gauntlet": name,
+        "opponents": list(gauntlet.opponents),
+        "round": round_number + 1,
+        "asked": asked + rest,
+        "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.tallies.items()},
+        "errors": found.errors,
+        "first_error": found.first_error,
+        "over": best if config.get("promote") else None,
+    }
+    then = plan_item(f"{name}.{round_number + 1}", name, following)
+    return Step(report | {"rounds": round_number, "state": "running", "next": then["work_id"]}, tuple(spawn), then)
+
+
+def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
+    """Return the requested or the default opponents, plus the best model where it applies."""
+    reported, best = config.get("opponents"), config.get("promoted")
+    chosen = [agent for agent in game.baselines if agent != config["candidate"]] if reported is None else list(reported)
+    is_new = "round" not in config and (reported is None or config.get("promote"))
+    if is_new and best not in (None, model_name(config["candidate"]), *map(model_name, chosen)):
+        chosen.append(best)
+    return tuple(chosen or game.baselines[:1])
+
+
+def model_name(agent: str) -> str:
+    """Return an agent's name without its ``@SIMULATIONS`` suffix. For a model, that is its SHA-256."""
+    return agent.partition("@")[0]
+
+
+def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+    """Promote a passing candidate to best model, or test it again if it has not played the current best."""
+    best = config.get("promoted")
+    if best is None or best in map(model_name, gauntlet.opponents):
+        return Step({**report, "promote": {"model": model_name(gauntlet.candidate), "over": best}})
+    return _restart_against(best, name, config, report)
+
+
+def _restart_against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+    """Restart the gauntlet with the best model as the only opponent."""
+    again = {key: value for key, value in config.items() if key not in ROUND_STATE} | {"opponents": [best]}
+    before = RESTARTED_NAME.match(name)
+    following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{name}.r1"
+    then = plan_item(following, name, again)
+    return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
+
+
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+    """Report the candidate's results so far, while the games of the current round are unfinished."""
+    gauntlet = Gauntlet.of(config)
+    return verdict(gauntlet, count_results(gauntlet, config, done)) | {
+        "rounds": int(config.get("round", 0)),
+        "state": "running",
+    }
+
+
+def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) -> Iterable[dict[str, Any]]:
+    """Yield evaluation items for ``count`` games against one opponent, starting at game number ``first``."""
+    for start in range(first, first + count, gauntlet.games_per_item):
+        config = {
+            "candidate": gauntlet.candidate,
+            "opponent": gauntlet.opponents[index],
+            "num_games": min(gauntlet.games_per_item, first + count - start),
+            "first_game": start,
+            "simulations": gauntlet.simulations,
+            "seed": gauntlet.seed,
+        }
+        yield gauntlet.game.item(f"{name}.o{index}.{start}", name, "evaluation", config)
+
+
+@dataclass(slots=True)
+class Count:
+    """The candidate's results so far against each of its opponents."""
+
+    tallies: dict[str, Tally]
+    """The candidate's wins, draws and losses against each opponent."""
+    errors: int
+    """Games that did not finish."""
+    first_error: str | None
+
+
+def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
+    """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
+    before = config.get("tallies") or {}
+    tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
+    count = Count(tallies, config.get("errors") or 0, config.get("first_error"))
+    for work_id, each in sorted(done.items()):
+        match = MATCH_ID.search(work_id) if "round" in config else None
+        if match is None:
+            continue
+        if each.tally is not None:
+            tallies[gauntlet.opponents[int(match[1])]] += each.tally
+            errors, error = (
+                each.reported.get("errors"),
+                str(each.reported.get("first_error") or "a game ended with an error"),
+            )
+            errors = errors if type(errors) is int else 0
+        else:
+            errors, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
+        count.errors += errors
+        if errors and count.first_error is None:
+            count.first_error = error[:ERROR_CHARS_MAX]
+    return count
+
+
+def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
+    """Return the decision and statistics per opponent and overall."""
+    tallies = count.tallies
+    decisions = {opponent: gauntlet.test.decide(tally) for opponent, tally in tallies.items()}
+    if Decision.NOT_BETTER in decisions.values():
+        overall = Decision.NOT_BETTER
+    elif set(decisions.values()) == {Decision.BETTER}:
+        overall = Decision.BETTER
+    else:
+        overall = Decision.UNDECIDED
+    total = sum(tallies.values(), Tally())
+    return {
+        "board_type": gauntlet.game.board_type,
+        "num_players": gauntlet.game.players,
+        "candidate": gauntlet.candidate,
+        "decision": str(overall),
+        "passed": overall is Decision.BETTER,
+        "games": total.games,
+        "wins": total.wins,
+        "draws": total.draws,
+        "losses": total.losses,
+        "errors": count.errors,
+        "first_error": count.first_error,
+        "opponents": [
+            {
+                "opponent": opponent,
+                "games": tally.games,
+                "wins": tally.wins,
+                "draws": tally.draws,
+                "losses": tally.losses,
+                "score": _interval(wilson(tally)),
+                "elo": _interval(elo(tally, gauntlet.game.players)),
+                "decision": str(decisions[opponent]),
+                "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.
+                "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
+            }
+            for opponent, tally in tallies.items()
+        ],
+    }
+
+
+def _interval(found: Interval) -> dict[str, float]:
+    return {name: round(getattr(found, name), SHOWN_DIGITS) for name in ("value", "low", "high")}

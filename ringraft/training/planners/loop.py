@@ -1,0 +1,374 @@
+"""The training loop planner: repeats self-play, training, evaluation and promotion for each generation.
+
+The next generation's games are played with the current best model while a model is trained, so workers stay busy.
+
+All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training item lists its
+files. A candidate replaces the current model only by beating it.
+
+The loop promotes its best model to be the game's best model. If the game already has another best model, from a
+campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.state.training import game_files, games_played, trained_model
+from ringraft.training.boards import BOARD, CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.training.game import GAME_KEYS, Game
+from ringraft.training.ratings.statistics import Tally, between_two, elo, wilson
+from ringraft.training.seeds import derived_seed
+from ringraft.training.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step, plan_item
+
+GENERATIONS_MAX: Final = 200
+GENERATIONS_SHOWN: Final = 100
+"""Maximum generations in the history, which is stored in the plan's config and so must stay small."""
+WINDOW: Final = 60
+WINDOW_MAX: Final = 256
+TRIES_MAX: Final = 3
+"""Maximum training items for one generation before the loop fails."""
+
+BODY: Final = Object(
+    {
+        "board_type": BOARD,
+        "num_players": PLAYERS,
+        "params": PARAMS,
+        "model": Field(
+            Nullable(CONTENT),
+            "The model to start from, or null for none. "
+            "When left out, a built-in game starts without a model, and your own game starts from its best model.",
+            refers=True,
+        ),
+        "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
+        "num_games": Field(Integer(1, GAMES_MAX), "Self-play games per generation; 200 when left out."),
+        "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
+        "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
+        "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
+        "window": Field(
+            Integer(1, WINDOW_MAX),
+            "Train on this many of the newest files; by default 60, or all files of a generation if more.",
+        ),
+        "judge_games": Field(
+            Integer(2, GAMES_MAX), "Games that each new model plays against the best one; 40 when left out."
+        ),
+        "final_games": Field(
+            Integer(2, GAMES_MAX), "Games that the loop's last model plays against its first; 200 when left out."
+        ),
+        "threshold": Field(
+            Number(0.5, 1),
+            "The score against the best model that a new model needs to replace it; 0.55 if left out. "
+            "0.5 is an even score for any number of players.",
+        ),
+        "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the loop's id when left out."),
+    }
+)
+"""The body of ``/loop/start``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Loop:
+    """A loop's parameters, with defaults filled in."""
+
+    game: Game
+    generations: int
+    games: int
+    games_per_item: int
+    simulations: int | None
+    first_simulations: int | None
+    epochs: int | None
+    window: int | None
+    judge_games: int
+    final_games: int
+    threshold: float
+    seed: int
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
+        """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
+        game = Game.of(config)
+        loop = cls(
+            game,
+            config.get("generations", 3),
+            config.get("num_games", 200),
+            config.get("games_per_item", 20),
+            game.option(config, "simulations", 50),
+            game.option(config, "first_simulations", 8),
+            game.option(config, "epochs", 10),
+            config.get("window"),
+            config.get("judge_games", 40),
+            config.get("final_games", 200),
+            config.get("threshold", 0.55),
+            config.get("seed", derived_seed(name, "loop")),
+        )
+        # A training is added in the same step as a generation's games.
+        check_step(1, max(loop.games + loop.games_per_item, loop.judge_games, loop.final_games), loop.games_per_item)
+        return loop
+
+
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Process the results of the training loop's last step, and create its next step."""
+    name = str(config.get("loop", work_id))
+    steps: Mapping[str, Callable[..., Step]] = {
+        "play": _play,
+        "train": _train,
+        "judge": _judge,
+        "promote": _promote,
+        "end": _end,
+    }
+    return steps[config.get("step", "play")](Loop.of(config, name), name, dict(config), done)
+
+
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+    """Report the progress of a training loop while the items of its current step are unfinished."""
+    return _report(Loop.of(config, str(config.get("loop", work_id))), config) | {"state": "running"}
+
+
+def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "board_type": loop.game.board_type,
+        "num_players": loop.game.players,
+        "generation": config.get("generation", 0),
+        "generations": loop.generations,
+        "step": config.get("step", "play"),
+        "best": config.get("best"),
+        "files": len(config.get("files", ())),
+        "history": list(config.get("history", ())),
+        **({"files_left_out": config["files_left_out"]} if "files_left_out" in config else {}),
+    }
+
+
+def _next_step(loop: Loop, name: str, config: Mapping[str, Any], step: str, spawn: Iterable[Mapping[str, Any]]) -> Step:
+    number = config.get("plan", 0) + 1
+    following = {**config, "loop": name, "step": step, "plan": number}
+    then = plan_item(f"{name}.{number}", name, following)
+    return Step(_report(loop, following) | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
+
+
+def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
+    return Step(_report(loop, config) | {"state": "failed", "why": why})
+
+
+def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Create the self-play items for the first round of the training loop."""
+    start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
+    if start is not None:
+        config |= {"best": start, "first": start}
+    return _next_step(loop, name, config, "train", _games(loop, name, 0, start))
+
+
+def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dict[str, Any]]:
+    """Create a generation's self-play items, which use the best model if there is one."""
+    items = []
+    for first in range(0, loop.games, loop.games_per_item):
+        fields = {
+            "num_games": min(loop.games_per_item, loop.games - first),
+            "simulations": loop.simulations if best else loop.first_simulations,
+            "seed": derived_seed(loop.seed, generation, first, bits=53),
+        }
+        items.append(_with_model(loop, _item(loop, name, f"g{generation}.play.{first}", "selfplay", fields), best))
+    return items
+
+
+def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str, Any]:
+    """Set the item's model. A registered game needs an explicit null, because it defaults to the best model."""
+    if model is not None or loop.game.is_registered:
+        item["config"]["model"] = model
+    return item
+
+
+def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Select the training files and start the first training."""
+    window = _updated_window(loop, config, _of_part(done, name, "g0.play"))
+    if isinstance(window, str):
+        return _failed(loop, config, window)
+    return _begin_training(loop, name, config | window[0] | {"played": window[1], "tries": 0})
+
+
+def _updated_window(
+    loop: Loop, config: Mapping[str, Any], played: Mapping[str, FinishedItem]
+) -> tuple[dict[str, Any], int] | str:
+    """Add the self-play items' files to the training window.
+
+    Return the config's new fields and the number of games, or an error message if no item has a file.
+    """
+    files: list[str] = []
+    games = 0
+    for work_id in sorted(played):
+        each = played[work_id]
+        own = game_files(each.result, each.artifacts) if each.state == "COMPLETED" else []
+        files += [file.hex() for file in own]
+        games += games_played(each.result, each.config) if own else 0
+    if played and not files:
+        return f"no game finished: {min(played)}: {played[min(played)].fault('a file of games')}"
+    window = loop.window or min(WINDOW_MAX, max(WINDOW, len(files)))
+    known = list(dict.fromkeys([*config.get("files", ()), *files]))
+    kept = known[-window:] if files else known
+    left_out = config.get("files_left_out", 0) + len(set(files).difference(kept))
+    return {"files": kept, **({"files_left_out": left_out} if left_out else {})}, games
+
+
+def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
+    """Add a training item and, unless it is a retry, the self-play items for the loop's next round.
+
+    The items in ``extra`` are added too, as far as the step's limit allows.
+    """
+    generation, tries = config.get("generation", 0), config["tries"]
+    fields = {
+        "files": config["files"],
+        "epochs": loop.epochs,
+        "seed": derived_seed(loop.seed, "train", generation, bits=53),
+    }
+    items = [
+        _with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", fields), config.get("best"))
+    ]
+    if tries == 0 and generation + 1 < loop.generations:
+        items += _games(loop, name, generation + 1, config.get("best"))
+    return _next_step(loop, name, config, "judge", (*items, *extra)[:STEPS_MAX])
+
+
+def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Add a match of the new model against the best one. The first model becomes the best without a match."""
+    generation = config.get("generation", 0)
+    window = _updated_window(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
+    if isinstance(window, str):
+        return _failed(loop, config, window)
+    config |= window[0] | {"ahead": config.get("ahead", 0) + window[1]}
+    training = f"{name}.g{generation}.train.{config['tries']}"
+    ended = done.get(training) or FinishedItem("gone")
+    model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
+    if model is None:
+        if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:
+            fault = ended.fault("a model: write exactly one artifact, or name the model in the result")
+            return _failed(loop, config, f"the training failed: {training}: {fault}")
+        return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
+    losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
+    known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.reported.get("positions"))}
+    known["losses"] = None if losses == [None, None] else losses
+    best = config.get("best")
+    if best is None or best == model.hex():
+        return _promote(loop, name, known, {})
+    items = _match(loop, name, f"g{generation}.judge", model.hex(), best, loop.judge_games)
+    return _next_step(loop, name, known, "promote", items)
+
+
+def _number(value: Any) -> float | None:
+    return value if type(value) in (int, float) else None
+
+
+def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Promote the candidate if its score is high enough. Then start the next generation or the final match."""
+    tally, errors = _count(done, loop.judge_games)
+    if done and not tally.games:
+        return _failed(loop, config, _no_match(done))
+    best, candidate = config.get("best"), config["candidate"]
+    is_better = best is None or (tally.games > 0 and between_two(tally.score, loop.game.players) >= loop.threshold)
+    generation = config.get("generation", 0)
+    entry = {
+        "generation": generation,
+        "model": candidate,
+        "against": best,
+        "score": round(tally.score, 4) if tally.games else None,
+        "elo": _elo_interval(loop, tally) if tally.games else None,
+        "errors": errors,
+        "promoted": is_better,
+        "games": config.get("played", 0),
+        "positions": config.get("positions", 0),
+        "losses": config.get("losses"),
+    }
+    known = {key: value for key, value in config.items() if key not in ("candidate", "losses", "positions", "played")}
+    known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
+    known["best"] = candidate if is_better else best
+    known["first"] = config.get("first") or candidate
+    # The first model plays the agent with the fixed rating. Later models are rated through the first.
+    rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games) if best is None else []
+    promotes = is_better and config.get("promoted") in (None, best)
+    step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
+    promotion = {"promote": {"model": candidate, "over": config.get("promoted")}} if promotes else {}
+    return replace(step, result={**step.result, **promotion})
+
+
+def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[dict[str, Any]]) -> Step:
+    if config["generation"] < loop.generations:
+        return _begin_training(loop, name, config | {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}, extra)
+    final = [] if config["best"] == config["first"] else _match(
+        loop, name, "final", config["best"], config["first"], loop.final_games
+    )  # fmt: skip
+    if final or extra:
+        return _next_step(loop, name, config, "end", (*final, *extra))
+    return _end(loop, name, config, {})
+
+
+def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
+    """Report how much stronger the last model is than the first."""
+    # A loop of one generation has only the first model's rating match here.
+    if done and not _count(done, 0)[0].games:
+        return _failed(loop, config, _no_match(done))
+    done = _of_part(done, name, "final")
+    tally, errors = _count(done, loop.final_games)
+    report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
+    if config.get("promoted") is None:
+        return Step(report | {"promote": {"model": config["best"], "over": None}})
+    if config["promoted"] == config["best"]:
+        return Step(report)
+    about_game = {key: config[key] for key in GAME_KEYS if key in config}
+    fields = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
+    challenge = plan_item(f"{name}.promote", name, fields)
+    return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
+
+
+def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> dict[str, Any]:
+    score = wilson(tally)
+    return {
+        "model": config["best"],
+        "against": config["first"],
+        "games": tally.games,
+        "wins": tally.wins,
+        "draws": tally.draws,
+        "losses": tally.losses,
+        "errors": errors,
+        "score": {"value": round(score.value, 4), "low": round(score.low, 4), "high": round(score.high, 4)},
+        "elo": _elo_interval(loop, tally),
+    }
+
+
+def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
+    """Create the evaluation items for a match of ``games`` games."""
+    fields = {
+        "candidate": candidate,
+        "opponent": opponent,
+        "simulations": loop.simulations,
+        "seed": derived_seed(loop.seed, part, bits=53),
+    }
+    sizes = {first: min(loop.games_per_item, games - first) for first in range(0, games, loop.games_per_item)}
+    return [
+        _item(loop, name, f"{part}.{first}", "evaluation", fields | {"num_games": size, "first_game": first})
+        for first, size in sizes.items()
+    ]
+
+
+def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    return loop.game.item(f"{name}.{part}", name, work_type, config)
+
+
+def _of_part(done: Mapping[str, FinishedItem], name: str, part: str) -> dict[str, FinishedItem]:
+    return {work_id: each for work_id, each in done.items() if work_id.startswith(f"{name}.{part}.")}
+
+
+def _no_match(done: Mapping[str, FinishedItem]) -> str:
+    return f"no game of the match finished: {min(done)}: {done[min(done)].fault(TALLY)}"
+
+
+def _elo_interval(loop: Loop, tally: Tally) -> dict[str, float]:
+    """Return the Elo difference with its 95 % confidence interval."""
+    found = elo(tally, loop.game.players)
+    return {"value": round(found.value, 1), "low": round(found.low, 1), "high": round(found.high, 1)}
+
+
+def _count(done: Mapping[str, FinishedItem], games: int) -> tuple[Tally, int]:
+    """Return the candidate's tally in a match of ``games``, and the number of games that did not finish."""
+    tally = sum((each.tally or Tally() for each in done.values()), Tally())
+    return tally, games - tally.games if done else 0

@@ -1,0 +1,1 @@
+"""Ratings and match statistics, as pure functions of game results."""

@@ -1,0 +1,1 @@
+"""One attempt at an item, from claim to report."""

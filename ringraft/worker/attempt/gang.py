@@ -1,0 +1,77 @@
+"""The environment variables with which the members of a gang find each other, as ``torch.distributed`` reads them."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from ringraft.client import ApiError
+from ringraft.worker.reporting.reports import Cluster
+
+PORTS: Final = range(20_000, 30_000)
+"""The range of ``MASTER_PORT``. It is below Linux's ephemeral ports, so outgoing connections do not use it."""
+PORT_STEP: Final = 7919
+"""A prime, which spreads consecutive tokens over ``PORTS``."""
+LOOKUPS_MAX: Final = 20
+LOOKUP_PAUSE_S: Final = 0.5
+"""The pause between address lookups. A new worker may get an item before every voter knows its address."""
+TORCHRUN: Final = ("MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK")
+"""``torchrun`` takes the defaults of these options from ``PET_<NAME>``."""
+
+
+async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
+    """Return this gang member's variables. ``note`` writes to the item's output. Raises ClientError.
+
+    Each member derives the port from rank 0's fencing token, so they need not negotiate it. If the port is in use, the
+    next attempt has another token and so another port.
+    """
+    gang = item["gang"]
+    rank, size, first = gang["rank"], len(gang["members"]), gang["members"][0]["node_id"]
+    first_token = item["lease"]["token"] - rank
+    variables = {"MASTER_PORT": str(PORTS[first_token * PORT_STEP % len(PORTS)])}
+    variables |= dict.fromkeys(("NODE_RANK", "RANK"), str(rank)) | dict.fromkeys(("NNODES", "WORLD_SIZE"), str(size))
+    hosts = await _hosts(cluster, first.lower())
+    host = hosts.get(first.lower())
+    if host is None:
+        note(f"MASTER_ADDR is not set: the cluster knows no address of {first}, which has rank 0")
+    else:
+        variables["MASTER_ADDR"] = host
+        if _is_loopback(host) and not all(map(_is_loopback, hosts.values())):
+            note(f"MASTER_ADDR is {host}, which other machines cannot reach; set node.advertise on {first}")
+    torchrun = {f"PET_{name}": variables[name] for name in TORCHRUN if name in variables}
+    return variables | torchrun | {"LOCAL_RANK": "0"}
+
+
+async def _hosts(cluster: Cluster, wanted: str) -> dict[str, str]:
+    """Return each node's advertised host by lower-case id. Waits a limited time for the host of ``wanted``."""
+    hosts: dict[str, str] = {}
+    for _ in range(LOOKUPS_MAX):
+        try:
+            peers = await cluster.get("/peers")
+        except ApiError as error:
+            if error.retryable:
+                raise
+            break
+        named = ((peer["node_id"].lower(), _host(peer["addresses"][0])) for peer in peers if peer["addresses"])
+        hosts = {node_id: host for node_id, host in named if host}
+        if wanted in hosts:
+            break
+        await asyncio.sleep(LOOKUP_PAUSE_S)
+    return hosts
+
+
+def _host(address: str) -> str | None:
+    try:
+        return urlsplit(address if "://" in address else f"//{address}").hostname
+    except ValueError:
+        return None
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,1 @@
+"""The files of an attempt: inputs, the working directory, checkpoints and artifacts."""

@@ -1,0 +1,265 @@
+"""Packs a checkpoint directory into the content store, and unpacks it again. All calls block on the disk.
+
+A checkpoint is one tar archive and up to ``SEPARATE_FILES_MAX`` further files. The archive holds the directories and
+the small files. For each large file it holds an empty member that names the stored copy, so that a large file that has
+not changed is neither copied nor sent again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import heapq
+import os
+import shutil
+import stat
+import tarfile
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from ringraft.data.checkpoints import Origin
+from ringraft.data.store import CHUNK_BYTES, Store, open_plain
+from ringraft.worker.machine.user import User
+
+ENTRIES_MAX: Final = 100_000
+SEPARATE_FILES_MAX: Final = 255
+SEPARATE_BYTES_MIN: Final = 128 << 10
+TEMPORARY_SUFFIXES: Final = (".tmp", ".part")
+"""Files and directories with these endings are being written, to be renamed later, and are not stored."""
+STORED_KEY: Final = "ringraft.stored"
+CONTENT_KEY: Final = "ringraft.content"
+
+
+class BadCheckpoint(Exception):
+    """A directory cannot be stored as a checkpoint, or a stored checkpoint is not valid."""
+
+
+class Changed(Exception):
+    """The directory changed while it was packed, or the packing was cancelled."""
+
+
+class Entry(NamedTuple):
+    """The file metadata that is compared to detect a change. For a directory, only the mode is compared."""
+
+    mode: int
+    size: int = 0
+    inode: int = 0
+    modified_ns: int = 0
+    changed_ns: int = 0
+
+
+Tree = Mapping[str, Entry]
+"""A directory's entries by relative path."""
+
+
+@dataclass(frozen=True, slots=True)
+class Separate:
+    """A large file that is stored outside the checkpoint's archive."""
+
+    entry: Entry
+    content: str
+    """The SHA-256 of the file."""
+    stored: str
+    """The SHA-256 of its copy in the store, which has a header."""
+
+
+@dataclass(frozen=True, slots=True)
+class Packed:
+    """A packed checkpoint directory: its listing, and the files in the store that hold its content."""
+
+    tree: Tree
+    archive: str
+    separate: Mapping[str, Separate]
+
+    @property
+    def files(self) -> list[str]:
+        """The hashes of the checkpoint's files, with the archive first."""
+        return list(dict.fromkeys((self.archive, *(one.stored for one in self.separate.values()))))
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(entry.size for entry in self.tree.values())
+
+
+def scan(directory: Path) -> dict[str, Entry]:
+    """The files, directories and symbolic links below ``directory``. Raises BadCheckpoint, OSError."""
+    tree: dict[str, Entry] = {}
+    pending = [""]
+    if directory.is_symlink():
+        raise BadCheckpoint("RINGRAFT_CHECKPOINT_DIR was replaced by a symbolic link; write into the directory itself")
+    while pending:
+        prefix = pending.pop()
+        with contextlib.suppress(FileNotFoundError), os.scandir(directory / prefix) as entries:
+            for one in entries:
+                if one.name.endswith(TEMPORARY_SUFFIXES):
+                    continue
+                found = one.stat(follow_symlinks=False)
+                if stat.S_ISDIR(found.st_mode):
+                    tree[prefix + one.name] = Entry(found.st_mode)
+                    pending.append(f"{prefix}{one.name}/")
+                elif stat.S_ISREG(found.st_mode) or stat.S_ISLNK(found.st_mode):
+                    times = found.st_mtime_ns, found.st_ctime_ns
+                    tree[prefix + one.name] = Entry(found.st_mode, found.st_size, found.st_ino, *times)
+                if len(tree) > ENTRIES_MAX:
+                    raise BadCheckpoint(
+                        f"the checkpoint has more than {ENTRIES_MAX} files; write fewer, or pack them into one"
+                    )
+    return tree
+
+
+@dataclass(frozen=True, slots=True)
+class Packer:
+    """Packs the current content of a checkpoint directory into the content store."""
+
+    store: Store
+    directory: Path
+    origin: Origin
+    uid: int | None
+    """The program's user, if that is not the worker's. Files of other users are refused."""
+    cancelled: threading.Event
+
+    def pack(self, tree: Tree, before: Packed | None) -> Packed:
+        """Store the directory as ``tree`` lists it. Raises Changed, BadCheckpoint, StoreError, OSError."""
+        large = (name for name, entry in tree.items() if stat.S_ISREG(entry.mode) and entry.size >= SEPARATE_BYTES_MIN)
+        known = list(before.separate.values()) if before else []
+        separate: dict[str, Separate] = {}
+        reused = {one.stored for one in known}
+        try:
+            for name in heapq.nlargest(SEPARATE_FILES_MAX, large, key=lambda name: tree[name].size):
+                separate[name] = self._separate(name, tree[name], [*known, *separate.values()])
+            size = sum(entry.size + 2048 for name, entry in tree.items() if name not in separate)
+            archive = self.store.put(self._archive(tree, separate), size, "the checkpoint's small files").sha256
+        except BaseException:
+            for one in separate.values():
+                if one.stored not in reused:
+                    self.store.remove(one.stored)
+            raise
+        return Packed(tree, archive, separate)
+
+    def _separate(self, name: str, entry: Entry, known: list[Separate]) -> Separate:
+        candidates = [one for one in known if one.entry.size == entry.size and self.store.has(one.stored)]
+        same = next((one for one in candidates if one.entry == entry), None)
+        if same is None and candidates:
+            digest = hashlib.sha256()
+            for chunk in self._chunks(name, entry):
+                digest.update(chunk)
+            same = next((one for one in candidates if one.content == digest.hexdigest()), None)
+        if same is not None:
+            return replace(same, entry=entry)
+        content = hashlib.sha256()
+
+        def with_header() -> Iterator[bytes]:
+            yield self.origin.header()
+            for chunk in self._chunks(name, entry):
+                content.update(chunk)
+                yield chunk
+
+        stored = self.store.put(with_header(), entry.size, name)
+        return Separate(entry, content.hexdigest(), stored.sha256)
+
+    def _chunks(self, name: str, entry: Entry) -> Iterator[bytes]:
+        if not os.path.lexists(self.directory / name):
+            raise Changed
+        with open_plain(self.directory / name, self.uid) as file:
+            left = entry.size
+            while left and not self.cancelled.is_set() and (chunk := file.read(min(left, CHUNK_BYTES))):
+                left -= len(chunk)
+                yield chunk
+            now = os.fstat(file.fileno())
+        if left or (now.st_ino, now.st_size, now.st_mtime_ns) != (entry.inode, entry.size, entry.modified_ns):
+            raise Changed
+
+    def _archive(self, tree: Tree, separate: Mapping[str, Separate]) -> Iterator[bytes]:
+        yield self.origin.header()
+        for name, entry in sorted(tree.items()):
+            member = tarfile.TarInfo(name)
+            member.mode = entry.mode & 0o777
+            # Preserve the mtime, because programs use it to find their newest checkpoint.
+            member.pax_headers = {"mtime": f"{Decimal(entry.modified_ns).scaleb(-9):f}"}
+            if stat.S_ISDIR(entry.mode):
+                member.type = tarfile.DIRTYPE
+            elif stat.S_ISLNK(entry.mode):
+                member.type, member.linkname = tarfile.SYMTYPE, self._link_target(name)
+            elif name in separate:
+                one = separate[name]
+                member.pax_headers = {**member.pax_headers, STORED_KEY: one.stored, CONTENT_KEY: one.content}
+            else:
+                member.size = entry.size
+            yield member.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+            if member.size:
+                yield from self._chunks(name, entry)
+                yield bytes(-member.size % tarfile.BLOCKSIZE)
+        yield bytes(2 * tarfile.BLOCKSIZE)
+        if scan(self.directory) != tree:
+            raise Changed
+
+    def _link_target(self, name: str) -> str:
+        """Return a symbolic link's target, made relative if it is inside the checkpoint directory.
+
+        An absolute target would break, because the next attempt restores the directory at another path.
+        """
+        link = self.directory / name
+        target = os.readlink(link)
+        if os.path.isabs(target) and Path(target).is_relative_to(self.directory):
+            return os.path.relpath(target, link.parent)
+        return target
+
+
+def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Packed:
+    """Fill an empty directory from stored files. Raises BadCheckpoint, StoreError, OSError."""
+    stored: dict[str, Mapping[str, str]] = {}
+    directories, links = {""}, []
+    try:
+        with _content(store, archive) as file, tarfile.open(fileobj=file, mode="r|", encoding="utf-8") as tar:
+            for count, member in enumerate(tar):
+                parent, _, last = member.name.rpartition("/")
+                if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
+                    raise BadCheckpoint(f"the checkpoint has the path {member.name!r}, which is outside its directory")
+                path = directory / member.name
+                if member.isdir():
+                    path.mkdir(mode=0o700 | member.mode & 0o777)
+                    directories.add(member.name)
+                elif member.issym():
+                    links.append(member)  # Links are created last, so that no file is written through one.
+                elif STORED_KEY in member.pax_headers:
+                    stored[member.name] = member.pax_headers
+                    store.check_room(store.size(member.pax_headers[STORED_KEY]), member.name)
+                    with _content(store, member.pax_headers[STORED_KEY]) as content:
+                        _write(content, path, member)
+                elif member.isreg():
+                    _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
+        for member in links:
+            if member.name in directories:
+                raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
+            (directory / member.name).symlink_to(member.linkname)
+        if user is not None:
+            _chown(directory, scan(directory), user)
+        tree = scan(directory)
+        separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
+    except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
+        raise BadCheckpoint(f"the checkpoint's archive is not valid: {error!r}") from error
+    return Packed(tree, archive, separate)
+
+
+@contextlib.contextmanager
+def _content(store: Store, sha256: str) -> Iterator[BinaryIO]:
+    with store.open(sha256) as file:
+        Origin.read(file)
+        yield file
+
+
+def _write(source: BinaryIO, path: Path, member: tarfile.TarInfo) -> None:
+    with path.open("xb") as file:
+        shutil.copyfileobj(source, file, CHUNK_BYTES)
+    path.chmod(0o600 | member.mode & 0o777)
+    modified_ns = int(Decimal(member.pax_headers.get("mtime", 0)).scaleb(9))
+    os.utime(path, ns=(modified_ns, modified_ns))
+
+
+def _chown(directory: Path, names: Iterable[str], user: User) -> None:
+    for name in names:
+        os.chown(directory / name, user.uid, user.gid, follow_symlinks=False)

@@ -1,0 +1,332 @@
+"""The checkpoints of one attempt: restores ``RINGRAFT_CHECKPOINT_DIR``, and stores it periodically and at the end.
+
+A checkpoint is valid only once the Raft log records it. That happens after all its files are on a voter, and only with
+the item's newest fencing token. So an interrupted save, or one from a replaced worker, is never restored.
+
+A program may also be interrupted while it writes. A running program's directory is stored only when no file in it is
+open for writing and nothing has changed for ``QUIET_S``. After the program has ended, the directory is stored unless a
+signal may have interrupted a write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from ringraft.client import ApiError, ClientError
+from ringraft.data.checkpoints import Origin
+from ringraft.data.store import StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files.checkpoint_files import (
+    TEMPORARY_SUFFIXES,
+    BadCheckpoint,
+    Changed,
+    Packed,
+    Packer,
+    Tree,
+    scan,
+    unpack,
+)
+from ringraft.worker.files.staging import Staging, named_files
+from ringraft.worker.machine.user import User
+from ringraft.worker.reporting.reports import Cluster
+from ringraft.worker.task import CHECKPOINT_DIRECTORY
+
+logger = logging.getLogger(__name__)
+
+SAVE_PATH: Final = "/work/checkpoint"
+QUIET_S: Final = 1.0
+BUSY_ROUNDS_NOTED: Final = 60
+"""A warning goes to the item's output after this many consecutive checks found the directory in use."""
+REQUEST_S: Final = 10.0
+HOLD_S: Final = 15.0
+"""Each hold request keeps a stopped item from being claimed for this long.
+
+That is the delay if its worker dies while saving.
+"""
+FINAL_TRIES: Final = 3
+RETRY_S: Final = 1.0
+
+
+class Checkpoints:
+    """Restores and saves the checkpoints of one ``Run``.
+
+    Without checkpoints it costs one empty directory and one timer.
+    """
+
+    def __init__(
+        self,
+        item: Mapping[str, Any],
+        run_dir: Path,
+        user: User | None,
+        staging: Staging,
+        cluster: Cluster,
+        note: Callable[[str], None],
+    ) -> None:
+        self._item = item
+        self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+        self._directory = run_dir / CHECKPOINT_DIRECTORY
+        self._user = user
+        self._staging = staging
+        self._cluster = cluster
+        self._note = note
+        self._may_save = not (item.get("gang") or {}).get("rank")
+        """In a gang, every member restores and only rank 0 saves."""
+        self._serial = 0
+        self._packed: Packed | None = None
+        """The newest save, whether or not the log has recorded it.
+
+        The next save may reuse only its files (see ``data.checkpoints``).
+        """
+        self._packed_serial = 0
+        self._recorded: Tree = {}
+        self._delivered: set[str] = set()
+        self._pid: Callable[[], int | None] = lambda: None
+        self._timer: asyncio.TimerHandle | None = None
+        self._saving: asyncio.Task[None] | None = None
+        self._holding: asyncio.Task[None] | None = None
+        self._at_sigterm: tuple[Tree, list[str]] | None = None
+        """The directory, and its files that were open for writing, when the program got SIGTERM."""
+        self._noted: str | None = None
+
+    async def restore(self) -> None:
+        """Unpack the item's checkpoint, if any, into its directory. Raises TransferFailed, StoreError, OSError.
+
+        If the checkpoint cannot be fetched, the attempt fails, because starting over would overwrite it. Only the
+        item's last attempt starts without it.
+        """
+        if (saved := self._item.get("checkpoint")) is None:
+            return
+        missing = await self._staging.fetch(saved["files"], self._note)
+        if missing and self._item["attempt"] + 1 < self._item.get("max_attempts", 1):
+            raise TransferFailed(f"the checkpoint cannot be fetched: {next(iter(missing.values()))}")
+        if missing:
+            self._note(f"ringraft: starting without the checkpoint: {next(iter(missing.values()))}")
+            return
+        self._directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._directory.mkdir(exist_ok=True)
+        try:
+            store = self._staging.files.store
+            self._packed = await asyncio.to_thread(unpack, store, saved["files"][0], self._directory, self._user)
+        except BadCheckpoint as error:
+            raise StoreError(f"the checkpoint cannot be restored: {error}") from error
+        self._recorded, self._delivered = self._packed.tree, set(saved["files"])
+        logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item["work_id"])
+
+    def start(self, pid: Callable[[], int | None], every_s: float) -> None:
+        """Save the checkpoint directory every ``every_s`` while the program runs.
+
+        ``pid`` returns None until the program has started.
+        """
+        self._pid = pid
+        if self._may_save:
+            self._timer = asyncio.get_running_loop().call_later(every_s, self._begin_saving, every_s)
+
+    def _begin_saving(self, every_s: float) -> None:
+        self._saving = asyncio.create_task(self._save_periodically(every_s))
+
+    async def _save_periodically(self, every_s: float) -> None:
+        while True:
+            try:
+                if (tree := await self._settled_tree()) is not None:
+                    await self._save(tree)
+            except Changed:
+                continue
+            except (BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
+                self._warn(str(error))
+            await asyncio.sleep(every_s)
+
+    async def _settled_tree(self) -> Tree | None:
+        """Wait until the checkpoint directory has stopped changing, and return its listing.
+
+        None if there is nothing new.
+        """
+        before: Tree = await asyncio.to_thread(scan, self._directory)
+        replaced_before, rounds = None, 0
+        while before and before != self._recorded:
+            await asyncio.sleep(QUIET_S)
+            tree, writing = await asyncio.to_thread(self._inspect)
+            changed = [name for name in tree.keys() | before.keys() if tree.get(name) != before.get(name)]
+            # A single file that is replaced by rename again and again is complete at every moment.
+            is_single = len(changed) == 1 and changed[0] in tree and changed[0] in before
+            replaced = changed[0] if is_single and tree[changed[0]].inode != before[changed[0]].inode else None
+            if not writing and (not changed or (replaced is not None and replaced == replaced_before)):
+                return tree
+            before, replaced_before = tree, replaced or (replaced_before if changed == [replaced_before] else None)
+            if (rounds := rounds + 1) == BUSY_ROUNDS_NOTED:
+                name = (writing or changed)[0]
+                self._warn(f"{name} is always open or changing; keep logs outside RINGRAFT_CHECKPOINT_DIR")
+        return None
+
+    def _inspect(self) -> tuple[Tree, list[str]]:
+        writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
+        return scan(self._directory), writing
+
+    def has_files(self) -> bool:
+        """Whether the checkpoint directory has any entry."""
+        try:
+            with os.scandir(self._directory) as entries:
+                return next(entries, None) is not None
+        except OSError:
+            return False
+
+    def before_sigterm(self) -> None:
+        """Stop the periodic saves, and record the checkpoint directory's files to detect an interrupted write later."""
+        self.cancel_periodic()
+        self._at_sigterm = {}, []
+        if self._may_save and self.has_files():
+            with contextlib.suppress(BadCheckpoint, OSError):
+                self._at_sigterm = self._inspect()
+
+    def cancel_periodic(self) -> None:
+        for running in (self._timer, self._saving):
+            if running is not None:
+                running.cancel()
+
+    def hold(self) -> None:
+        """Ask the cluster not to grant the item again until ``finish`` has stored the last checkpoint.
+
+        Call this method when the lease has ended.
+        """
+        if self._holding is None and self._may_save:
+            self._holding = asyncio.create_task(self._hold())
+
+    async def _hold(self) -> None:
+        # Repeat soon at first. On a time-out, a request that arrives just before the lease ends has no effect.
+        pause_s = 0.2
+        while True:
+            with contextlib.suppress(ClientError):
+                await self._post({"hold_s": HOLD_S})
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, HOLD_S / 3)
+
+    def close(self) -> None:
+        self.cancel_periodic()
+        if self._holding is not None:
+            self._holding.cancel()
+
+    async def finish(self, progress: Any, fatal_signal: int | None) -> None:
+        """Store the checkpoint directory of a stopped or failed program, and its last progress unless that is None."""
+        if not self._may_save:
+            return
+        self.cancel_periodic()
+        if self._saving is not None:
+            await asyncio.wait({self._saving})
+        if self.has_files():
+            await self._save_last(fatal_signal)
+        body: dict[str, Any] = {}
+        if self._holding is not None:
+            self._holding.cancel()
+            body["hold_s"] = 0
+        with contextlib.suppress(TransferFailed, StoreError):
+            if progress is not None:
+                await self._staging.send(named_files(progress))
+                body["progress"] = progress
+        try:
+            if body:
+                await self._post_last(body)
+        except ClientError as error:
+            logger.warning(
+                "cannot store an item's final progress action=progress_lost work_id=%s error=%s",
+                self._item["work_id"],
+                error,
+            )
+
+    async def _post_last(self, body: dict[str, Any]) -> None:
+        try:
+            await self._post(body)
+        except ApiError as error:
+            if "progress" not in body or not (error.status == 404 or error.code == "upgrading"):
+                raise
+            # Voters of the previous release take progress only with a renewal.
+            leases = [self._lease | {"progress": body["progress"]}]
+            renewal = {"node_id": self._item["lease"]["node_id"], "leases": leases}
+            await self._cluster.post("/work/renew", renewal, deadline_s=REQUEST_S)
+
+    async def _save_last(self, fatal_signal: int | None) -> None:
+        ended_ns = time.time_ns()
+        for tries_left in reversed(range(FINAL_TRIES)):
+            try:
+                tree = await asyncio.to_thread(scan, self._directory)
+                if not tree or tree == self._recorded:
+                    return
+                if (reason := self._why_torn(tree, fatal_signal, ended_ns)) is not None:
+                    raise BadCheckpoint(f"it may be incomplete, because {reason}")
+                return await self._save(tree)
+            except (Changed, BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
+                is_transient = isinstance(error, Changed | TransferFailed | ClientError) and not isinstance(
+                    error, ApiError
+                )
+                if not (tries_left and is_transient):
+                    return self._warn(str(error) or "the checkpoint's files keep changing")
+            await asyncio.sleep(RETRY_S)
+
+    def _why_torn(self, tree: Tree, fatal_signal: int | None, ended_ns: int) -> str | None:
+        """Return the reason why an ended program's checkpoint may be incomplete, or None."""
+        if fatal_signal is None:
+            return None
+        if self._at_sigterm is not None and fatal_signal in (signal.SIGTERM, signal.SIGKILL):
+            before, writing = self._at_sigterm
+            if fatal_signal == signal.SIGKILL and tree != before:
+                return "the program was killed while it saved; raise the item's grace_s"
+            # A handler may save and then raise the signal again, so a file that changed since then is complete.
+            if cut := [name for name in writing if name in tree and (tree == before or fatal_signal == signal.SIGKILL)]:
+                return f"{cut[0]} was being written when SIGTERM ended the program"
+            return None
+        if ended_ns - max(entry.changed_ns for entry in tree.values()) < QUIET_S * 1e9:
+            return f"signal {fatal_signal} ended the program while it was writing the checkpoint"
+        return None
+
+    async def _save(self, tree: Tree) -> None:
+        if self._packed is None or self._packed.tree != tree:
+            self._serial += 1
+            origin, cancelled = Origin(self._item["work_id"], self._lease["token"], self._serial), threading.Event()
+            uid = None if self._user is None else self._user.uid
+            packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled)
+            try:
+                self._packed = await asyncio.to_thread(packer.pack, tree, self._packed)
+            finally:
+                cancelled.set()
+            self._packed_serial = origin.serial
+        files = self._packed.files
+        self._delivered.intersection_update(files)
+        await self._staging.send([name for name in files if name not in self._delivered])
+        self._delivered.update(files)
+        size = self._packed.size_bytes
+        await self._post({"checkpoint": {"serial": self._packed_serial, "files": files, "bytes": size}})
+        self._recorded, self._noted = tree, None
+        logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
+
+    async def _post(self, body: Mapping[str, Any]) -> None:
+        # The request is idempotent. With an idempotency key, the client retries after a lost response.
+        await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
+
+    def _warn(self, reason: str) -> None:
+        logger.warning(
+            "cannot store a checkpoint action=checkpoint_failed work_id=%s error=%s", self._item["work_id"], reason
+        )
+        if reason != self._noted:
+            self._noted = reason
+            self._note(f"ringraft: warning: the checkpoint was not stored: {reason}")
+
+
+def open_for_writing(pid: int, directory: Path) -> list[str]:
+    """The files below ``directory`` that process ``pid`` or a descendant has open for writing."""
+    root, names = os.path.realpath(directory) + os.sep, []
+    with contextlib.suppress(psutil.Error):
+        leader = psutil.Process(pid)
+        for process in (leader, *leader.children(recursive=True)):
+            with contextlib.suppress(psutil.Error, OSError):
+                paths = [file.path for file in process.open_files() if getattr(file, "mode", "r") != "r"]
+                names += [path.removeprefix(root) for path in paths if path.startswith(root)]
+    return [name for name in names if not any(part.endswith(TEMPORARY_SUFFIXES) for part in name.split("/"))]

@@ -1,0 +1,165 @@
+"""Input and output staging: fetches an item's inputs before it runs, and stores and replicates its artifacts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.data.files import Files
+from ringraft.data.store import SHA256, StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files.artifacts import BadArtifacts, Sources, find_artifacts
+from ringraft.worker.files.output_cleanup import mark
+from ringraft.worker.files.workdir import copy_file
+
+PROGRESS_FILES_MAX: Final = 8
+TRANSFERS_MAX: Final = 4
+"""The number of concurrent transfers for one item. A training item names hundreds of small files."""
+FETCH_RETRY_S: Final = 1.0
+NAMES_SHOWN: Final = 5
+TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
+"""Work types whose artifacts are also sent to a trainer as soon as they are stored."""
+
+
+class Transfer(Protocol):
+    """Transfers files between nodes. Implemented in ``ringraft.data.transfer``."""
+
+    async def fetch(self, sha256: str) -> None: ...
+
+    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> Sequence[str]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class StoredArtifacts:
+    """The artifacts of an attempt in this node's store."""
+
+    artifacts: Any
+    """The item's artifact list."""
+    files: tuple[str, ...] = ()
+    """The hashes of the files to replicate before the item is completed."""
+
+
+class Staging:
+    """This node's content store and its file transfer. Without a transfer, only local files are available."""
+
+    def __init__(self, files: Files, transfer: Transfer | None = None, *, wait_s: float = 0.0) -> None:
+        """``wait_s`` is how long an item waits for files that no node can provide yet."""
+        self.files = files
+        self._transfer = transfer
+        self._wait_s = wait_s
+
+    @property
+    def root(self) -> Path:
+        """The store's directory."""
+        return self.files.store.root
+
+    async def fetch(self, names: Iterable[str], note: Callable[[str], None]) -> dict[str, str]:
+        """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
+
+        ``note`` receives a message if there is a wait.
+        """
+        if self._transfer is None:
+            return {}
+        ends_s = asyncio.get_running_loop().time() + self._wait_s
+        missing = await self._fetch(names)
+        if missing and self._wait_s:
+            some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
+            message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
+            note(f"waiting up to {self._wait_s:g} s for files that no node has: {message}")
+        while missing and asyncio.get_running_loop().time() < ends_s:
+            await asyncio.sleep(FETCH_RETRY_S)
+            missing = await self._fetch(missing)
+        return missing
+
+    async def _fetch(self, names: Iterable[str]) -> dict[str, str]:
+        transfer, semaphore, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
+        assert transfer is not None
+
+        async def fetch(name: str) -> None:
+            async with semaphore:
+                try:
+                    await transfer.fetch(name)
+                except (TransferFailed, StoreError) as fault:
+                    missing[name] = str(fault)
+
+        async with asyncio.TaskGroup() as group:
+            for name in names:
+                group.create_task(fetch(name))
+        return missing
+
+    async def stage(self, names: Iterable[str], directory: Path) -> dict[str, Path]:
+        """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
+
+        They are copied because a link would let a program that runs as root, or as the worker's user, modify the store.
+        """
+        staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory) for sha256 in names}
+        return {sha256: path for sha256, path in staged.items() if path is not None}
+
+    def _stage(self, sha256: str, directory: Path) -> Path | None:
+        store = self.files.store
+        if not store.has(sha256):
+            return None
+        name = store.name(sha256)
+        path = directory / sha256 / (sha256 if name is None else name.text)
+        store.check_room(store.size(sha256), f"the copy of the input {path.name}")
+        directory.parent.mkdir(mode=0o700, exist_ok=True)
+        path.parent.mkdir(parents=True)
+        copy_file(store.path(sha256), path, 0o444)
+        path.parent.chmod(0o555)
+        return path
+
+    async def send(self, names: Sequence[str], *, is_training_data: bool = False) -> None:
+        """Replicate files to other nodes. Raises TransferFailed, StoreError."""
+        if self._transfer is None:
+            return
+        for first in range(0, len(names), TRANSFERS_MAX):
+            some = names[first : first + TRANSFERS_MAX]
+            sent = (self._transfer.deliver(name, is_training_data=is_training_data) for name in some)
+            for outcome in await asyncio.gather(*sent, return_exceptions=True):
+                if isinstance(outcome, BaseException):
+                    raise outcome
+
+    async def keep(self, listed: Any, sources: Sources, note: Callable[[str], None]) -> StoredArtifacts:
+        """Copy an attempt's artifacts into this node's content store. Raises StoreError, naming the file."""
+        if not isinstance(listed, list):
+            if not sources.collect:
+                return StoredArtifacts(listed)
+            if listed is not None:
+                raise BadArtifacts("artifacts in the result is not a list; list the files, or leave it out")
+        found = await asyncio.to_thread(find_artifacts, listed or [], sources)
+        for line in found.notes:
+            note(line)
+        entries, files = [], []
+        for artifact in found.artifacts:
+            entry = artifact.entry
+            if artifact.path is not None:
+                try:
+                    stored = await self.files.keep(artifact.path, sources.uid)
+                except StoreError as error:
+                    raise StoreError(f"{entry['name']}: {error}") from error
+                if not sources.collect and artifact.path.is_relative_to(sources.output):
+                    await self.files.on_disk(mark, artifact.path)
+                entry = entry | {"sha256": stored.sha256, "bytes": stored.size_bytes}
+            sha256 = entry.get("sha256") if isinstance(entry, dict) else None
+            if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):
+                files.append(sha256)
+            entries.append(entry)
+        return StoredArtifacts(entries, tuple(dict.fromkeys(files)))
+
+
+def storage_failure(error: Exception) -> dict[str, Any]:
+    """The failure report for an attempt whose artifacts could not be stored."""
+    message = f"an artifact cannot be stored: {error}"[:ERROR_CHARS_MAX]
+    return {"error": message, "retryable": not isinstance(error, BadArtifacts)}
+
+
+def named_files(progress: Any) -> list[str]:
+    """The hashes listed under ``files`` in a progress report, such as a checkpoint."""
+    named = progress.get("files") if isinstance(progress, dict) else None
+    if not isinstance(named, list):
+        return []
+    return [name for name in named[:PROGRESS_FILES_MAX] if isinstance(name, str) and SHA256.match(name)]

@@ -1,0 +1,215 @@
+"""Decides which GPUs a worker offers, from NVML, ``CUDA_VISIBLE_DEVICES`` and what the settings declare."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import takewhile
+from typing import Any, Final
+
+from ringraft.base import gpu_models
+from ringraft.config import inherited_environment
+from ringraft.worker.machine import nvml
+from ringraft.worker.machine.nvml import Device, Gpu
+
+GPUS_MAX: Final = 64
+"""Maximum GPUs that the API accepts for one node."""
+OTHER_VENDOR: Final = re.compile(r"amd|radeon|instinct|intel|apple|^mi\d", re.IGNORECASE)
+"""Names of GPUs that NVML does not list."""
+SAME_MEMORY_GB: Final = 1.0
+
+
+@dataclass(slots=True)
+class Detection:
+    """The detected GPUs that the worker offers, and the notes and errors about them for the operator."""
+
+    gpus: dict[str, Gpu] = field(default_factory=dict)
+    """Keyed by the id used in ``CUDA_VISIBLE_DEVICES``."""
+    failures: list[str] = field(default_factory=list)
+    """Errors from a driver or card that does not respond."""
+    differences: list[str] = field(default_factory=list)
+    """Mismatches between the machine and the settings or ``CUDA_VISIBLE_DEVICES``."""
+    notes: list[str] = field(default_factory=list)
+    """Informational messages about conditions that may be intended."""
+    lacks_declared: bool = False
+    """True if there are fewer GPUs than the settings declare."""
+
+    @property
+    def offered(self) -> list[dict[str, Any]]:
+        """The GPUs in the format of the capabilities, each with its advertised memory size."""
+        sizes = ((gpu.name, _offered_gb(gpu)) for gpu in self.gpus.values())
+        return [{"name": name} if size is None else {"name": name, "vram_gb": size} for name, size in sizes]
+
+
+def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detection:
+    """Query the driver. Blocks, so call it in a thread. ``capabilities`` come from the settings and may declare GPUs.
+
+    No more GPUs are offered than are declared, unless ``all_gpus`` is set. Declared GPUs are trusted only when NVML is
+    unavailable.
+    """
+    named = [Gpu(gpu["name"], vram_gb=gpu.get("vram_gb")) for gpu in capabilities.get("gpus") or ()]
+    if "gpus" in capabilities and all(OTHER_VENDOR.search(gpu.name) for gpu in named):
+        return _unchecked(named)
+    try:
+        found = _visible(nvml.devices())
+    except nvml.NoLibrary as error:
+        found = _unchecked(named)
+        if named or error.has_driver:
+            found.notes.append(f"{'the declared GPUs are not checked' if named else 'no GPU is offered'}: {error}")
+        return found
+    except nvml.DriverFailure as error:
+        found = Detection(lacks_declared=bool(named))
+        # Machine images with NVIDIA's library are also used on machines without a GPU.
+        (found.failures if named or error.is_loaded else found.notes).append(str(error))
+        return found
+    if named:
+        _reconcile(found, named, all_gpus=all_gpus)
+    if len(found.gpus) > GPUS_MAX:
+        found.notes.append(f"only {GPUS_MAX} of the {len(found.gpus)} GPUs are offered")
+        found.gpus = dict(list(found.gpus.items())[:GPUS_MAX])
+    return found
+
+
+def given_gpus() -> tuple[str, ...] | None:
+    """The entries of ``CUDA_VISIBLE_DEVICES`` before the first empty or negative one, or None if it is not set."""
+    value = inherited_environment().get("CUDA_VISIBLE_DEVICES")
+    if value is None:
+        return None
+    return tuple(takewhile(lambda name: name and not name.startswith("-"), map(str.strip, value.split(","))))
+
+
+def _unchecked(named: Sequence[Gpu]) -> Detection:
+    given = given_gpus()
+    ids = map(str, range(len(named))) if given is None else takewhile(re.compile(r"\d|GPU-|MIG-").match, given)
+    gpus = (replace(gpu, vram_gb=_offered_gb(gpu)) for gpu in named)
+    found = Detection(dict(zip(ids, gpus, strict=False)))
+    if len(found.gpus) < len(named):
+        found.differences.append(f"{_listed(named)} declared, but CUDA_VISIBLE_DEVICES leaves {len(found.gpus)}")
+    return found
+
+
+def _visible(devices: Sequence[Device]) -> Detection:
+    """The GPUs that CUDA shows this process. Programs receive UUIDs, which do not depend on the device order."""
+    found, given = Detection(), given_gpus()
+    if given is None:
+        for device in devices:
+            _add(found, device)
+        return found
+    if any(entry[0].isdigit() for entry in given):
+        devices = _in_cuda_order(devices, found)
+    lost = [device for device in devices if device.card is None]
+    chosen: list[Device | Gpu] = []
+    for entry in given:
+        match _matching(entry, devices):
+            case [one] if one not in chosen:
+                chosen.append(one)
+            case [_]:
+                found.differences.append(f"CUDA_VISIBLE_DEVICES names {entry} twice, so CUDA shows no GPU")
+                return found
+            case [] if lost and entry.startswith(("GPU-", "MIG-")):
+                # A failed card does not report its UUID.
+                chosen += [device for device in lost if device not in chosen]
+            case _:
+                message = (
+                    f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: "
+                    "CUDA ignores it and all later entries"
+                )
+                (found.differences if re.match(r"\d|GPU-|MIG-", entry) else found.notes).append(message)
+                break
+    for one in chosen:
+        _add(found, one)
+    return found
+
+
+def _matching(entry: str, devices: Sequence[Device]) -> Sequence[Device | Gpu]:
+    """The devices that match an entry of ``CUDA_VISIBLE_DEVICES``, which is an index or a UUID prefix."""
+    if number := re.match(r"[0-9]{1,9}", entry):
+        return devices[int(number[0]) :][:1]
+    if entry.startswith("GPU-"):
+        return [device for device in devices if device.card is not None and _has_prefix(device.card, entry)]
+    if not entry.startswith("MIG-"):
+        return []
+    old = [device.old_slice_ids[entry] for device in devices if entry in device.old_slice_ids]
+    return old or [gpu for device in devices for gpu in device.slices or () if _has_prefix(gpu, entry)]
+
+
+def _has_prefix(gpu: Gpu, entry: str) -> bool:
+    return (gpu.uuid or "").lower().startswith(entry.lower())
+
+
+def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Device]:
+    """Sort as CUDA does: fastest first and then by PCI address, or by address only if ``CUDA_DEVICE_ORDER`` says so."""
+    if all(device.bus is not None for device in devices):
+        devices = sorted(devices, key=lambda device: device.bus or ())
+    names = {device.card.name for device in devices if device.card is not None}
+    if len(names) < 2 or inherited_environment().get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID":
+        return devices
+    found.notes.append(
+        "the GPUs differ, so CUDA's fastest-first numbering of CUDA_VISIBLE_DEVICES is estimated: "
+        "use UUIDs, or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
+    )
+    speeds = {name: known.speed for name in names if (known := gpu_models.card(name)) is not None}
+
+    def speed(device: Device) -> float:
+        if device.card is None:
+            return 0
+        return speeds[device.card.name] if len(speeds) == len(names) else device.card.vram_gb or 0
+
+    return sorted(devices, key=speed, reverse=True)
+
+
+def _add(found: Detection, one: Device | Gpu) -> None:
+    """Add to the offered GPUs a MIG slice, a whole card, or all the slices of a card in MIG mode."""
+    gpus: Sequence[Gpu] = ()
+    if isinstance(one, Gpu):
+        gpus = (one,)
+    elif one.card is None:
+        found.failures.append(f"GPU {one.index} does not answer and is not offered ({one.error}): see nvidia-smi")
+    elif one.slices == ():
+        found.notes.append(f"GPU {one.index} is in MIG mode and has no visible MIG instances, so it is not offered")
+    else:
+        gpus = one.slices or (one.card,)
+    found.gpus |= {gpu.uuid or "": gpu for gpu in gpus}
+
+
+def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> None:
+    """Keep the detected GPUs that match the declared ones, and record the mismatches."""
+    detected, left, kept, unmatched = found.gpus, dict(found.gpus), {}, []
+    for declared in named:
+        meant = [
+            name for name, gpu in left.items() if gpu_models.is_named(declared.name, gpu.name, _offered_gb(gpu) or 0)
+        ]
+        if not meant:
+            unmatched.append(declared)
+        for name in meant if all_gpus else meant[:1]:
+            gpu = left.pop(name)
+            kept[name] = gpu if gpu.vram_gb is not None else replace(gpu, vram_gb=declared.vram_gb)
+            declared_gb, sizes_gb = declared.vram_gb, (gpu.vram_gb, _offered_gb(gpu))
+            if (
+                declared_gb
+                and gpu.vram_gb
+                and all(abs(declared_gb - (size or 0)) > SAME_MEMORY_GB for size in sizes_gb)
+            ):
+                message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g} GB"
+                found.differences += [] if message in found.differences else [message]
+    if unmatched and (not all_gpus or not kept):
+        # The machine does not match the settings, so its cards are offered under their real names.
+        kept |= list(left.items())[: None if all_gpus else len(unmatched)]
+        where = "" if given_gpus() is None else " within CUDA_VISIBLE_DEVICES"
+        found.differences.append(f"{_listed(named)} declared, but the driver lists {_listed(detected.values())}{where}")
+    found.gpus = {name: kept[name] for name in detected if name in kept}
+    found.lacks_declared = len(kept) < len(named)
+    if unused := [gpu for name, gpu in detected.items() if name not in kept]:
+        found.notes.append(f"{_listed(unused)} not offered, because the settings declare {_listed(named)}")
+
+
+def _offered_gb(gpu: Gpu) -> float | None:
+    if gpu.vram_gb is None:
+        return gpu_models.memory_gb(gpu.name)
+    return gpu.vram_gb if gpu.uuid is None else gpu_models.nominal_gb(gpu.name, gpu.vram_gb)
+
+
+def _listed(gpus: Iterable[Gpu]) -> str:
+    return ", ".join(f"{count} × {name}" for name, count in Counter(gpu.name for gpu in gpus).items()) or "no GPU"

@@ -1,0 +1,23 @@
+"""The resources that a worker offers to the cluster: GPUs, CPUs, memory and slots."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.worker.machine import container
+from ringraft.worker.machine.gpu_detection import Detection
+
+GIB: Final = 1 << 30
+
+
+def capabilities(override: Mapping[str, Any], gpus: Detection) -> dict[str, Any]:
+    """The capabilities in the API's format. The CPUs, memory and labels in ``override`` replace the detected ones."""
+    found = {"cpus": container.cpus(), "memory_gb": round(container.memory().total / GIB, 1), "labels": {}}
+    return {**found, **override, "gpus": gpus.offered}
+
+
+def default_slots() -> int:
+    """The default number of concurrent items. One CPU stays free on a machine with more than two."""
+    count = max(1, int(container.cpus()))
+    return count - 1 if count > 2 else count

@@ -1,0 +1,119 @@
+"""Builds the environment variables of an item's program. ``docs/programs.md`` lists them all."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.telemetry.trace import trace_headers, traced_request
+from ringraft.worker.executors import Executor
+from ringraft.worker.inherited import inherited, search_path
+from ringraft.worker.machine.user import User
+from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PROGRESS_FILE
+
+REPLACEABLE: Final = frozenset(
+    {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
+)
+"""Defaults that the worker's own value replaces when ``worker.pass_environment`` names them."""
+RINGRAFT_ONLY: Final = Path(__file__).absolute().parents[1] / "pythonpath"
+"""A directory for ``PYTHONPATH`` that provides ``ringraft`` but none of the packages installed beside it."""
+
+
+def environment(
+    executor: Executor,
+    context: RunContext,
+    gpus: Sequence[str] | None,
+    *,
+    cpus: float | None = None,
+    link: Path | None = None,
+) -> dict[str, str]:
+    """The process's complete environment. It contains none of the worker's credentials.
+
+    ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
+    short path to ``context.run``.
+    """
+    from_worker = inherited(context.passed_variables)
+    return {
+        **from_worker,
+        **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
+        "PATH": search_path(),
+        "HOME": str(context.home),
+        **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
+        "PWD": str(context.scratch),
+        "LANG": "C.UTF-8",
+        "TMPDIR": str((link or context.run) / TEMPORARY_DIRECTORY),
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONHASHSEED": "0",
+        **thread_counts(cpus),
+        **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
+        **context.variables,
+        **executor.environment,
+        "PYTHONPATH": python_path(executor.environment, from_worker),
+        **file_variables(context),
+    }
+
+
+def file_variables(context: RunContext) -> dict[str, str]:
+    """The variables that name the attempt's files and directories."""
+    run = context.run
+    return {
+        "RINGRAFT_ITEM_FILE": f"{run}/{ITEM_FILE}",
+        "RINGRAFT_RESULT_FILE": f"{run}/{RESULT_FILE}",
+        "RINGRAFT_ERROR_FILE": f"{run}/{ERROR_FILE}",
+        "RINGRAFT_PROGRESS_FILE": f"{run}/{PROGRESS_FILE}",
+        "RINGRAFT_METRICS_FILE": f"{run}/{METRICS_FILE}",
+        "RINGRAFT_CHECKPOINT_DIR": f"{run}/{CHECKPOINT_DIRECTORY}",
+        "RINGRAFT_OUTPUT_DIR": str(context.output),
+    }
+
+
+def input_variables(executor: Executor, config: Mapping[str, Any], context: RunContext) -> dict[str, str]:
+    """Return a variable ``RINGRAFT_INPUT_<FIELD>`` with the path of each input field that names one file.
+
+    Fields that list files get no variable, because the list may exceed the size limit of a variable.
+    """
+    return {
+        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(context.inputs[value[:64]])
+        for name in executor.inputs
+        if isinstance(value := config.get(name), str) and value[:64] in context.inputs
+    }
+
+
+def traced() -> dict[str, str]:
+    """The attempt's trace context, in the variables that OpenTelemetry libraries read."""
+    return {name.upper(): value for name, value in trace_headers(traced_request()).items()}
+
+
+def python_path(declared: Mapping[str, str], from_worker: Mapping[str, str]) -> str:
+    """A program's ``PYTHONPATH``.
+
+    It has the executor's declared entries, then the worker's if they are inherited, and last a directory that provides
+    only the ``ringraft`` package.
+    """
+    passed = map(os.path.abspath, filter(None, from_worker.get("PYTHONPATH", "").split(os.pathsep)))
+    return os.pathsep.join(filter(None, (declared.get("PYTHONPATH"), *passed, str(RINGRAFT_ONLY))))
+
+
+def thread_counts(cpus: float | None) -> dict[str, str]:
+    """Return the variables that limit a program to one thread per whole CPU that its item requested, and at least one.
+
+    PyTorch, MKL and numexpr follow ``OMP_NUM_THREADS``. Their own variables stay unset, as they would override a
+    program that sets ``OMP_NUM_THREADS`` itself.
+    """
+    return dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(max(1, int(cpus or 1))))
+
+
+def user_name(user: User | None) -> str:
+    """The name for ``USER``. A container's uid may have no passwd entry, and ``getpass.getuser()`` raises then."""
+    if user is not None:
+        return user.name
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return str(os.geteuid())

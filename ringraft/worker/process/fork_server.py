@@ -1,0 +1,219 @@
+"""The launcher: a small, long-lived process that forks and executes the worker's programs.
+
+Forking this process is ten times cheaper than starting an interpreter for each program, and unlike ``posix_spawn`` it
+lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as ``python -I -S
+fork_server.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
+
+It may run as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
+isolated mode, and receives each program's variables, such as ``LD_PRELOAD``, as data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import json
+import os
+import pwd
+import resource
+import select
+import signal
+import socket
+import struct
+import sys
+from typing import Any, Final, NoReturn
+
+ITEM_FILE: Final = "item.json"
+RESULT_FILE: Final = "result.json"
+ERROR_FILE: Final = "error.json"
+SIGNAL_FILE: Final = "signal"
+"""Written by an entry point that runs a command as its child: the number of the signal that ended the command."""
+EXIT_FILE: Final = "exit-code"
+"""Holds an entry point's exit code. It overrides the interpreter's, whose shutdown may hang or crash."""
+PROCESSES_FILE: Final = "cgroup.procs"
+"""A process joins a control group by writing 0 to this file."""
+CANNOT_EXECUTE: Final = 126
+"""The exit code of a shell for a program that it cannot start."""
+PR_SET_PDEATHSIG: Final = 1
+PR_SET_CHILD_SUBREAPER: Final = 36
+PR_SET_NO_NEW_PRIVS: Final = 38
+NICE: Final = 5
+"""Programs run at a lower priority than the worker, so that a busy machine still renews its leases."""
+
+REQUEST: Final = struct.Struct("=QI")
+"""A request's number and the size of the JSON that follows. The program's descriptors 0, 1 and 2 come with it."""
+EVENT: Final = struct.Struct("=QBi")
+"""A request's number, one of the three kinds below, and the pid or the exit code."""
+STARTED: Final = 0
+EXITED: Final = 1
+EXITED_WITH_ORPHANS: Final = 2
+"""The program has exited, but its descendants may still be running."""
+
+_prctl: Final = ctypes.CDLL(None, use_errno=True).prctl if sys.platform.startswith("linux") else None
+
+
+def serve(channel: socket.socket) -> None:
+    """Start the requested programs and report their exits, until the worker closes ``channel`` or dies."""
+    running: dict[int, int] = {}
+    woken, wake = os.pipe()
+    os.set_blocking(wake, False)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    try:
+        while True:
+            ready = select.select([channel.fileno(), woken], [], [])[0]
+            if woken in ready:
+                os.read(woken, 4096)
+                _reap(channel, running)
+            if channel.fileno() in ready and not _start_next(channel, running):
+                return
+    except ConnectionError:
+        return
+    finally:
+        for pid in running:
+            with contextlib.suppress(OSError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+def _start_next(channel: socket.socket, running: dict[int, int]) -> bool:
+    """Read one request and fork its process. Returns False at the end of the stream."""
+    header, descriptors, _, _ = socket.recv_fds(channel, REQUEST.size, 3)
+    if len(header) < REQUEST.size:
+        return False
+    number, size = REQUEST.unpack(header)
+    body = b""
+    while len(body) < size:
+        if not (piece := channel.recv(size - len(body))):
+            return False
+        body += piece
+    request, parent_pid = json.loads(body), os.getpid()
+    try:
+        if not (pid := os.fork()):
+            _become_program(channel, number, request, descriptors, parent_pid)
+        running[pid] = number
+    except OSError as error:
+        with contextlib.suppress(OSError):
+            os.write(descriptors[2], f"cannot start {request['command'][0]}: {error.strerror}\n".encode())
+        channel.sendall(EVENT.pack(number, EXITED, CANNOT_EXECUTE))
+    for descriptor in descriptors:
+        os.close(descriptor)
+    return True
+
+
+def _become_program(
+    channel: socket.socket, number: int, request: dict[str, Any], descriptors: list[int], parent_pid: int
+) -> NoReturn:
+    """Execute the program in the forked child. It does as little as possible, because touched pages are copied."""
+    command = request["command"]
+    try:
+        os.setsid()
+        # Reported only now, so that the worker can signal the process group as soon as it knows the pid.
+        channel.send(EVENT.pack(number, STARTED, os.getpid()))
+        for target, descriptor in enumerate(descriptors):
+            os.dup2(descriptor, target)
+            os.close(descriptor)
+        for group in request["groups"]:
+            with open(f"{group}/{PROCESSES_FILE}", "w") as file:
+                file.write("0")
+        if request["user"]:
+            become(request["user"])
+        set_death_signal(parent_pid)
+        os.chdir(request["directory"])
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        execute(command, request["variables"])
+    except (OSError, ValueError, KeyError) as error:
+        why = str(error)
+        if isinstance(error, OSError) and error.filename == command[0]:
+            why = str(error.strerror)
+            if error.errno == errno.ENOENT and os.path.exists(command[0]):
+                why = "the interpreter in its #! line is missing, or the line ends in CRLF"
+        os.write(2, f"cannot start {command[0]}: {why}\n".encode(errors="replace"))
+    finally:
+        os._exit(CANNOT_EXECUTE)
+
+
+def _reap(channel: socket.socket, running: dict[int, int]) -> None:
+    """Collect the programs and adopted orphans that have exited, and report the programs."""
+    with contextlib.suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if (number := running.pop(ended[0], None)) is not None:
+                kind = EXITED_WITH_ORPHANS if _may_have_orphans(running) else EXITED
+                channel.sendall(EVENT.pack(number, kind, os.waitstatus_to_exitcode(ended[1])))
+
+
+def _may_have_orphans(running: dict[int, int]) -> bool:
+    """Whether this process has adopted an orphan.
+
+    As a subreaper it adopts all of them, so the worker need not scan all processes.
+    """
+    try:
+        with open(f"/proc/self/task/{os.getpid()}/children", "rb", buffering=0) as file:
+            return not running.keys() >= set(map(int, file.read().split()))
+    except OSError:
+        return True
+
+
+def become(name: str) -> None:
+    """Switch permanently to this user, with its supplementary groups, which give access to devices.
+
+    The switch clears the parent-death signal.
+    """
+    user = pwd.getpwnam(name)
+    os.initgroups(name, user.pw_gid)
+    os.setgid(user.pw_gid)
+    os.setuid(user.pw_uid)
+
+
+def bind_to_worker(parent_pid: int) -> None:
+    """Have the kernel kill this process when its parent dies, and forbid it to gain privileges.
+
+    Both settings survive execve. The second one disables sudo and other setuid programs. On systems other than Linux,
+    the worker kills leftover processes at its next start.
+    """
+    _set(PR_SET_NO_NEW_PRIVS, 1)
+    set_death_signal(parent_pid)
+
+
+def set_death_signal(parent_pid: int) -> None:
+    """Have the kernel kill this process when its parent dies. Exits if the parent is already dead."""
+    _set(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent_pid:
+        raise SystemExit("the worker exited before this process started")
+
+
+def _set(option: int, value: int) -> None:
+    if _prctl is not None and _prctl(option, value, 0, 0, 0) != 0:
+        raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
+
+
+def execute(command: list[str], variables: dict[str, str]) -> None:
+    """Replace this process. A script without a ``#!`` line is given to ``sh``, as a shell does. Raises OSError."""
+    try:
+        os.execve(command[0], command, variables)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+        with open(command[0], "rb") as file:
+            if b"\0" in file.read(128):  # a binary for another kind of machine
+                raise
+        execute(["/bin/sh", *command], variables)
+
+
+def main(open_files: int) -> None:
+    """Set up the limits and signal handling that programs inherit, then start programs at the worker's request."""
+    # A service manager may signal every process of the worker. The launcher must outlive the drain that follows.
+    signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE})
+    # An ignored signal stays ignored across execve. Python ignores SIGPIPE, and nohup ignores SIGHUP.
+    for number in signal.valid_signals():
+        if signal.getsignal(number) not in (signal.SIG_DFL, None):
+            signal.signal(number, signal.SIG_DFL)
+    os.nice(NICE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    _set(PR_SET_NO_NEW_PRIVS, 1)
+    _set(PR_SET_CHILD_SUBREAPER, 1)
+    serve(socket.socket(fileno=0))
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))

@@ -1,0 +1,276 @@
+"""Starts and signals processes through the launcher process in ``fork_server.py``, and reads their pipes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import logging
+import os
+import resource
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from ringraft.worker.inherited import launcher_environment
+from ringraft.worker.process import fork_server
+
+logger = logging.getLogger(__name__)
+
+OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+"""The open-file limit for programs: the worker's own at startup, before the node raises it."""
+READ_BYTES: Final = 1 << 16
+DRAIN_READS_MAX: Final = 16
+"""Enough to empty a pipe of the largest size that a program can set, 1 MiB."""
+OUTPUT_END_S: Final = 1.0
+"""Time to wait for more output after a process exits, because a stray child may hold the pipe open."""
+
+
+class Child:
+    """A process that the launcher has started or is about to start. It leads its own session."""
+
+    def __init__(self) -> None:
+        self.pid: int | None = None
+        """None until the launcher reports it. A signal sent before then is delivered at that time."""
+        self.code: int | None = None
+        """The exit code, or the negated signal number. None while the process runs."""
+        self.has_orphans = False
+        """True if the process has exited and its descendants may still be running."""
+        self.exited = asyncio.Event()
+        self.on_exit: Callable[[], None] | None = None
+        self._members: set[psutil.Process] = set()
+        """The descendants at the time of SIGTERM. Those in another session cannot be found after their parent has died.
+        """
+        self._deferred: list[Callable[[], None]] = []
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the process group."""
+        if self.pid is None:
+            self._deferred.append(self.terminate)
+        elif self.code is None:
+            self._members = session_members(self.pid)
+            kill_group(self.pid, signal.SIGTERM)
+
+    def kill(self) -> None:
+        """Kill the process and all its descendants."""
+        if self.pid is None:
+            self._deferred.append(self.kill)
+        elif self.code is None or self.has_orphans:
+            kill_session(self.pid, self._members)
+
+    def handle(self, kind: int, value: int) -> None:
+        """Apply an event from the launcher."""
+        if kind == fork_server.STARTED:
+            self.pid = value
+            for send in self._deferred:
+                send()
+            return
+        self.code, self.has_orphans = value, kind == fork_server.EXITED_WITH_ORPHANS
+        self.exited.set()
+        if self.on_exit is not None:
+            self.on_exit()
+
+
+class Launcher:
+    """The worker's connection to its launcher process, which is started on first use and again after a crash."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+        self._channel: socket.socket | None = None
+        self._children: dict[int, Child] = {}
+        self._numbers = itertools.count()
+        self._received = b""
+        self._sending = asyncio.Lock()
+        self._is_writable = asyncio.Event()
+
+    async def spawn(
+        self,
+        command: Sequence[str],
+        variables: Mapping[str, str],
+        directory: Path,
+        descriptors: Sequence[int],
+        *,
+        user: str | None = None,
+        groups: Sequence[Path] = (),
+    ) -> Child:
+        """Start ``command`` with ``descriptors`` as its standard streams. The caller closes them. Raises OSError.
+
+        A command that cannot be executed prints the reason and exits with ``fork_server.CANNOT_EXECUTE``.
+        """
+        request = {"command": command, "variables": variables, "directory": directory, "user": user, "groups": groups}
+        body = json.dumps(request, default=str).encode()
+        async with self._sending:
+            self._receive()  # Notices a launcher that has just died.
+            channel, number, child = self._channel or self._start(), next(self._numbers), Child()
+            self._children[number] = child
+            rest = fork_server.REQUEST.pack(number, len(body)) + body
+            try:
+                while rest:
+                    try:
+                        sent = socket.send_fds(channel, [rest], descriptors) if descriptors else channel.send(rest)
+                    except BlockingIOError:
+                        await self._writable(channel)
+                    else:
+                        rest, descriptors = rest[sent:], ()
+            except BaseException:
+                del self._children[number]
+                if not descriptors:  # The launcher cannot recover from a partly sent request.
+                    self._disconnect()
+                raise
+        return child
+
+    async def close(self) -> None:
+        """End the launcher, which kills the programs that still run."""
+        process = self._process
+        self._disconnect()
+        if process is not None:
+            await asyncio.to_thread(process.wait)
+
+    def _start(self) -> socket.socket:
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+        ours, theirs = socket.socketpair()
+        with theirs, contextlib.ExitStack() as on_error:
+            on_error.callback(ours.close)
+            self._process = subprocess.Popen(
+                (sys.executable, "-I", "-S", fork_server.__file__, str(OPEN_FILES)),
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+                cwd="/",
+                env=launcher_environment(),
+                start_new_session=True,
+            )
+            on_error.pop_all()
+        ours.setblocking(False)
+        asyncio.get_running_loop().add_reader(ours.fileno(), self._receive)
+        self._channel, self._received = ours, b""
+        return ours
+
+    async def _writable(self, channel: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        self._is_writable.clear()
+        loop.add_writer(channel.fileno(), self._is_writable.set)
+        try:
+            await self._is_writable.wait()
+        finally:
+            if channel is self._channel:
+                loop.remove_writer(channel.fileno())
+
+    def _receive(self) -> None:
+        if self._channel is None:
+            return
+        try:
+            data = self._channel.recv(READ_BYTES)
+        except BlockingIOError:
+            return
+        except ConnectionError:
+            data = b""
+        if not data:
+            logger.error("the launcher process died, which killed all running programs action=launcher_died")
+            self._disconnect()
+            return
+        data = self._received + data
+        whole = len(data) - len(data) % fork_server.EVENT.size
+        self._received = data[whole:]
+        for number, kind, value in fork_server.EVENT.iter_unpack(data[:whole]):
+            child = self._children[number] if kind == fork_server.STARTED else self._children.pop(number)
+            child.handle(kind, value)
+
+    def _disconnect(self) -> None:
+        if self._channel is not None:
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(self._channel.fileno())
+            loop.remove_writer(self._channel.fileno())
+            self._channel.close()
+            self._channel = None
+            self._is_writable.set()
+        children, self._children = self._children, {}
+        for child in children.values():
+            child.handle(fork_server.EXITED_WITH_ORPHANS, -signal.SIGKILL)
+
+
+class PipeReader:
+    """Passes the data from the read end of a pipe to a callback. It owns the descriptor."""
+
+    def __init__(self, descriptor: int, on_data: Callable[[bytes], None]) -> None:
+        self._descriptor = descriptor
+        self._on_data = on_data
+        self._closed = asyncio.Event()
+        os.set_blocking(descriptor, False)
+        asyncio.get_running_loop().add_reader(descriptor, self._read)
+
+    def drain(self) -> None:
+        """Pass all data that has been written so far to the callback."""
+        for _ in range(DRAIN_READS_MAX):
+            if self._closed.is_set() or not self._read():
+                return
+
+    async def finish(self) -> None:
+        """Read to the end, for at most ``OUTPUT_END_S``. Call it after the process has exited."""
+        self.drain()
+        if not self._closed.is_set():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(OUTPUT_END_S):
+                    await self._closed.wait()
+
+    def close(self) -> None:
+        if not self._closed.is_set():
+            self._closed.set()
+            asyncio.get_running_loop().remove_reader(self._descriptor)
+            os.close(self._descriptor)
+
+    def _read(self) -> bool:
+        try:
+            data = os.read(self._descriptor, READ_BYTES)
+        except BlockingIOError:
+            return False
+        if data:
+            self._on_data(data)
+        else:
+            self.close()
+        return bool(data)
+
+
+def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
+    """Signal a process group, if it still exists."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, number)
+
+
+def is_session_alive(pid: int) -> bool:
+    """Whether a process still runs in the session that ``pid`` led."""
+    for other in psutil.pids():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getsid(other) == pid and psutil.Process(other).status() != psutil.STATUS_ZOMBIE:
+                return True
+    return False
+
+
+def session_members(pid: int) -> set[psutil.Process]:
+    """The processes in the session that ``pid`` leads or led, and their descendants.
+
+    The process group is not enough: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
+    """
+    found: set[psutil.Process] = set()
+    for other in psutil.pids():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getsid(other) == pid and (member := psutil.Process(other)) not in found:
+                found |= {member, *member.children(recursive=True)}
+    return found
+
+
+def kill_session(pid: int, former: Iterable[psutil.Process] = ()) -> None:
+    """Kill the ``session_members`` of ``pid``, and those of its ``former`` members that still run."""
+    found = session_members(pid) | set(former)
+    kill_group(pid)
+    for process in found:
+        with contextlib.suppress(psutil.Error):
+            process.kill()

@@ -1,0 +1,84 @@
+"""The directories of one attempt, and the Unix user and cgroups that its program runs under."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from ringraft.worker.files.artifacts import Sources
+from ringraft.worker.files.workdir import Prepared
+from ringraft.worker.machine.user import User
+from ringraft.worker.process.cgroups import Groups
+from ringraft.worker.process.launcher import Launcher
+
+SCRATCH_DIRECTORY: Final = "work"
+COLLECTED_DIRECTORY: Final = "out"
+INPUTS_DIRECTORY: Final = "inputs"
+TEMPORARY_DIRECTORY: Final = "tmp"
+
+
+@dataclass(frozen=True, slots=True)
+class RunContext:
+    """The directories, Unix user and cgroups of an attempt's process."""
+
+    run: Path
+    """The attempt's directory. It is removed once the attempt's report is spooled."""
+    output: Path
+    """The output directory: shared by all items of its type, or inside ``run`` for an executor that collects."""
+    files: Path
+    """This node's content store."""
+    user: User | None = None
+    """The user that the program runs as. None means the worker's user."""
+    groups: Groups | None = None
+    """Creates the program's control group. With None the program shares the worker's."""
+    passed_variables: tuple[str, ...] = ()
+    """The names in ``worker.pass_environment``."""
+    spare_home: Path | None = None
+    """``HOME`` for a user who cannot write to their own, shared by all items. None means a directory inside ``run``."""
+    inputs: Mapping[str, Path] = field(default_factory=dict)
+    """The attempt's own copies of its input files, by SHA-256."""
+    bundle: Prepared | None = None
+    """The bundle that the working directory is filled from."""
+    workdir: Path | None = None
+    """An existing directory to start the program in, instead of a new one."""
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The attempt's own variables: those of its gang, and its secrets."""
+    launcher: Launcher = field(default_factory=Launcher)
+
+    @property
+    def sources(self) -> Sources:
+        """The directories that may contain the program's artifacts."""
+        return Sources(self.run, self.scratch, self.output, self.collects, self.uid)
+
+    @property
+    def collects(self) -> bool:
+        """Whether the output directory is private to the attempt, so that its files are collected as artifacts."""
+        return str(self.output) == f"{self.run}/{COLLECTED_DIRECTORY}"
+
+    @property
+    def uid(self) -> int | None:
+        return None if self.user is None else self.user.uid
+
+    @property
+    def scratch(self) -> Path:
+        """The program's working directory. It is separate from ``run``, so that file names cannot collide."""
+        return self.workdir or self.run / SCRATCH_DIRECTORY
+
+    @property
+    def home(self) -> Path:
+        """The program's ``HOME``."""
+        return writable_home(self.user) or self.spare_home or self.run / "home"
+
+
+def writable_home(user: User | None) -> Path | None:
+    """The home directory of the user that programs run as, if that user can write there."""
+    home = Path(os.path.expanduser("~") if user is None else user.home)
+    if not (home.is_absolute() and os.path.isdir(home) and os.access(home, os.W_OK | os.X_OK)):
+        return None
+    if user is not None and not ((found := home.stat()).st_uid == user.uid and found.st_mode & stat.S_IWUSR):
+        return None
+    return home

@@ -1,0 +1,1 @@
+"""What a worker tells the cluster: reports, output and metrics."""

@@ -1,0 +1,135 @@
+"""Stores the output of executors: one file for each attempt, bounded in size and number."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from types import TracebackType
+from typing import BinaryIO, Final
+
+from ringraft.worker.reporting.redaction import Redactor
+
+LOG_BYTES_MAX: Final = 1 << 20
+"""The size limit of one file. When it is reached the older half is dropped, because errors come last."""
+LOGS_MAX: Final = 1000
+CUT: Final = b"[... earlier output was dropped ...]\n"
+HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
+"""The offset at which new output continues in the file that replaces a full one."""
+LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
+TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+"""A colour or a cursor movement, as loggers and progress bars write them."""
+
+
+class ItemLog:
+    """The log file of a running attempt. The file is created by the first output, since short items often have none."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.redactor = Redactor()
+        self.copy: Callable[[bytes], None] = lambda data: None
+        """A callback that receives all written output, after redaction."""
+        self._file: BinaryIO | None = None
+        self._size = 0
+
+    def __enter__(self) -> ItemLog:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def write(self, data: bytes) -> None:
+        """Append ``data``, which must be far smaller than the size limit."""
+        self._append(self.redactor.feed(data))
+
+    def flush(self) -> None:
+        """Append the output that the redactor holds back. Call it when the program has ended."""
+        self._append(self.redactor.flush())
+
+    def _append(self, data: bytes) -> None:
+        if not data:
+            return
+        self.copy(data)
+        if self._file is None:
+            self._file = self.path.open("w+b", buffering=0)
+        if self._size + len(data) > LOG_BYTES_MAX:
+            self._file = self._drop_older_half(self._file)
+        self._file.write(data)
+        self._size += len(data)
+
+    def note(self, text: str) -> None:
+        """Append a message from the worker."""
+        self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
+
+    def last_line(self, chars_max: int) -> str:
+        """The last non-empty line, with printable characters only."""
+        if self._file is None:
+            return ""
+        self._file.seek(max(0, self._size - 4096))
+        text = TERMINAL_CODE.sub("", self._file.read().decode("utf-8", "replace"))
+        lines = [line.strip() for line in text.splitlines()]
+        self._file.seek(self._size)
+        return printable(next((line for line in reversed(lines) if line), ""), chars_max)
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
+    def _drop_older_half(self, file: BinaryIO) -> BinaryIO:
+        """Copy the newer half of a full log to a new file and continue there.
+
+        A reader of the old file can still finish it.
+        """
+        file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
+        tail = file.read()
+        place = self.path.with_suffix(".next")
+        following = place.open("w+b", buffering=0)
+        following.write(CUT + tail)
+        place.replace(self.path)
+        file.close()
+        self._size = len(CUT) + len(tail)
+        return following
+
+
+class Logs:
+    """All log files of a worker."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self._directory = directory
+        found = sorted(directory.glob("*.log"), key=lambda path: path.stat().st_mtime_ns)
+        self._names = deque(path.name for path in found)
+        """The names of the logs, oldest first, including those that have no file yet."""
+
+    def open(self, work_id: str, token: int) -> ItemLog:
+        """Begin an attempt's log, and delete the oldest ones beyond ``LOGS_MAX``."""
+        name = f"{work_id}.{token}.log"
+        self._names.append(name)
+        while len(self._names) > LOGS_MAX:
+            with contextlib.suppress(OSError):
+                os.unlink(f"{self._directory}/{self._names.popleft()}")
+        return ItemLog(self._directory / name)
+
+    def path(self, work_id: str) -> Path | None:
+        """The log of the item's latest attempt on this worker. Work ids are case-insensitive."""
+        found: dict[int, Path] = {}
+        for name in self._names:
+            parts = LOG_NAME.match(name)
+            if parts is not None and parts["work_id"].lower() == work_id.lower():
+                found[int(parts["token"])] = self._directory / name
+        if not found:
+            return None
+        if not (path := found[max(found)]).exists():
+            with contextlib.suppress(OSError):
+                path.touch()
+        return path
+
+
+def printable(text: str, chars_max: int) -> str:
+    """Text without control characters, cut to ``chars_max``."""
+    return "".join(c if c.isprintable() else " " for c in text)[:chars_max]

@@ -1,0 +1,147 @@
+"""Reads the metrics file of a running program and keeps a bounded, evenly downsampled set of its points."""
+
+from __future__ import annotations
+
+import codecs
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+from ringraft.data.output import (
+    METRICS_BYTES_MAX,
+    POINT_BYTES_MAX,
+    SERIES_MAX,
+    SERIES_POINTS_MAX,
+    Point,
+    parse_point,
+    point_text,
+)
+from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.worker.reporting.redaction import Redactor
+
+READ_BYTES: Final = 1 << 16
+BACKLOG_BYTES_MAX: Final = 128 << 20
+"""When a program writes faster than its lines are parsed and gets this far ahead, the older lines are skipped."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """A snapshot of the retained points."""
+
+    total: int = 0
+    points: tuple[Point, ...] = ()
+    strides: tuple[int, ...] = ()
+
+
+@dataclass(slots=True)
+class _Series:
+    count: int = 0
+    stride: int = 1
+    points: list[Point] = field(default_factory=list)
+    size_bytes: int = 0
+    last: tuple[int, int, dict[str, Any]] | None = None
+    """The number, place and fields of the newest point, if downsampling would drop it."""
+
+
+class MetricsReader:
+    """Follows one metrics file. ``read`` blocks, and must not be called concurrently."""
+
+    def __init__(self, path: Path, uid: int | None, redactor: Redactor) -> None:
+        self._path = path
+        self._uid = uid
+        self._redactor = redactor
+        self._offset = 0
+        self._rest = b""
+        self._total = 0
+        self._size_bytes = 0
+        self._series: list[_Series] = []
+        self._numbers: dict[frozenset[str], int] = {}
+        self.sample = Sample()
+        self.first_error: str | None = None
+        """The reason why the first ignored line was ignored."""
+
+    def has_new_data(self, *, is_last: bool) -> bool:
+        """Whether ``read`` would find new data. Costs one ``stat``."""
+        try:
+            return os.lstat(self._path).st_size != self._offset or (is_last and bool(self._rest))
+        except OSError:
+            return False
+
+    def read(self, *, is_last: bool) -> None:
+        """Parse the new lines and update ``sample``. With ``is_last``, the final line needs no line break."""
+        try:
+            with open_plain(self._path, self._uid) as file:
+                self._read_lines(file)
+        except (NoSuchFile, OSError) as error:
+            self.first_error = self.first_error or str(error)
+        if is_last:
+            self._add(self._rest)
+            self._rest = b""
+        points = [point for series in self._series for point in series.points]
+        for number, series in enumerate(self._series):
+            if series.last is not None and (text := self._text(series.last[2])) is not None:
+                points.append(Point(series.last[0], number, series.last[1], text))
+        self.sample = Sample(self._total, tuple(sorted(points)), tuple(series.stride for series in self._series))
+
+    def _read_lines(self, file: BinaryIO) -> None:
+        size = os.fstat(file.fileno()).st_size
+        if size < self._offset:  # The program has truncated the file.
+            self._offset, self._rest = 0, b""
+        file.seek(self._offset)
+        while self._offset < size and (block := file.read(READ_BYTES)):
+            *lines, rest = (self._rest + block).split(b"\n")
+            self._rest = rest[: POINT_BYTES_MAX + 1]
+            for line in lines:
+                self._add(line)
+            if size - file.tell() > BACKLOG_BYTES_MAX:
+                file.seek(size - BACKLOG_BYTES_MAX)
+                file.readline(POINT_BYTES_MAX)
+                self._rest = b""
+            self._offset = file.tell()
+
+    def _add(self, line: bytes) -> None:
+        if not (line := line.removeprefix(codecs.BOM_UTF8).strip()):
+            return
+        try:
+            value = parse_point(line.decode(errors="replace"))
+        except ValueError as error:
+            self.first_error = self.first_error or str(error)
+            return
+        number = self._numbers.get(kind := frozenset(value), min(len(self._series), SERIES_MAX - 1))
+        if number == len(self._series):
+            self._numbers[kind] = number
+            self._series.append(_Series())
+        series = self._series[number]
+        if series.count % series.stride:
+            series.last = self._total, series.count, value
+        elif (text := self._text(value)) is not None:
+            series.points.append(Point(self._total, number, series.count, text))
+            series.last = None
+            series.size_bytes += len(text)
+            self._size_bytes += len(text)
+        else:
+            return
+        series.count += 1
+        self._total += 1
+        if len(series.points) > SERIES_POINTS_MAX:
+            self._halve(series)
+        while self._size_bytes > METRICS_BYTES_MAX:
+            self._halve(max(self._series, key=lambda one: one.size_bytes))
+
+    def _text(self, value: dict[str, Any]) -> str | None:
+        try:
+            return point_text(self._redactor.value(value))
+        except (ValueError, RecursionError) as error:
+            self.first_error = self.first_error or str(error)
+            return None
+
+    def _halve(self, series: _Series) -> None:
+        series.stride *= 2
+        newest = series.points[-1]
+        if series.last is None and newest.place % series.stride:
+            series.last = newest.number, newest.place, parse_point(newest.text)
+        series.points = [point for point in series.points if point.place % series.stride == 0]
+        self._size_bytes -= series.size_bytes
+        series.size_bytes = sum(len(point.text) for point in series.points)
+        self._size_bytes += series.size_bytes

@@ -1,0 +1,257 @@
+"""The training loop planner, with simulated executors and injected failures."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ringraft.base.schema import Checker
+from ringraft.training.boards import ARGUMENTS, EVALUATION, TRAINING
+from ringraft.training.planners import loop
+from ringraft.training.steps import FinishedItem, plan_item
+from ringraft.worker.task import ArgumentError
+from tests.training.queue_model import PlanQueue
+
+SCHEMAS = {"selfplay": ARGUMENTS, "training": TRAINING, "evaluation": EVALUATION}
+
+
+def content(*parts: object) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()
+
+
+class Players:
+    """Simulates the executors. A model's strength is the number of trainings that led to it."""
+
+    def __init__(self, seed: int = 0, fails: float = 0.0, edge: float = 0.7) -> None:
+        self.rng = random.Random(seed)
+        self.fails, self.edge = fails, edge
+        self.strength: dict[str, int] = {"random": 0}
+        self.trained: list[tuple[str, ...]] = []
+
+    def __call__(self, item: Mapping[str, Any]) -> FinishedItem:
+        kind, config = item["work_type"], item["config"]
+        assert Checker(SCHEMAS[kind]).faults(config) == []
+        if self.rng.random() < self.fails:
+            return FinishedItem("FAILED", None, "no GPU")
+        if kind == "selfplay":
+            assert "model" not in config or config["model"] in self.strength
+            return FinishedItem("COMPLETED", {"sha256": content(item["work_id"]), "games": config["num_games"]})
+        if kind == "training":
+            self.trained.append(tuple(config["files"]))
+            model = content(config["files"], config.get("model"))
+            self.strength[model] = self.strength.get(config.get("model", ""), 0) + 1
+            return FinishedItem("COMPLETED", {"model": model, "policy_loss": 1.0, "value_loss": 0.5, "positions": 100})
+        is_stronger = self.strength[config["candidate"]] > self.strength[config["opponent"]]
+        odds = self.edge if is_stronger else 1 - self.edge
+        wins = sum(self.rng.random() < odds for _ in range(config["num_games"]))
+        return FinishedItem("COMPLETED", {"wins": wins, "draws": 0, "losses": config["num_games"] - wins, "errors": 0})
+
+
+def run(players: Players, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
+    body = {"board_type": "hex5", "seed": 1, **body}
+    assert Checker(loop.BODY).faults(body) == []
+    queue = PlanQueue(players)
+    queue.add(plan_item("loop-1", "loop-1", {**body, "planner": "loop"}))
+    queue.run(repeats=True)
+    return queue, queue.last()
+
+
+def test_each_generation_promotes_a_better_model() -> None:
+    players = Players()
+    queue, report = run(players, generations=4)
+    assert (report["state"], report["generation"]) == ("done", 4)
+    assert [entry["promoted"] for entry in report["history"]] == [True] * 4
+    assert [entry["against"] for entry in report["history"]] == [None, *(e["model"] for e in report["history"][:-1])]
+    final = report["final"]
+    assert (final["games"], final["model"], final["against"]) == (200, report["best"], report["history"][0]["model"])
+    assert final["score"]["low"] > 0.5
+    played = [item["config"] for item in queue.items.values() if item["work_type"] == "selfplay"]
+    assert sum(config["num_games"] for config in played) == 4 * 200
+    assert sum("model" in config for config in played) == 2 * 10, "the first two generations use no model"
+
+
+def test_weaker_candidate_is_never_used_for_selfplay() -> None:
+    players = Players(edge=0.2)
+    queue, report = run(players, generations=4)
+    assert [entry["promoted"] for entry in report["history"]] == [True, False, False, False]
+    assert report["best"] == report["history"][0]["model"] and report["final"] is None
+    models = {item["config"].get("model") for item in queue.items.values() if item["work_type"] == "selfplay"}
+    assert models == {None, report["best"]}
+
+
+def test_promotion_threshold_is_scaled_for_four_players() -> None:
+    _, report = run(Players(edge=0.4), board_type="maedn4", generations=2, judge_games=200)
+    assert [entry["promoted"] for entry in report["history"]] == [True, True]
+    assert report["final"]["elo"]["low"] > 0
+    _, report = run(Players(edge=0.2), board_type="maedn4", generations=2, judge_games=200)
+    assert [entry["promoted"] for entry in report["history"]] == [True, False]
+
+
+def test_training_window_slides_and_is_fixed_in_the_item() -> None:
+    players = Players()
+    run(players, generations=3, window=15)
+    assert [len(files) for files in players.trained] == [10, 15, 15]
+    assert players.trained[1][:5] == players.trained[0][5:]
+
+
+def test_the_longest_loop_fits_into_its_items() -> None:
+    body = {"num_games": 200, "games_per_item": 50, "judge_games": 2, "final_games": 2}
+    _, report = run(Players(edge=0.9), generations=loop.GENERATIONS_MAX, window=loop.WINDOW_MAX, **body)
+    assert (report["state"], report["generation"]) == ("done", loop.GENERATIONS_MAX)
+    assert [entry["generation"] for entry in report["history"]] == list(range(100, 200))
+
+
+@pytest.mark.parametrize("games", ["num_games", "judge_games", "final_games"])
+def test_more_items_than_one_step_may_add_are_refused_at_the_start(games: str) -> None:
+    body = {"board_type": "hex5", "games_per_item": 2}
+    most = 1998 if games == "num_games" else 2000
+    assert loop.Loop.of({**body, games: most})
+    with pytest.raises(ArgumentError, match="makes 1001 items at once"):
+        loop.Loop.of({**body, games: most + 1})
+
+
+def test_selfplay_runs_in_parallel_with_training() -> None:
+    queue, _ = run(Players(), generations=3)
+    for generation in (0, 1):
+        training = queue.items[f"loop-1.g{generation}.train.0"]
+        ahead = [item for name, item in queue.items.items() if f".g{generation + 1}.play." in name]
+        assert len(ahead) == 10 and all(item["after"] == training["after"] == () for item in ahead)
+        [after] = [item["after"] for item in queue.items.values() if training["work_id"] in item["after"]]
+        sent = [name for name in after if ".rate." not in name]
+        assert sent == [training["work_id"], *(item["work_id"] for item in ahead)], "they are added in one step"
+
+
+@given(st.integers(0, 999), st.sampled_from([0.1, 0.4, 0.8]))
+def test_loop_ends_and_runs_nothing_twice_under_random_failures(seed: int, fails: float) -> None:
+    _, report = run(Players(seed, fails), generations=3, num_games=60, final_games=40)
+    assert report["state"] in ("done", "failed")
+    if report["state"] == "failed":
+        assert report["why"].endswith(": no GPU")
+    else:
+        assert len(report["history"]) == 3
+        assert all(entry["errors"] in (0, 20, 40) for entry in report["history"]), "failed games count as errors"
+        assert report["final"] is None or report["final"]["games"] + report["final"]["errors"] == 40
+    assert all(entry["games"] <= 60 for entry in report["history"])
+
+
+def test_the_loop_promotes_its_models_and_rates_the_first_against_the_anchor():
+    queue, report = run(Players(), generations=3)
+    assert queue.best == report["best"] == report["history"][-1]["model"]
+    rated = [item["config"] for name, item in queue.items.items() if ".rate." in name]
+    assert {(each["candidate"], each["opponent"]) for each in rated} == {(report["history"][0]["model"], "random")}
+    assert sum(each["num_games"] for each in rated) == 40
+
+
+@pytest.mark.parametrize(("strength", "is_replaced"), [(1, True), (9, False)])
+def test_a_loop_from_scratch_replaces_an_earlier_best_model_only_by_beating_it(strength, is_replaced):
+    players, earlier = Players(edge=0.9), "ee" * 32
+    players.strength[earlier] = strength
+    queue = PlanQueue(players, best=earlier)
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop"}))
+    queue.run()
+    [ending] = [each.result for each in queue.ended.values() if "gauntlet" in each.result]
+    assert queue.best == (ending["best"] if is_replaced else earlier)
+
+
+OWN = {"board_type": "nim", "source": "bundle", "baselines": ["greedy"], "planner": "loop", "params": {"piles": 3}}
+
+
+def plain_programs(item):
+    """Simulate programs that write files and report only what the contract requires."""
+    name = item["work_id"]
+    made = {
+        "selfplay": ({}, [{"name": f"{part}.db", "sha256": content(name, part)} for part in range(10)]),
+        "training": (None, [{"name": "model.pt", "sha256": content(name)}]),
+        "evaluation": ({"wins": 15, "draws": 0, "losses": 5}, None),
+    }[item["work_type"]]
+    return FinishedItem("COMPLETED", made[0], None, made[1], item["config"])
+
+
+def run_own(play, best=None, **body):
+    queue = PlanQueue(play, best=best)
+    queue.add(plan_item("loop-1", "loop-1", OWN | body))
+    queue.run(repeats=True)
+    return queue, queue.last()
+
+
+def test_a_training_that_returns_only_its_model_is_enough():
+    queue, report = run_own(plain_programs)
+    assert (report["state"], queue.best) == ("done", content("loop-1.g2.train.0"))
+    assert [(entry["games"], entry["losses"]) for entry in report["history"]] == [(200, None)] * 3
+    first = queue.items["loop-1.g0.train.0"]["config"]
+    assert len(first.pop("files")) == 100, "the window holds a whole generation"
+    assert first == {
+        "board_type": "nim",
+        "num_players": 2,
+        "params": {"piles": 3},
+        "seed": first["seed"],
+        "model": None,
+    }
+    assert queue.items["loop-1.rate.0"]["config"]["opponent"] == "greedy"
+
+
+def test_loop_of_a_registered_game_continues_from_its_best_model():
+    queue, report = run_own(plain_programs, best="ee" * 32, generations=1)
+    assert queue.items["loop-1.g0.play.0"]["config"]["model"] == report["final"]["against"] == "ee" * 32
+    assert queue.best == report["best"] != "ee" * 32
+
+
+def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
+    needs = {"requirements": {"cpus": 2}, "stage_requirements": {"train": {"gpu": {"count": 1}}}}
+    queue, _ = run_own(plain_programs, **needs)
+    assert {item["work_type"]: item.get("requirements") for item in queue.items.values()} == {
+        "plan": None, "selfplay": {"cpus": 2}, "training": {"cpus": 2, "gpu": {"count": 1}}, "evaluation": {"cpus": 2},
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("work_type", "ending", "why"),
+    [
+        ("selfplay", FinishedItem("COMPLETED", {"games": 20}), "it completed without a file of games"),
+        ("training", FinishedItem("COMPLETED", {"loss": 1}), "it completed without a model"),
+        (
+            "training",
+            FinishedItem("FAILED", None, "out of memory"),
+            "the training failed: loop-1.g0.train.2: out of memory",
+        ),
+        ("evaluation", FinishedItem("COMPLETED", {"wins": "many"}), "it completed without wins, draws and losses"),
+        ("evaluation", FinishedItem("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
+    ],
+)
+def test_loop_that_cannot_continue_fails_with_the_reason(work_type, ending, why):
+    _, report = run_own(lambda item: ending if item["work_type"] == work_type else plain_programs(item))
+    assert report["state"] == "failed" and why in report["why"]
+
+
+def test_a_loop_whose_first_model_is_never_beaten_promotes_it():
+    players, start = Players(edge=0.2), "ee" * 32
+    players.strength[start] = 0
+    queue, report = run(players, generations=2, model=start)
+    assert queue.best == report["best"] == start
+
+
+def test_loop_started_by_an_earlier_release_promotes_its_best_model():
+    best = "ee" * 32
+    config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
+    done = {"l.final.0": FinishedItem("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
+    assert loop.plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
+
+
+def test_a_loop_says_how_many_files_were_too_many_to_train_on():
+    assert "files_left_out" not in run_own(plain_programs)[1]
+    _, report = run_own(plain_programs, num_games=600, generations=2)
+    assert report["files_left_out"] == 2 * (300 - loop.WINDOW_MAX)
+
+
+def test_a_loop_of_one_generation_fails_when_its_only_match_does():
+    broken = FinishedItem("FAILED", None, "no engine")
+    _, report = run_own(
+        lambda item: broken if item["work_type"] == "evaluation" else plain_programs(item), generations=1
+    )
+    assert report["state"] == "failed" and "no engine" in report["why"]
