@@ -1,8 +1,10 @@
 """Runs a release and records its stored data and public names, which ``test_release.py`` then checks.
 
-    cd CHECKOUT_OF_THE_RELEASE && PYTHONPATH=. python PATH/TO/record_release.py PATH/TO/tests/compat/COMMIT
+    cd CHECKOUT_OF_THE_RELEASE
+    env -i PATH="$PATH" HOME="$HOME" LANG=C.UTF-8 PYTHONPATH=. python PATH/TO/record_release.py PATH/TO/compat/COMMIT
 
-``data.tar.xz`` gets a voter's and a worker's data directory, both as ``kill -9`` left them, and a backup.
+``data.tar.xz`` gets the data directories of a voter and a worker as ``kill -9`` left them, that of a worker that ran
+users' code, and a backup.
 ``expected.json`` gets what the release read from them, and ``names.json`` its public names.
 """
 
@@ -26,6 +28,7 @@ from ringraft.rescue.recover import StoppedNode
 from ringraft.state.encoding.codec import KINDS
 from ringraft.state.machine import StateMachine
 from ringraft.state.snapshot import FrozenState
+from tests.integration.backup_kit import address, ringraft
 from tests.integration.cluster import Cluster, eventually
 
 SECRET = "the-secret-of-the-recorded-cluster"
@@ -47,6 +50,18 @@ result = {"variables": sorted(os.environ), "item": sorted(item)}
 json.dump({"result": result, "artifacts": [] if sys.argv[1:] else [artifact(made)]},
           open(os.environ["RINGRAFT_RESULT_FILE"], "w"))
 """
+RESUMABLE = """
+import json, os, pathlib, time
+saved = pathlib.Path(os.environ["RINGRAFT_CHECKPOINT_DIR"], "step.txt")
+if not saved.exists():
+    saved.write_text("step 7")
+    with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as metrics:
+        print(json.dumps(dict(step=7, loss=0.5)), file=metrics)
+    print("saved", flush=True)
+    time.sleep(600)
+print(json.dumps(dict(resumed=saved.read_text(), variables=sorted(os.environ))))
+"""
+LOOP = {"board_type": "nim", "generations": 2, "num_games": 20, "judge_games": 20, "final_games": 20, "seed": 1}
 MODEL = b"the weights of a model"
 HEX = {"board_type": "hex8", "num_players": 2}
 GPU = {"gpus": [{"name": "RTX_5090"}]}
@@ -54,8 +69,10 @@ ITEMS = ("archived", "ran", "failed", "cancelled", "pending", "blocked", "later"
 READS = (
     *(f"/work/item/{name}" for name in ITEMS), "/campaigns/games", "/models/hex8_2p", "/schedules/yearly",
     "/work/limits", "/work/shares", "/work/quarantine", "/data/pins", "/lease/locks", "/admin/tokens",
-    "/elo/history?config=hex8_2p",
+    "/elo/history?config=hex8_2p", "/games/nim", "/models/nim_2p", "/work/item/resumes",
 )  # fmt: skip
+OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics")
+"""Reads of ``output.db``, which backups leave out."""
 DEPENDENTS = 300
 """With one timer per entry, unblocking this many dependents is slow enough for the backup to get an ``AgendaRecord``.
 """
@@ -92,6 +109,25 @@ class Recording:
         self.post("/work/complete", {**self.start("archived"), "result": {"text": "naïve ✓", "rate": 0.25}})
         eventually(lambda: not self.get("/work/items")["items"])
         self.post("/admin/config", {"queue.retention_s": 86_400})
+
+    def command(self, command, *words):
+        ringraft(*command.split(), "--addr", address(self.cluster, "n1"), "--token", SECRET, *words)
+
+    def users_code(self, directory, flags):
+        """Leave a game with a finished loop, a loop that waits for its gate, and a command with a checkpoint."""
+        self.cluster.worker("w2", *flags, "--set", "worker.allow_code=true", "--set", "worker.slots=2")
+        ringraft("game", "init", str(directory / "nim"))
+        self.command("game add", str(directory / "nim"))
+        finished = self.post("/loop/start", LOOP)["id"]
+        eventually(lambda: self.get(f"/loop/status?id={finished}")["state"] == "done", 120)
+        self.post("/work/types/evaluation/pause")
+        halfway = self.post("/loop/start", {**LOOP, "seed": 2})["id"]
+        eventually(lambda: self.get(f"/loop/status?id={halfway}").get("step") == "promote", 120)
+        run = ("run", "--id", "resumes", "--grace-s", "5", "--workdir", str(directory / "nim"))
+        self.command(*run, "--", "python3", "-c", RESUMABLE)
+        eventually(lambda: b"saved" in self.cluster.get("n1", "/work/item/resumes/log").raw)
+        self.cluster.nodes["w2"].terminate()
+        return {"finished loop": finished, "halfway loop": halfway}
 
     def items(self):
         self.add("failed", config=HEX, max_attempts=1)
@@ -183,6 +219,7 @@ def record(scratch):
     try:
         cluster.start()
         at.archive()
+        loops = at.users_code(scratch, flags)
         cluster.worker("w1", *flags, "--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.slots=2",
                        "--set", "worker.work_types=ran,spooled", "--set", "worker.lease_s=3600")  # fmt: skip
         at.add("ran")
@@ -194,9 +231,10 @@ def record(scratch):
         at.short_lived_records()
         (scratch / "queue.backup").write_bytes(cluster.get("n1", "/admin/backup").raw)
         at.post("/raft/snapshot")
-        answers = {path: at.get(path) for path in READS}
+        reads = (*READS, f"/loop/status?id={loops['finished loop']}")
+        answers = {path: at.get(path) for path in reads} | {"output": {path: at.get(path) for path in OUTPUT_READS}}
         metrics = {
-            f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in cluster.nodes
+            f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in ("n1", "w1")
         }
         at.add("after-the-snapshot")
         cluster.nodes["n1"].kill()
@@ -211,7 +249,7 @@ def record(scratch):
     assert kinds_in(backed_up) == sorted(KINDS), set(KINDS) - set(kinds_in(backed_up))
     expected = {
         "secret": SECRET, "token": token, "program": PROGRAM, "kinds": sorted(KINDS),
-        "directory_digest": stopped.machine.digest(), "backup_digest": backed_up.digest(), **answers,
+        "directory_digest": stopped.machine.digest(), "backup_digest": backed_up.digest(), **loops, **answers,
     }  # fmt: skip
     seen = answers["/work/item/ran"]["result"]
     return expected, {**metrics, "executor variables": seen["variables"], "executor item file": seen["item"]}
@@ -233,7 +271,7 @@ def main(target):
     with tempfile.TemporaryDirectory() as scratch:
         expected, live_names = record(Path(scratch))
         with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
-            for name in ("n1", "w1", "queue.backup"):
+            for name in ("n1", "w1", "w2", "queue.backup"):
                 archive.add(Path(scratch, name), name, filter=anonymous)
     write_json(target / "expected.json", expected)
     write_json(target / "names.json", public_names() | live_names)

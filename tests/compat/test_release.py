@@ -1,4 +1,4 @@
-"""Data that release f2d95dc stored still opens, and its public names still exist.
+"""Data that a release stored still opens, and its public names still exist.
 
 ``record_release.py`` recorded the files.
 """
@@ -19,26 +19,40 @@ from tests.compat.public_names import REQUIRED, metric_names, public_names
 from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, eventually
 
-RELEASE = Path(__file__).parent / "f2d95dc"
-EXPECTED = json.loads((RELEASE / "expected.json").read_text())
-NAMES = json.loads((RELEASE / "names.json").read_text())
+RELEASES = {"0.1.0": "f2d95dc", "0.2.0": "d8c1ffc"}
 LIVE = ("metrics of ", "executor ")
-"""The subjects in ``NAMES`` that can be checked only with running nodes."""
+"""The subjects in ``names.json`` that can be checked only with running nodes."""
 CHANGING = (
     "/expires_at",
     "/expires_in_s",
     "/campaigns/games/why",
     "/models/hex8_2p/nodes",
+    "/models/nim_2p/nodes",
     "/work/shares/items/0/items",
 )
 """Fields that depend on the current time or on which nodes are up, and a count that the offline add changes."""
-READS = [path for path in EXPECTED if path.startswith("/")]
-SECRET = ("--set", f"auth.secret={EXPECTED['secret']}")
+SECRET = "the-secret-of-the-recorded-cluster"
+WITH_SECRET = ("--set", f"auth.secret={SECRET}")
 AS_RECORDED = ("--set", "data.copies=1", "--set", "campaign.pending_high=1", "--set", "campaign.pending_low=0")
 
 
-def unpacked(directory):
-    with tarfile.open(RELEASE / "data.tar.xz") as archive:
+@pytest.fixture(params=RELEASES)
+def release(request):
+    return Path(__file__).parent / RELEASES[request.param]
+
+
+@pytest.fixture
+def expected(release):
+    return json.loads((release / "expected.json").read_text())
+
+
+@pytest.fixture
+def names(release):
+    return json.loads((release / "names.json").read_text())
+
+
+def unpacked(release, directory):
+    with tarfile.open(release / "data.tar.xz") as archive:
         for member in archive:
             # The recorded process id may be another process's here.
             if member.isfile() and not member.name.endswith("/process.json"):
@@ -72,8 +86,8 @@ def breaking_changes(old, new):
                 yield f"{subject} now {fact}"
 
 
-def test_every_public_name_still_exists():
-    recorded = {subject: facts for subject, facts in NAMES.items() if not subject.startswith(LIVE)}
+def test_every_public_name_still_exists(names):
+    recorded = {subject: facts for subject, facts in names.items() if not subject.startswith(LIVE)}
     assert list(breaking_changes(recorded, public_names(recorded))) == []
 
 
@@ -82,35 +96,39 @@ def test_a_removal_or_a_new_required_argument_would_be_noticed():
     assert list(breaking_changes(old, {"a": ["new", "requires z"]})) == ["a lost x", "a now requires z", "b is gone"]
 
 
-def test_the_log_and_the_backup_give_the_state_that_the_release_read(tmp_path):
-    stopped = StoppedNode(unpacked(tmp_path) / "n1")
+def test_the_log_and_the_backup_give_the_state_that_the_release_read(release, expected, tmp_path):
+    stopped = StoppedNode(unpacked(release, tmp_path) / "n1")
     stopped.close()
-    assert stopped.machine.digest() == EXPECTED["directory_digest"]
+    assert stopped.machine.digest() == expected["directory_digest"]
     assert check(tmp_path / "queue.backup").archived > 0
-    assert StateMachine.restore(state_chunks(tmp_path / "queue.backup")).digest() == EXPECTED["backup_digest"]
+    assert StateMachine.restore(state_chunks(tmp_path / "queue.backup")).digest() == expected["backup_digest"]
 
 
-def assert_answers_as_recorded(cluster):
-    found = [line for path in READS for line in differences(EXPECTED[path], cluster.get("n1", path).ok(), path)]
+def assert_reads(cluster, answers):
+    found = [line for path, old in answers.items() for line in differences(old, cluster.get("n1", path).ok(), path)]
     assert not found, "\n".join(found)
-    alice = cluster.get("n1", "/whoami", headers={"Authorization": f"Bearer {EXPECTED['token']}"}).ok()
+
+
+def assert_answers_as_recorded(cluster, expected):
+    assert_reads(cluster, {path: answer for path, answer in expected.items() if path.startswith("/")})
+    alice = cluster.get("n1", "/whoami", headers={"Authorization": f"Bearer {expected['token']}"}).ok()
     assert alice["name"] == "submitter:alice"
     repeat = cluster.post("n1", "/work/add", {"work_id": "running", "work_type": "running"}, key="key-running").ok()
     assert repeat["work_id"] == "running"
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    found = Cluster(unpacked(tmp_path), *SECRET, *AS_RECORDED, voters=1)
-    found.headers = {"Authorization": f"Bearer {EXPECTED['secret']}"}
+def cluster(release, tmp_path):
+    found = Cluster(unpacked(release, tmp_path), *WITH_SECRET, *AS_RECORDED, voters=1)
+    found.headers = {"Authorization": f"Bearer {SECRET}"}
     yield found
     found.close()
 
 
-def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster):
-    assert_answers_as_recorded(cluster.start())
+def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, expected, names):
+    assert_answers_as_recorded(cluster.start(), expected)
     assert cluster.item("after-the-snapshot")["state"] == "PENDING"
-    model = EXPECTED["/work/item/trained"]["result"]["model"]
+    model = expected["/work/item/trained"]["result"]["model"]
     assert cluster.get("n1", f"/data/file/{model}").raw == b"the weights of a model"
     # The offline add is submitted if the recording is recent. Otherwise it is listed as expired.
     eventually(
@@ -120,25 +138,42 @@ def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster):
         )
     )
 
-    executors = json.dumps({"ran": {"command": [sys.executable, "-c", EXPECTED["program"]]}})
-    cluster.worker("w1", *SECRET, "--set", f"worker.executors={executors}", "--set", "worker.work_types=ran")
+    executors = json.dumps({"ran": {"command": [sys.executable, "-c", expected["program"]]}})
+    cluster.worker("w1", *WITH_SECRET, "--set", f"worker.executors={executors}", "--set", "worker.work_types=ran")
     work_id = cluster.add(work_type="ran")
     eventually(lambda: cluster.item(work_id)["state"] == "COMPLETED")
     spooled = cluster.item("spooled")
-    assert (spooled["state"], spooled["result"]) == ("COMPLETED", EXPECTED["/work/item/ran"]["result"])
-    output = EXPECTED["/work/item/ran"]["artifacts"][0]["sha256"]
+    assert (spooled["state"], spooled["result"]) == ("COMPLETED", expected["/work/item/ran"]["result"])
+    output = expected["/work/item/ran"]["artifacts"][0]["sha256"]
     assert cluster.get("w1", f"/data/file/{output}").raw == b"an output file"
 
     assert cluster.claim("pending") == []  # It needs a GPU: a refusal gives its metric a sample.
     seen = cluster.item(work_id)["result"]
     live = {f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in cluster.nodes}
     live |= {"executor variables": seen["variables"], "executor item file": seen["item"]}
-    recorded = {subject: facts for subject, facts in NAMES.items() if subject.startswith(LIVE)}
+    recorded = {subject: facts for subject, facts in names.items() if subject.startswith(LIVE)}
     assert list(breaking_changes(recorded, live)) == []
 
 
-def test_a_cluster_is_restored_from_the_backup(cluster, tmp_path):
+@pytest.mark.parametrize("release", ["0.2.0"], indirect=True)
+def test_a_loop_and_a_checkpointed_command_go_on_after_the_upgrade(cluster, expected):
+    assert_reads(cluster.start(), expected["output"])
+    cluster.post("n1", "/work/types/evaluation/resume").ok()
+    cluster.worker("w2", *WITH_SECRET, "--set", "worker.allow_code=true", "--set", "worker.slots=2",
+                   "--set", "worker.work_types=ringraft.run,plan,selfplay,training,evaluation")  # fmt: skip
+    eventually(lambda: cluster.item("resumes")["state"] == "COMPLETED")
+    assert cluster.item("resumes")["result"]["resumed"] == "step 7"
+
+    def ended():
+        status = cluster.get("n1", f"/loop/status?id={expected['halfway loop']}").ok()
+        return status["state"] in ("done", "failed") and status
+
+    status = eventually(ended, 120)
+    assert (status["state"], len(status["history"])) == ("done", 2), status
+
+
+def test_a_cluster_is_restored_from_the_backup(cluster, expected, tmp_path):
     (tmp_path / "n1").rename(tmp_path / "lost")
     words = ("--data-dir", str(tmp_path / "n1"), "--node-id", "n1", "--peers", cluster.peers)
     ringraft("backup", "restore", str(tmp_path / "queue.backup"), *words)
-    assert_answers_as_recorded(cluster.start())
+    assert_answers_as_recorded(cluster.start(), expected)
