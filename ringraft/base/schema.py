@@ -1,5 +1,7 @@
 """Declarative schemas for JSON values: fast validation, detailed error messages and JSON Schema output.
 
+Requests, settings and game.yaml are all validated here. ``as_typed`` first converts what people type.
+
 ``Checker.accepts`` is the hot path and builds no messages. ``Checker.faults`` walks a rejected value again and reports
 every fault with a JSON pointer.
 
@@ -48,6 +50,12 @@ class Fault(NamedTuple):
     message: str
     code: str = "invalid_field"
 
+    @property
+    def path(self) -> str:
+        """The pointer as the author of a YAML file would name the field: ``selfplay.requirements.gpu``."""
+        names = (name.replace("~1", "/").replace("~0", "~") for name in self.pointer.split("/")[1:])
+        return ".".join(name[:ID_CHARS_MAX] for name in names)
+
 
 class Schema(Protocol):
     """The interface of all schemas. Each one describes and validates one type of JSON value."""
@@ -87,7 +95,15 @@ _KINDS = {bool: "a boolean", int: "a number", float: "a number", str: "a string"
 
 def kind(value: object) -> str:
     """The JSON type of ``value``, with its article."""
-    return "null" if value is None else _KINDS.get(type(value), "a binary value")
+    return "null" if value is None else _KINDS.get(str if isinstance(value, str) else type(value), "a binary value")
+
+
+def _wrong_type(pointer: str, what: str, value: object) -> Fault:
+    return Fault(pointer, f"must be {what}, not {kind(value)}" + ("" if value is None else f" ({shown(value)})"))
+
+
+def _digits(bound: float) -> str:
+    return f"{bound:.0f}" if abs(bound) <= INTEGER_MAX and bound == int(bound) else f"{bound:g}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +129,7 @@ class String:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not str:
-            faults.append(Fault(pointer, f"must be {self.what}, not {kind(value)}"))
+            faults.append(_wrong_type(pointer, self.what, value))
         elif len(value) != self.min_chars == self.max_chars and self.pattern:
             faults.append(Fault(pointer, f"{shown(value)} is not {self.what}"))
         elif len(value) > self.max_chars:
@@ -148,7 +164,7 @@ class Integer:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not int:
-            faults.append(Fault(pointer, f"must be an integer, not {kind(value)} ({shown(value)})"))
+            faults.append(_wrong_type(pointer, "an integer", value))
         elif not self.minimum <= value <= self.maximum:
             faults.append(Fault(pointer, f"is {shown(value)}, expected {self.minimum} to {self.maximum}"))
 
@@ -176,10 +192,10 @@ class Number:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not int and type(value) is not float:
-            faults.append(Fault(pointer, f"must be a number, not {kind(value)} ({shown(value)})"))
+            faults.append(_wrong_type(pointer, "a number", value))
         elif not self.predicate()(value):
-            low = f"above {self.minimum:g}" if self.above else f"from {self.minimum:g}"
-            faults.append(Fault(pointer, f"is {shown(value)}, expected a number {low} to {self.maximum:g}"))
+            low = f"{'above' if self.above else 'from'} {_digits(self.minimum)}"
+            faults.append(Fault(pointer, f"is {shown(value)}, expected a number {low} to {_digits(self.maximum)}"))
 
     def json_schema(self) -> dict[str, Any]:
         low = "exclusiveMinimum" if self.above else "minimum"
@@ -276,7 +292,7 @@ class Either:
             if own and not any(f.pointer == pointer and f.message.startswith("must be ") for f in own):
                 faults.extend(own)
                 return
-        faults.append(Fault(pointer, f"must be {self.what}, not {kind(value)}"))
+        faults.append(_wrong_type(pointer, self.what, value))
 
     def json_schema(self) -> dict[str, Any]:
         return {"anyOf": [option.json_schema() for option in self.options]}
@@ -309,7 +325,7 @@ class Array:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not list:
-            faults.append(Fault(pointer, f"must be an array, not {kind(value)}"))
+            faults.append(_wrong_type(pointer, "an array", value))
             return
         if not self.min_items <= len(value) <= self.max_items:
             faults.append(Fault(pointer, f"has {len(value)} elements, expected {self.min_items} to {self.max_items}"))
@@ -343,7 +359,7 @@ class Map:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not dict:
-            faults.append(Fault(pointer, f"must be an object, not {kind(value)}"))
+            faults.append(_wrong_type(pointer, "an object", value))
             return
         if len(value) > self.max_items:
             faults.append(Fault(pointer, f"has {len(value)} keys, the maximum is {self.max_items}"))
@@ -375,6 +391,13 @@ class Field:
     refers: bool = False
     always_valid: Schema | None = None
     """For a field with ``refers``: the type of the values that are valid in every cluster. The JSON Schema uses it."""
+    fix: str = ""
+    """The next step, which is appended to the field's faults. The fields of a nested object give their own."""
+
+    def advised(self, fault: Fault, at: str) -> Fault:
+        """Append ``fix`` to a fault of this field, whose pointer is ``at``."""
+        is_own = fault.pointer == at or not isinstance(self.type, Object)
+        return fault._replace(message=f"{fault.message}; {self.fix}") if self.fix and is_own else fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -411,7 +434,7 @@ class Object:
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not dict:
-            faults.append(Fault(pointer, f"must be an object, not {kind(value)}"))
+            faults.append(_wrong_type(pointer, "an object", value))
             return
         for name, item in value.items():
             if len(faults) >= FAULTS_MAX:
@@ -419,16 +442,19 @@ class Object:
             at = f"{pointer}/{escape(name)}" if isinstance(name, str) else pointer
             known = self.fields.get(name)
             if known is not None:
+                first = len(faults)
                 known.type.explain(item, at, faults)
+                faults[first:] = [known.advised(fault, at) for fault in faults[first:]]
             elif name in self.refused:
                 faults.append(Fault(at, self.refused[name]))
             elif not self.open:
-                near = nearest(name, self.fields) if isinstance(name, str) else None
+                near = nearest(name.lower(), self.fields) if isinstance(name, str) else None
                 hint = f"; did you mean {near!r}?" if near else f"; known fields: {', '.join(sorted(self.fields))}"
                 faults.append(Fault(at, f"{shown(name)} is not a known field{hint}", "unknown_field"))
         for name, known in self.fields.items():
             if known.required and name not in value:
-                faults.append(Fault(f"{pointer}/{escape(name)}", "is missing", known.missing_code))
+                at = f"{pointer}/{escape(name)}"
+                faults.append(known.advised(Fault(at, "is missing", known.missing_code), at))
         if self.one_of and sum(name in value for name in self.one_of) != 1:
             faults.append(Fault(pointer, f"must have exactly one of {', '.join(self.one_of)}"))
 

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.api.server import bodies
 from ringraft.games import command, manifest
 from ringraft.games.manifest import ManifestError, parse
 from tests.breadth import examples
@@ -106,13 +105,16 @@ def test_placeholder_values_are_inserted_literally():
     ("old", "new", "words"),
     [
         ("name: nim", "", ["name: is missing"]),
-        ("name: nim", "name: my.game", ["name: is 'my.game'"]),
+        ("name: nim", "name: my.game", ["name: 'my.game' is not", "name: my_game"]),
         ("name: nim", "name: " + "n" * 49, ["name:", "48"]),
         ("name: nim", "name: nim\nname: other", ["line 2", "line 3"]),
-        ("[3, 2]", "9", ["players: is '9'", "2 to 8"]),
+        ("[3, 2]", "9", ["players.0: is 9", "2 to 8"]),
         ("selfplay:", "selfpaly:", ["selfpaly", "did you mean 'selfplay'"]),
         ("  timeout_s: 60", "  timeout: 60", ["selfplay.timeout", "'timeout_s'"]),
-        ("timeout_s: 60", "timeout_s: 5m", ["selfplay.timeout_s: is '5m'", "without a unit"]),
+        ("timeout_s: 60", "timeout_s: 5m", ["selfplay.timeout_s: must be a number", "'5m'", "without a unit"]),
+        ("players:", "timeout_s: 5\nplayers:", ["timeout_s: belongs to a stage"]),
+        ("players:", "PLAYERS:", ["did you mean 'players'"]),
+        ("timeout_s: 60", "timeout_s: 0", ["selfplay.timeout_s: is 0", "above 0 to 31622400"]),
         ("  timeout_s", "\ttimeout_s", ["line 10", "tabs"]),
         ("{num_games}", "{num_game}", ["selfplay.command", "did you mean {num_games}"]),
         ("{num_games}", "{candidate}", ["{candidate}", "belongs to match"]),
@@ -134,11 +136,11 @@ def test_placeholder_values_are_inserted_literally():
         ("[sh, setup.sh]", "[" * 2000, ["levels deep"]),
         ("{count: 0.25}", "1", ["selfplay.requirements.gpu", "gpu: {count: 1}"]),
         ("0.25", "1.5", ["gpu.count: is 1.5"]),
-        ("0.25", "0", ["gpu.count: is '0'"]),
-        ('{MY_FLAG: "1"}', "[A=1]", ["env: is ['A=1']", "map"]),
-        ("greedy", "greedy@3", ["agents: 'greedy@3'"]),
-        ("greedy", "a" * 64, ["agents:", "64 hex digits"]),
-        ("greedy", "random", ["'random' is listed twice"]),
+        ("0.25", "0", ["gpu.count: is 0"]),
+        ('{MY_FLAG: "1"}', "[A=1]", ["env:", "['A=1']", "map"]),
+        ("greedy", "greedy@3", ["agents.1: 'greedy@3'"]),
+        ("greedy", "a" * 64, ["agents.1:", "64 hex digits"]),
+        ("greedy", "random", ["'random' is a duplicate"]),
         ("1e-3", ".nan", ["tune.weights"]),
         ("# Café rules", "#" * manifest.BYTES_MAX, ["65536 bytes"]),
     ],
@@ -155,7 +157,7 @@ def test_error_names_the_file_the_field_and_the_fix(old, new, words):
 def test_all_errors_are_reported_together():
     with pytest.raises(ManifestError) as caught:
         parse(b"players: 1\nagent: [a]\ntrain: {command: 'x {modle}'}")
-    assert [fault.split(": ")[1] for fault in caught.value.faults] == ["agent", "name", "players", "train.command"]
+    assert [fault.split(": ")[1] for fault in caught.value.faults] == ["agent", "players.0", "name", "train.command"]
 
 
 def test_a_missing_file_is_explained(tmp_path):
@@ -166,11 +168,6 @@ def test_a_missing_file_is_explained(tmp_path):
         manifest.load(tmp_path)
     (tmp_path / "game.yml").rename(tmp_path / "game.yaml")
     assert manifest.load(tmp_path).name == "nim"
-
-
-def test_the_limits_are_those_of_a_work_item():
-    for name in ("TIMEOUT_S_MAX", "ATTEMPTS_MAX", "GPUS_MAX", "LABELS_MAX", "AMOUNT_MAX"):
-        assert getattr(manifest, name) == getattr(bodies, name)
 
 
 @settings(max_examples=examples(100), deadline=None)

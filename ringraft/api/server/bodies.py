@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from ringraft.api.server import rfc3339
 from ringraft.base import run_config
+from ringraft.base.item_fields import AMOUNT, ATTEMPTS, GPUS_MAX, GRACE_S, LABELS, TIMEOUT_S
+from ringraft.base.item_fields import REQUIREMENTS as REQUIREMENTS
 from ringraft.base.schema import (
     ID,
     NAME,
@@ -16,7 +17,6 @@ from ringraft.base.schema import (
     Array,
     Boolean,
     Choice,
-    Either,
     Fault,
     Field,
     Integer,
@@ -24,25 +24,16 @@ from ringraft.base.schema import (
     Nullable,
     Number,
     Object,
-    Predicate,
     String,
-    shown,
 )
 from ringraft.state.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.model import GANG_SIZE_MAX, Limits
 
 WAIT_S_MAX = 60
-TIMEOUT_S_MAX = 366 * 86_400
-GRACE_S_MAX = 3600
-ATTEMPTS_MAX = 1000
 WORK_TYPES_MAX = 64
-GPUS_MAX = 64
-LABELS_MAX = 64
 DETAIL_CHARS_MAX = 65_536
 PACES_MAX = 64
 GAMES_MAX = 256
-AMOUNT_MAX = 1e9
-"""Upper bound for CPUs, gigabytes and similar amounts. It only rejects absurd values."""
 
 WORK_TYPE_ALIASES: Mapping[str, str] = {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}
 
@@ -67,53 +58,7 @@ SET_BY_CLUSTER: Mapping[str, str] = {
 
 ANY_OBJECT = Object({}, open=True)
 TIME = String(rfc3339.TEXT_CHARS_MAX, 1, what="an RFC 3339 timestamp", format="date-time", parse=rfc3339.wall_ms)
-AMOUNT = Number(0, AMOUNT_MAX)
-LABELS = Map(String(128), LABELS_MAX, NAME)
-
-
-@dataclass(frozen=True, slots=True)
-class GpuCount:
-    """A number of whole GPUs, or a fraction of one."""
-
-    def predicate(self) -> Predicate:
-        is_number = Number(0, GPUS_MAX, above=True).predicate()
-
-        def accepts(v: Any) -> bool:
-            return is_number(v) and (v < 1 or v == int(v))
-
-        return accepts
-
-    def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
-        if not self.predicate()(value):
-            allowed = f"a whole number from 1 to {GPUS_MAX}, or a fraction between 0 and 1 such as 0.25"
-            faults.append(Fault(pointer, f"is {shown(value)}, expected {allowed}"))
-
-    def json_schema(self) -> dict[str, Any]:
-        fraction = {"type": "number", "exclusiveMinimum": 0, "exclusiveMaximum": 1}
-        return {"anyOf": [Integer(1, GPUS_MAX).json_schema(), fraction]}
-
-
 GAMES = Array(NAME, GAMES_MAX)
-GPU_NEED = Object(
-    {
-        "names": Field(
-            Nullable(Array(NAME, GPUS_MAX, 1)),
-            "Any of these GPU models. `A100` matches every A100, `A100-80GB` only those with 80 GB.",
-        ),
-        "count": Field(Nullable(GpuCount()), "The number of GPUs, or a fraction of one shared GPU. Default: 1."),
-        "min_vram_gb": Field(Nullable(AMOUNT), "Minimum memory per GPU."),
-    }
-)
-REQUIREMENTS = Object(
-    {
-        "gpu": Field(
-            Nullable(Either((NAME, GPU_NEED), "a GPU name or an object")), "A GPU name, or detailed requirements."
-        ),
-        "cpus": Field(Nullable(AMOUNT)),
-        "memory_gb": Field(Nullable(AMOUNT)),
-        "labels": Field(Nullable(LABELS), "The node must have all these labels with these values."),
-    }
-)
 GPU = Object(
     {
         "name": Field(NAME, required=True),
@@ -173,11 +118,9 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "config": Field(Nullable(ANY_OBJECT), "The executor's input."),
         "work_id": Field(Nullable(ID), "Unique, ignoring case. Default: a generated id."),
         "priority": Field(Nullable(Integer(0, 100)), "Higher runs first. Default: 50."),
-        "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "Default: 3."),
-        "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
-        "grace_s": Field(
-            Nullable(Number(0, GRACE_S_MAX)), "Seconds between SIGTERM and SIGKILL when the item is stopped."
-        ),
+        "max_attempts": Field(Nullable(ATTEMPTS), "Default: 3."),
+        "timeout_s": Field(Nullable(TIMEOUT_S), "Maximum run time of one attempt."),
+        "grace_s": Field(Nullable(GRACE_S), "Seconds between SIGTERM and SIGKILL when the item is stopped."),
         "depends_on": Field(Nullable(Array(ID, limits.depends_on_max)), "Items that must finish first.", refers=True),
         "on_dependency_failure": Field(Nullable(Choice(("cancel", "run", "wait"))), "Default: cancel."),
         "not_before": Field(Nullable(TIME), "The item is not leased before this time."),
@@ -240,7 +183,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
                                       "The node's total resources. Default: the registered ones."),
                 "games": Field(Nullable(GAMES), "Claim only these games. Default: those the node declared, or any."),
                 "unit_s": Field(
-                    Nullable(Map(Number(0, TIMEOUT_S_MAX, above=True), PACES_MAX, NAME)),
+                    Nullable(Map(TIMEOUT_S, PACES_MAX, NAME)),
                     "This node's seconds per unit of work, such as a game, by `TYPE/CONFIG`. Default: as measured.",
                 ),
             }

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.api.server import game_catalog, item_warnings, run_items
-from ringraft.api.server.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
+from ringraft.api.server.bodies import ANY_OBJECT, WORK_TYPE_ALIASES
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -30,6 +30,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb, requirements
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.item_fields import ATTEMPTS, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
@@ -104,9 +105,9 @@ def _body(limits: Limits) -> Object:
             "priority": Field(Nullable(Integer(0, 100)), "The priority of the items. Default: 50."),
             "share": Field(Nullable(Integer(1, SHARE_MAX)),
                            "The weight among campaigns of the same config. Default: 10."),
-            "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)),
+            "max_attempts": Field(Nullable(ATTEMPTS),
                                   "Attempts per item before it is replaced. Default: 3."),
-            "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
+            "timeout_s": Field(Nullable(TIMEOUT_S), "Maximum run time of one attempt."),
             "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
             "stop": Field(Nullable(stop), "Rules that end the campaign before its target.", refers=True),
             "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: as configured.",
