@@ -42,6 +42,7 @@ def _named_by_records(tables: Tables) -> Iterable[str]:
     for lineage in tables.lineages.values():
         yield from (sha256.hex() for sha256 in (*lineage.models, *lineage.files))
     yield from (one.model.hex() for one in tables.configs.values() if one.model)
+    yield from (model.hex() for one in tables.configs.values() for _, model in one.earlier)
     yield from (sha256.hex() for one in tables.configs.values() for sha256 in one.files)
     yield from (game.bundle.hex() for game in tables.games.values())
     for tally in tables.tallies.values():

@@ -183,6 +183,8 @@ class ConfigRecord:
     promotions: int = 0
     files: Annotated[tuple[bytes, ...], Since(6)] = ()
     """SHA-256 of the newest game files, oldest first."""
+    earlier: Annotated[tuple[tuple[int, bytes], ...], Since(7)] = ()
+    """(number, SHA-256) of some former best models, oldest first. Rating games are played against them."""
 
 
 StageDefaults = tuple[str, bytes, int | None, int]

@@ -5,8 +5,9 @@ Results and artifacts come from users' programs, so values of an unexpected form
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
 
 import msgpack
 
@@ -14,6 +15,13 @@ SHA256_BYTES = 32
 PLAN_PRIORITY = 90
 """A plan step is short and other items wait for it, so it has a high priority."""
 PLAN_ATTEMPTS = 10
+RATING_GAMES_SINCE = 7
+"""The version that introduced rating games against earlier best models."""
+RATING_PART = "rating"
+"""The part of an id that marks such games, as in ``loop-3f9c.g4.rating.2.0``."""
+RATING_ID = re.compile(rf"\.{RATING_PART}\.\d+\.\d+\Z")
+
+Model = TypeVar("Model", bytes, str)
 
 
 def unpacked(packed: bytes | None) -> Any:
@@ -80,3 +88,14 @@ def evaluation_config(config: Any, model: bytes, *, is_of_campaign: bool) -> dic
         return None
     game = {name: config[name] for name in ("board_type", "num_players", "params") if name in config}
     return {**game, **judge, "planner": "gauntlet", "candidate": model.hex(), "opponents": [], "promote": True}
+
+
+def with_replaced(earlier: Sequence[tuple[int, Model]], replaced: Model) -> tuple[tuple[int, Model], ...]:
+    """Add a replaced best model to the numbered list of earlier ones, and thin the list out.
+
+    A model stays for twice as many promotions as the largest power of two that divides its number, and the first stays
+    for ever. That leaves models about 1, 2, 4, 8 … promotions back: at most 11 after 1,000 promotions.
+    """
+    number = earlier[-1][0] + 1 if earlier else 0
+    kept = ((each, model) for each, model in earlier if each == 0 or number - each < 2 * (each & -each))
+    return (*kept, (number, replaced))

@@ -7,9 +7,11 @@ from typing import Any
 import msgpack
 import pytest
 
+from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
 from ringraft.state.decide import promotion
 from ringraft.state.model import Limits
+from ringraft.state.training import with_replaced
 from tests.state.support import Queue, code, create, new_item, order, played, restored
 
 FIRST, SECOND, THIRD = (bytes([number]) * 32 for number in (1, 2, 3))
@@ -100,3 +102,33 @@ def test_config_records_are_bounded_and_those_with_models_stay(monkeypatch: pyte
         queue.done(ops.Complete(item["work_id"], item["lease"]["token"]), step_ms=10)
     configs = queue.machine.tables.configs
     assert len(configs) == 16 and "a_2p" in configs and "b3_2p" not in configs and "b4_2p" in configs
+
+
+def test_few_earlier_models_are_kept_and_they_cover_every_distance() -> None:
+    earlier: tuple[tuple[int, str], ...] = ()
+    for best in range(1, 5000):
+        earlier = with_replaced(earlier, str(best - 1))
+        back = [best - int(model) for _, model in earlier]
+        assert back[0] == best and back[-2:] == [2, 1][-best:]
+        assert len(back) <= best.bit_length() + 1
+        assert all(any(near <= each <= 4 * near for each in back) for near in (4, 16, 64, 256, 1024) if near <= best)
+
+
+async def test_the_files_of_earlier_best_models_are_kept_until_the_best_model_is_cleared() -> None:
+    queue = Queue()
+    for model in (FIRST, SECOND, THIRD):
+        queue.done(ops.PromoteModel("hex8_2p", model))
+    restored(queue)
+    assert queue.machine.tables.configs["hex8_2p"].earlier == ((0, FIRST), (1, SECOND))
+    assert await referenced(queue.machine.tables) == {FIRST.hex(), SECOND.hex(), THIRD.hex()}
+    queue.done(ops.PromoteModel("hex8_2p", b""))
+    assert await referenced(queue.machine.tables) == set()
+
+
+@pytest.mark.parametrize(("work_id", "is_held"), [("l.g4.rating.2.0", False), ("l.g4.judge.0", True)])
+def test_an_old_model_that_cannot_play_does_not_put_the_gate_in_quarantine(work_id: str, is_held: bool) -> None:
+    queue = Queue(limits=Limits(quarantine_failures=1, quarantine_nodes=1))
+    queue.done(ops.Add(new_item(work_id, work_type="evaluation", class_key="hex8_2p")))
+    [item] = queue.done(ops.Claim("n1", ("evaluation",), 1, None, None))["claimed"]
+    queue.done(ops.Fail(item, queue.item(item)["lease"]["token"], "unknown model format"))
+    assert ("CONFIG_QUARANTINED" in dict(queue.events)) == is_held

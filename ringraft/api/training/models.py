@@ -56,7 +56,8 @@ async def model(call: Call) -> Reply:
     if name not in tables.configs and name not in tables.lineages:
         raise Problem("not_found", f"{name} has no games or models")
     found = tables.configs.get(name) or ConfigRecord(name)
-    return Reply(_row(call, found) | {"files": [file.hex() for file in found.files]})
+    earlier = [{"number": number, "model": each.hex()} for number, each in found.earlier]
+    return Reply(_row(call, found) | {"files": [file.hex() for file in found.files], "earlier": earlier})
 
 
 def _row(call: Call, record: ConfigRecord) -> Body:
@@ -78,7 +79,7 @@ MODEL = shape(
         "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
         "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": array(TEXT), "trained": array(TEXT),
     },
-    optional={"files": array(TEXT)},
+    optional={"files": array(TEXT), "earlier": array(shape({"number": COUNT, "model": TEXT}))},
 )  # fmt: skip
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
@@ -99,7 +100,8 @@ def routes() -> list[Route]:
               answers=[Answer(200, "`model` is null until a model is promoted.", MODEL, EXAMPLE)],
               problems=("not_found",),
               path_fields=named, consistency=Consistency.LINEARIZABLE,
-              doc="`trained` lists the newest models and `files` the newest game files, both with the newest last."),
+              doc="`trained` lists the newest models and `files` the newest game files, both with the newest last. "
+                  "`earlier` lists the former best models that are kept as opponents for rating games."),
         Route("POST", "/models", promote, (Role.ADMIN,), "Promote a model", "training",
               answers=[Answer(200, "The model is promoted. New items use it.",
                               shape({"status": enum("promoted"), "config": TEXT}),

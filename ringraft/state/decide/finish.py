@@ -27,7 +27,7 @@ from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Reje
 from ringraft.state.records import End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
-from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, evaluation_config, unpacked
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, RATING_GAMES_SINCE, evaluation_config, unpacked
 
 COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
@@ -100,6 +100,9 @@ def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None
     config = evaluation_config(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
     if config is None:
         return None
+    tally = tables.tallies.get(item.spec.minted[0]) if item.spec.minted is not None else None
+    if tally is not None and tables.version >= RATING_GAMES_SINCE:
+        config["played"] = tally.taken  # The number of rating games is a share of all games, and so of these.
     game = tables.games.get(game_name(class_key))
     if game is not None:
         config |= {"source": "bundle", "baselines": list(game.agents)}

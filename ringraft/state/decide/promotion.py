@@ -18,7 +18,7 @@ from ringraft.state.model import Done, Rejected
 from ringraft.state.records import ConfigRecord, End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
-from ringraft.state.training import game_files, unpacked
+from ringraft.state.training import RATING_GAMES_SINCE, game_files, unpacked, with_replaced
 
 GAMES = "selfplay"
 """The work type whose completed items are new games."""
@@ -108,6 +108,9 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
     record = replace(
         known, model=model, promoted_by=work_id, promoted_wall_ms=at.wall_ms, promotions=known.promotions + 1
     )
+    if known.model and tables.version >= RATING_GAMES_SINCE:
+        # Clearing the best model starts a new line, whose models may not be able to play the earlier ones.
+        record = replace(record, earlier=with_replaced(known.earlier, known.model) if model else ())
     records: dict[RecordId, Any] = dict(_with(tables, record))
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")

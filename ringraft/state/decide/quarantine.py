@@ -14,6 +14,7 @@ from ringraft.state.records import FaultRecord, Item
 from ringraft.state.scheduling.games import STAGE_TYPES, game_name, game_of
 from ringraft.state.scheduling.policy import is_quarantined
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
+from ringraft.state.training import RATING_GAMES_SINCE, RATING_ID
 
 FAULTS_MAX = 4096
 """The most configs that are tracked or quarantined. Failures of further configs are not counted."""
@@ -30,6 +31,9 @@ def after_failure(
     if not new.class_key or grant is None:
         return {}, []
     if grant.started_log_ms is not None and at.log_ms - grant.started_log_ms > limits.quarantine_fast_ms:
+        return {}, []
+    if tables.version >= RATING_GAMES_SINCE and new.work_type == "evaluation" and RATING_ID.search(item.spec.id):
+        # A newer version of a game may be unable to load an old model. That must not stop the gate games.
         return {}, []
     game = game_of(tables, new.work_type, new.class_key)
     if game is not None and (grant.started_log_ms is None or (new.game is not None and new.game[2] != game.bundle)):

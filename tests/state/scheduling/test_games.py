@@ -157,7 +157,7 @@ def test_a_campaign_model_is_evaluated_however_the_result_names_it(result):
     assert training["config"]["files"] == ["aa" * 32, "bb" * 32]
     assert queue.item(answer["then"])["config"] == {
         "baselines": ["greedy", "random"], "board_type": "nim", "candidate": "cd" * 32, "opponents": [],
-        "params": {"piles": 3}, "planner": "gauntlet", "promote": True, "source": "bundle",
+        "params": {"piles": 3}, "planner": "gauntlet", "played": 10, "promote": True, "source": "bundle",
     }  # fmt: skip
     assert queue.machine.tables.lineages["nim_2p"].models == (b"\xcd" * 32,)
     assert queue.machine.tables.configs["nim_2p"].files == (b"\xaa" * 32, b"\xbb" * 32)
