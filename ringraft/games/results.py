@@ -16,6 +16,7 @@ import msgpack
 
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
+from ringraft.games import repeats
 from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult, artifact
 
@@ -25,7 +26,7 @@ NAMES_SHOWN: Final = 5
 COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "errors", "seats", "match", "points", "fitness",
+    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness",
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -76,7 +77,7 @@ class Run:
     def counts(self, num_games: int | None) -> dict[str, Any]:
         """Validate a match run, and return its result with ``wins``, ``draws``, ``losses`` and ``games``.
 
-        The counts must add up to ``num_games`` unless that is None.
+        The counts must add up to ``num_games`` unless that is None. Few ``distinct`` games add a ``warning``.
         """
         expected = 'the candidate\'s games as whole numbers, such as {"wins": 3, "draws": 0, "losses": 1}'
         result = self._required(COUNTS, expected)
@@ -89,7 +90,11 @@ class Run:
         if games == 0 or num_games not in (None, games):
             wanted = "at least 1" if num_games is None else f"{{num_games}}, which is {num_games}"
             raise self._wrong(f"reported {json.dumps(counts)}, which is {games} games", f"them to add up to {wanted}")
-        return result | counts | {"games": games}
+        distinct = repeats.distinct_of(result, games)
+        warning = repeats.warning(games, distinct)
+        if distinct is None and result.get("distinct") is not None:
+            warning = f"distinct = {shown(result['distinct'])} is ignored; report a whole number from 1 to {games}"
+        return ({"warning": warning} if warning else {}) | result | counts | {"games": games}
 
     def points(self, seats: int) -> dict[str, Any]:
         """Validate one game's ``points``, and normalise them: the best seat gets 1, and tied seats share it."""
@@ -100,7 +105,8 @@ class Run:
         points = result["points"]
         if not isinstance(points, list) or len(points) != seats or not all(map(_is_number, points)):
             raise self._wrong(f"reported points = {shown(points)}", expected)
-        return result | {"points": winners_share(points)}
+        # An evaluation of several such games keeps the last one's result, and one game cannot count the distinct ones.
+        return {key: value for key, value in result.items() if key != "distinct"} | {"points": winners_share(points)}
 
     def fitness(self) -> dict[str, Any]:
         """Validate a tune run, and return its result with ``fitness`` as a float."""

@@ -113,7 +113,11 @@ ARGUMENTS: Final = Object(
 """The config of a ``selfplay`` item."""
 
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
-    "num_games": Field(Integer(1, GAMES_MAX), "Maximum games against one opponent; 400 when left out."),
+    "num_games": Field(
+        Integer(1, GAMES_MAX),
+        "Maximum games against one opponent. When left out, as many as alpha and beta need, from 400 to 10,000: "
+        "1,300 for the default test with two players.",
+    ),
     "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent in each round; 40 when left out."),
     "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
     "simulations": Field(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.games.repeats import distinct_of
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
 from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
@@ -40,7 +41,10 @@ class FinishedItem:
     def tally(self) -> Tally | None:
         """The wins, draws and losses of a completed evaluation, or None if its result lacks them."""
         counts: list[Any] = [self.reported.get(name) for name in ("wins", "draws", "losses")]
-        return Tally(*counts) if all(type(count) is int and count >= 0 for count in counts) else None
+        if not all(type(count) is int and count >= 0 for count in counts):
+            return None
+        wins, draws, losses = counts
+        return Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)))
 
     @property
     def reported(self) -> Mapping[str, Any]:

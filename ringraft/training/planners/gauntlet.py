@@ -2,7 +2,8 @@
 
 Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
 passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
-them. Games that raised an error and the games of failed items count as errors, not as games.
+them. Games that raised an error and the games of failed items count as errors, not as games. Repeated games are no
+evidence, so the gauntlet ends undecided when further rounds would only repeat games.
 
 With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
 must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
+from ringraft.games import repeats
 from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, PARAMS, PLAYERS, SIMULATIONS, SPRT_FIELDS
 from ringraft.training.game import Game
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
@@ -26,7 +28,10 @@ from ringraft.worker.task import ArgumentError
 OPPONENTS_MAX: Final = 16
 GAMES_PER_ITEM: Final = 20
 GAMES_PER_ROUND: Final = 40
-GAMES_PER_OPPONENT: Final = 400
+DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
+"""The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
+EXHAUSTED_WEIGHT: Final = 0.2
+"""When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
 EMPTY_ROUNDS_MAX: Final = 3
@@ -37,7 +42,7 @@ MATCH_ID: Final = re.compile(r"\.o(\d+)\.(\d+)\Z")
 RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
 ROUND_STATE: Final = frozenset(
-    {"gauntlet", "round", "asked", "tallies", "errors", "first_error", "opponents", "over", "promoted"}
+    {"gauntlet", "round", "asked", "tallies", "repeats", "errors", "first_error", "opponents", "over", "promoted"}
 )
 """The fields of a plan's config that hold the gauntlet's progress and not its parameters."""
 
@@ -103,7 +108,7 @@ class Gauntlet:
             game,
             config["candidate"],
             opponents,
-            config.get("num_games", GAMES_PER_OPPONENT),
+            config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)),
             config.get("games_per_round", GAMES_PER_ROUND),
             config.get("games_per_item", GAMES_PER_ITEM),
             game.option(config, "simulations", SIMULATIONS),
@@ -130,14 +135,16 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
         why = f"no game finished: {found.first_error}"
         return Step(report | {"rounds": round_number, "state": "failed", "why": why})
-    if report["decision"] != Decision.UNDECIDED or rest <= 0:
+    undecided = [name for name, tally in found.tallies.items() if gauntlet.test.decide(tally) is Decision.UNDECIDED]
+    is_exhausted = all(found.tallies[opponent].weight < EXHAUSTED_WEIGHT for opponent in undecided)
+    if report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted:
         report |= {"rounds": round_number, "state": "done"}
         return _promote(gauntlet, name, config, report) if report["passed"] and config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
-        if gauntlet.test.decide(found.tallies[opponent]) is Decision.UNDECIDED:
+        if opponent in undecided:
             spawn += _games(gauntlet, name, index, asked, rest)
     following = dict(config) | {
         "gauntlet": name,
@@ -145,6 +152,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         "round": round_number + 1,
         "asked": asked + rest,
         "tallies": {opponent: [t.wins, t.draws, t.losses] for opponent, t in found.tallies.items()},
+        "repeats": {opponent: [t.pairs, t.equal_pairs] for opponent, t in found.tallies.items() if t.pairs},
         "errors": found.errors,
         "first_error": found.first_error,
         "over": best if config.get("promote") else None,
@@ -221,8 +229,8 @@ class Count:
 
 def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
     """Add the results in ``done`` to those of earlier rounds, which are carried in ``config``."""
-    before = config.get("tallies") or {}
-    tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
+    before, pairs = config.get("tallies") or {}, config.get("repeats") or {}
+    tallies = {name: Tally(*before.get(name, (0, 0, 0)), *pairs.get(name, ())) for name in gauntlet.opponents}
     count = Count(tallies, config.get("errors") or 0, config.get("first_error"))
     for work_id, each in sorted(done.items()):
         match = MATCH_ID.search(work_id) if "round" in config else None
@@ -254,6 +262,8 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     else:
         overall = Decision.UNDECIDED
     total = sum(tallies.values(), Tally())
+    most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
+    warning = repeats.warning(repeated.games, repeated.distinct)
     return {
         "board_type": gauntlet.game.board_type,
         "num_players": gauntlet.game.players,
@@ -266,14 +276,16 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
         "losses": total.losses,
         "errors": count.errors,
         "first_error": count.first_error,
+        **({"warning": f"against {most_repeated}: {warning}"} if warning else {}),
         "opponents": [
             {
                 "opponent": opponent,
                 "games": tally.games,
+                "distinct": round(tally.distinct) if tally.pairs else None,
                 "wins": tally.wins,
                 "draws": tally.draws,
                 "losses": tally.losses,
-                "score": _interval(wilson(tally)),
+                "score": _interval(wilson(tally, players=gauntlet.game.players)),
                 "elo": _interval(elo(tally, gauntlet.game.players)),
                 "decision": str(decisions[opponent]),
                 "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # Adding 0.0 turns -0.0 into 0.0.

@@ -1,12 +1,15 @@
 """Match statistics: score intervals, Elo differences and the sequential probability ratio test.
 
 A draw is half a win, and games that ended in an error are not counted. With more than two players the candidate has one
-seat and the opponent has all others, so an equal candidate wins one game in ``players``.
+seat and the opponent has all others, so an equal candidate wins one game in ``players``, and a draw is worth as much.
+Intervals and the test count only distinct games as evidence.
 """
 
 from __future__ import annotations
 
+import functools
 import math
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -17,6 +20,12 @@ ELO_SCALE: Final = 400.0
 """Elo points for odds of ten to one."""
 ELO_SHOWN_MAX: Final = 1200.0
 """Elo differences are clamped to this. No practical number of games can measure a larger one."""
+UNSEEN_COUNT: Final = 1e-3
+"""The count of an outcome that has not occurred, so that every mean score is possible. Fishtest uses the same."""
+BISECTIONS: Final = 48
+"""Enough for 14 digits, and few enough that the midpoint stays strictly inside the interval."""
+LENGTH_FACTOR: Final = 4.2
+"""About 99 % of sequential tests end within this multiple of the games in which the mean ratio reaches a bound."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,13 +35,27 @@ class Tally:
     wins: int = 0
     draws: int = 0
     losses: int = 0
+    pairs: int = 0
+    """The pairs of games that were compared: those within each item that reported its distinct games."""
+    equal_pairs: float = 0.0
+    """An estimate of how many of these pairs were the same game twice."""
+
+    @classmethod
+    def of(cls, wins: int, draws: int, losses: int, distinct: int | None = None) -> Tally:
+        """Return the tally of one item, of whose games ``distinct`` were different."""
+        if distinct is None:
+            return cls(wins, draws, losses)
+        games = wins + draws + losses
+        pairs = math.comb(games, 2)
+        return cls(wins, draws, losses, pairs, pairs * _repeat_chance(games, distinct))
 
     def __post_init__(self) -> None:
         if min(self.wins, self.draws, self.losses) < 0:
             raise ValueError(f"game counts must not be below 0: {self.wins}, {self.draws}, {self.losses}")
 
     def __add__(self, other: Tally) -> Tally:
-        return Tally(self.wins + other.wins, self.draws + other.draws, self.losses + other.losses)
+        counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
+        return Tally(*counts, self.pairs + other.pairs, self.equal_pairs + other.equal_pairs)
 
     @property
     def games(self) -> int:
@@ -41,11 +64,52 @@ class Tally:
     @property
     def score(self) -> float:
         """Points per game, from 0 to 1. It is 0.5 without games."""
-        return (self.wins + self.draws / 2) / self.games if self.games else 0.5
+        return self.score_among(2)
+
+    def score_among(self, players: int) -> float:
+        """Return the points per game in games of ``players``, who share the point of a draw."""
+        return (self.wins + self.draws / players) / self.games if self.games else 1 / players
+
+    @property
+    def distinct(self) -> float:
+        """An estimate of the number of distinct games. For one item it is the number that the item reported.
+
+        Items do not see each other's games. Two games of different items are taken to be equal as often as two games of
+        one item, so fifty items with two distinct games each have two in all.
+        """
+        if not self.equal_pairs:
+            return float(self.games)
+        return _expected_distinct(self.games, self.equal_pairs / self.pairs)
+
+    @property
+    def weight(self) -> float:
+        """The evidence of one game: 1 if no game is a repeat."""
+        return self.distinct / self.games if self.games else 1.0
 
     def reversed(self) -> Tally:
         """Return the tally from the other side."""
-        return Tally(self.losses, self.draws, self.wins)
+        return Tally(self.losses, self.draws, self.wins, self.pairs, self.equal_pairs)
+
+
+def _expected_distinct(games: int, chance: float) -> float:
+    """Return the expected number of distinct games among ``games`` drawn from ``1 / chance`` equally likely ones."""
+    return 1.0 if chance >= 1 else -math.expm1(games * math.log1p(-chance)) / chance
+
+
+@functools.lru_cache(maxsize=1024)
+def _repeat_chance(games: int, distinct: int) -> float:
+    """Return the probability of two games being equal at which ``distinct`` of ``games`` are expected to differ."""
+    if distinct >= games:
+        return 0.0
+    return _root(lambda chance: _expected_distinct(games, chance) - distinct, 0.0, 1.0)
+
+
+def _root(falling: Callable[[float], float], low: float, high: float) -> float:
+    """Return the zero of a falling function between ``low`` and ``high``, without evaluating it at either."""
+    for _ in range(BISECTIONS):
+        middle = (low + high) / 2
+        low, high = (middle, high) if falling(middle) > 0 else (low, middle)
+    return (low + high) / 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,11 +121,11 @@ class Interval:
     high: float
 
 
-def wilson(tally: Tally, z: float = Z_95) -> Interval:
+def wilson(tally: Tally, z: float = Z_95, players: int = 2) -> Interval:
     """Return the score with its Wilson interval. With draws the interval is conservative."""
     if not tally.games:
-        return Interval(0.5, 0.0, 1.0)
-    games, score = tally.games, tally.score
+        return Interval(1 / players, 0.0, 1.0)
+    games, score = tally.distinct, tally.score_among(players)
     spread = z * z / games
     middle = (score + spread / 2) / (1 + spread)
     half = z / (1 + spread) * math.sqrt(score * (1 - score) / games + spread / (4 * games))
@@ -91,7 +155,7 @@ def expected_score(difference: float, players: int = 2) -> float:
 
 def elo(tally: Tally, players: int = 2) -> Interval:
     """Return the Elo difference with its confidence interval: Wilson's interval on the Elo scale."""
-    found = wilson(tally)
+    found = wilson(tally, players=players)
     return Interval(*(elo_of(score, players) for score in (found.value, found.low, found.high)))
 
 
@@ -129,21 +193,30 @@ class Sprt:
         """The log-likelihood ratios at which the test ends: "not better" at the lower, and "better" at the upper."""
         return math.log(self.beta / (1 - self.alpha)), math.log((1 - self.beta) / self.alpha)
 
-    def ratio(self, tally: Tally) -> float:
-        """Return the log-likelihood ratio.
+    @property
+    def games_needed(self) -> int:
+        """A limit of games, in hundreds, that cuts off so few tests that the error rates hold. Draws shorten a test."""
+        score0, score1 = self._scores
+        win, loss = math.log(score1 / score0), math.log((1 - score1) / (1 - score0))
+        drift = min(abs(score * win + (1 - score) * loss) for score in (score0, score1))
+        games = LENGTH_FACTOR * max(map(abs, self.bounds)) / max(drift, 1e-12)
+        return 100 * math.ceil(games / 100)
 
-        Two-player games use the normal approximation, which accounts for draws. Half a game of each result is added so
-        that the variance is defined from the start. Games of more players use the exact binomial ratio.
+    @property
+    def _scores(self) -> tuple[float, float]:
+        return expected_score(self.elo0, self.players), expected_score(self.elo1, self.players)
+
+    def ratio(self, tally: Tally) -> float:
+        """Return the generalized log-likelihood ratio: Fishtest's for wins, draws and losses, in logistic Elo.
+
+        Each hypothesis fixes the mean score, and takes the draw rate that fits the games best.
         """
-        score0, score1 = (expected_score(elo, self.players) for elo in (self.elo0, self.elo1))
-        if self.players > 2:
-            points = tally.games * tally.score
-            return points * math.log(score1 / score0) + (tally.games - points) * math.log((1 - score1) / (1 - score0))
-        counts = [count + 0.5 for count in (tally.wins, tally.draws, tally.losses)]
-        games = sum(counts)
-        mean = (counts[0] + counts[1] / 2) / games
-        variance = sum(c * (p - mean) ** 2 for c, p in zip(counts, (1.0, 0.5, 0.0), strict=True)) / games
-        return tally.games * (score1 - score0) * (2 * mean - score0 - score1) / (2 * variance)
+        if not tally.games:
+            return 0.0
+        counts = ((1.0, tally.wins), (1 / self.players, tally.draws), (0.0, tally.losses))
+        outcomes = [(points, count or UNSEEN_COUNT) for points, count in counts]
+        score0, score1 = self._scores
+        return tally.weight * (_log_likelihood(outcomes, score1) - _log_likelihood(outcomes, score0))
 
     def decide(self, tally: Tally) -> Decision:
         """Return the decision for the games so far."""
@@ -152,3 +225,14 @@ class Sprt:
         if ratio >= high:
             return Decision.BETTER
         return Decision.NOT_BETTER if ratio <= low else Decision.UNDECIDED
+
+
+def _log_likelihood(outcomes: Sequence[tuple[float, float]], mean: float) -> float:
+    """Return the highest log-likelihood of (points, count) ``outcomes`` among the distributions with this ``mean``.
+
+    It is relative to that of the observed frequencies. The best distribution divides each frequency by
+    ``1 + x * (points - mean)``, where the Lagrange multiplier ``x`` makes the probabilities add up to 1.
+    """
+    offsets = [(points - mean, count) for points, count in outcomes]
+    x = _root(lambda x: sum(count * by / (1 + x * by) for by, count in offsets), -1 / (1 - mean), 1 / mean)
+    return -sum(count * math.log1p(x * by) for by, count in offsets)

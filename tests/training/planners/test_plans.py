@@ -106,7 +106,7 @@ def test_gauntlet_stops_playing_a_replaced_best_model() -> None:
     queue = PlanQueue(play, best=models[0])
     config = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
     long = "c" * 32
-    queue.add(plan_item(long, long, config | {"elo1": 10}))
+    queue.add(plan_item(long, long, config | {"elo1": 10, "num_games": 400}))
     queue.run(repeats=True)
     assert met == models and queue.best == models[29]
     games = Counter(item["config"]["opponent"] for item in queue.items.values() if item["work_type"] == "evaluation")

@@ -1,7 +1,9 @@
 """Intervals, Elo differences and sequential tests, checked against known values and simulated games."""
 
+import functools
 import math
 import random
+from collections import Counter
 
 import pytest
 from hypothesis import given
@@ -63,6 +65,62 @@ def test_sprt_error_rate_is_within_alpha_and_beta(truth: float, wrong: Decision)
     # At an error rate of 5 %, 400 runs have at most 33 errors with probability 99.9 %.
     assert errors <= 33
     assert games / runs < 400
+
+
+@pytest.mark.parametrize(("tally", "ratio"), [(Tally(8, 0, 0), 1.07), (Tally(40, 0, 0), 5.34), (Tally(), 0)])
+def test_sprt_of_a_lopsided_score_is_fishtests(tally: Tally, ratio: float) -> None:
+    assert Sprt().ratio(tally) == pytest.approx(ratio, abs=0.005)
+
+
+@pytest.mark.parametrize("tally", [Tally(3, 1, 1), Tally(1, 30, 2), Tally(0, 40, 0), Tally(170, 90, 140)])
+def test_sprt_agrees_with_a_search_over_draw_rates(tally: Tally) -> None:
+    def best(mean: float) -> float:
+        counts = [count or 0.001 for count in (tally.wins, tally.draws, tally.losses)]
+        rates = (2 * min(mean, 1 - mean) * step / 4000 for step in range(1, 4000))
+        chances = ((mean - rate / 2, rate, 1 - mean - rate / 2) for rate in rates)
+        return max(sum(count * math.log(p) for count, p in zip(counts, each, strict=True)) for each in chances)
+
+    assert Sprt(-10, 40).ratio(tally) == pytest.approx(best(expected_score(40)) - best(expected_score(-10)), abs=0.005)
+
+
+@pytest.mark.parametrize("test", [Sprt(), Sprt(players=4), Sprt(0, 100), Sprt(alpha=0.1, beta=0.2)], ids=str)
+def test_error_rates_hold_within_the_games_needed(test: Sprt) -> None:
+    def passes(difference: float) -> float:
+        """The exact probability of passing, for games without draws in rounds of 40."""
+        p, passed, running = expected_score(difference, test.players), 0.0, {0: 1.0}
+        for start in range(0, test.games_needed, 40):
+            size, after = min(40, test.games_needed - start), Counter()
+            for won in range(size + 1):
+                chance = math.comb(size, won) * p**won * (1 - p) ** (size - won)
+                after.update({wins + won: before * chance for wins, before in running.items()})
+            decisions = {wins: decide(Tally(wins, 0, start + size - wins)) for wins in after}
+            passed += sum(after[wins] for wins in after if decisions[wins] is Decision.BETTER)
+            running = {wins: after[wins] for wins in after if decisions[wins] is Decision.UNDECIDED}
+        return passed
+
+    decide = functools.cache(test.decide)
+    assert passes(test.elo0) <= test.alpha and passes(test.elo1) >= 1 - test.beta
+
+
+def test_draws_do_not_favour_the_candidate_among_four_players() -> None:
+    even = Tally(150, 400, 450)
+    assert Sprt(players=4).decide(even) is Decision.NOT_BETTER and elo(even, 4).value == pytest.approx(0)
+
+
+def test_repeated_games_are_no_evidence() -> None:
+    assert Tally.of(100, 0, 100, 90).distinct == pytest.approx(90)
+    assert Sprt().ratio(Tally.of(30, 0, 10, 40)) == Sprt().ratio(Tally(30, 0, 10))
+    same_two = sum([Tally.of(20, 0, 0, 2)] * 50, Tally())
+    assert Sprt().ratio(same_two) == pytest.approx(Sprt().ratio(Tally(2, 0, 0)), abs=0.01)
+    assert wilson(same_two).low == pytest.approx(wilson(Tally(2, 0, 0)).low, abs=0.001)
+
+
+@pytest.mark.parametrize("possible", [24, 90, 1000])
+def test_distinct_games_of_a_match_are_estimated_from_its_items(possible: int) -> None:
+    draws = random.Random(1)
+    items = [{draws.randrange(possible) for _ in range(20)} for _ in range(30)]
+    total = sum((Tally.of(10, 0, 10, len(games)) for games in items), Tally())
+    assert total.distinct == pytest.approx(len(set().union(*items)), rel=0.25)
 
 
 def test_invalid_sprt_parameters_are_named() -> None:
