@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import tempfile
@@ -17,6 +18,7 @@ from ringraft.data.store import StoreError
 from ringraft.games import child, manifest, stage
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
+from ringraft.games.results import COUNTS
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.worker.executors import Executor
 from ringraft.worker.files import workdir
@@ -31,6 +33,12 @@ GAMES: Final = 4
 """Games per stage run, so that each of two players moves first twice."""
 GUESSED_WEIGHTS: Final = (0.0,) * 8
 """The weights that ``tune`` is checked with when game.yaml gives no weights."""
+SEEDS_COMPARED: Final = 9
+"""Other seeds that must repeat a match's score before it counts as fixed. Chance does that in under 1 of 500 checks."""
+SEEDS_S: Final = 60.0
+"""The check starts no further match with another seed after this time."""
+RECORD_BYTES_MIN: Final = 128
+"""A smaller file of a match may be a summary, which different games can share."""
 _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
 _USES: Final = (
@@ -123,6 +131,20 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
             yield f"{name}.command has no {names}, so {effect}"
 
 
+@dataclass(frozen=True, slots=True)
+class _Match:
+    """A match that the check has played: its players, its wins, draws and losses, and the SHA-256 of its files."""
+
+    pair: Mapping[str, str]
+    counts: tuple[int, ...]
+    files: list[str]
+
+    def varies(self, players: int) -> bool:
+        """Return True if the candidate's seat alone cannot explain the outcomes, so that they vary between games."""
+        per_seat, rest = divmod(sum(self.counts), players)
+        return not rest and any(count % per_seat for count in self.counts)
+
+
 class _Trial:
     """Runs the commands of an unpacked game. The files in a run's ``{out}`` are inputs of later runs."""
 
@@ -134,6 +156,7 @@ class _Trial:
         self._latest: list[str] = []
         """The SHA-256 of each output file of the last run."""
         self._players = game.players[0]
+        self._runs = itertools.count()
 
     def setup(self) -> bool:
         """Run the setup command, if there is one. Return False if it failed."""
@@ -176,14 +199,55 @@ class _Trial:
             if more and "model" in stages["train"].placeholders:
                 self._run("train from a model", "training", {"files": files + more, "model": model})
         if "match" in stages:
-            candidate = model or agents[-1]
-            for agent in agents:
-                self._run(f"match against {agent}", "evaluation", {"candidate": candidate, "opponent": agent})
-            if players == 2 or "agents" in stages["match"].placeholders:
-                seats = [agents[0]] * (players - 1) + [candidate]
-                self._run("match of one game", "tournament", {"seats": seats})
+            self._matches(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
+
+    def _matches(self, candidate: str) -> None:
+        """Play ``candidate`` against every agent, and warn if the match seems to ignore its seed."""
+        agents, played = self._game.agents, []
+        for agent in agents:
+            pair, name = {"candidate": candidate, "opponent": agent}, f"match against {agent}"
+            if result := self._run(name, "evaluation", pair):
+                played.append(_Match(pair, tuple(result[key] for key in COUNTS), self._latest))
+                if result.get("warning"):
+                    self._report.warnings.append(f"{self._named(name)}: {result['warning']}")
+        constant: list[str] = []
+        if self._players == 2 or "agents" in self._game.stages["match"].placeholders:
+            seats = [agents[0]] * (self._players - 1) + [candidate]
+            constant = self._latest if self._run("match of one game", "tournament", {"seats": seats}) else []
+        telling = max(played, key=lambda each: each.varies(self._players), default=None)
+        if telling and (sign := self._sign_of_fixed_games(telling, constant)):
+            self._report.warnings.append(
+                f"{sign}, so every item of a match may play the same games; choose the openings by {{seed}}"
+            )
+
+    def _sign_of_fixed_games(self, match: _Match, constant: list[str]) -> str | None:
+        """Repeat ``match`` with other seeds, and describe the evidence that it plays the same games, if there is any.
+
+        An equal score alone is none: a much stronger player always wins, and in some games the seat decides.
+        Neither are the ``constant`` files, which another match wrote too.
+        """
+        records = [file for file in match.files if file not in constant]
+        if "seed" not in self._game.stages["match"].placeholders:
+            seeds, sign = 2, "match.command has no {seed}, and three runs had the same score"
+        elif sum(self._inputs[file].stat().st_size for file in records) >= RECORD_BYTES_MIN:
+            seeds, sign = 1, "match wrote identical files with two seeds"
+        elif match.varies(self._players):
+            seeds, sign = SEEDS_COMPARED, f"match had the same score with {SEEDS_COMPARED + 1} seeds"
+        else:
+            return None
+        deadline = time.monotonic() + SEEDS_S
+        for seed in range(1, seeds + 1):
+            # A match of single games counts up from its seed, so these are far apart.
+            config = {**match.pair, "seed": seed * 1_000_003}
+            result = self._run("match with another seed", "evaluation", config) if time.monotonic() < deadline else None
+            if result is None:
+                return None
+            self._report.steps.pop()
+            if (tuple(result[key] for key in COUNTS), self._latest) != (match.counts, match.files):
+                return None
+        return sign
 
     def _selfplay(self, name: str, config: Mapping[str, Any]) -> list[str]:
         """Run the selfplay stage and return the SHA-256 of each file that it wrote."""
@@ -239,7 +303,7 @@ class _Trial:
 
     def _context(self) -> RunContext:
         """Create the directories for the next step."""
-        run = self._root / str(len(self._report.steps))
+        run = self._root / str(next(self._runs))
         context = RunContext(run, run / COLLECTED_DIRECTORY, self._root)
         for directory in (
             context.scratch,
