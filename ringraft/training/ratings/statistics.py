@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -23,7 +24,7 @@ ELO_SHOWN_MAX: Final = 1200.0
 UNSEEN_COUNT: Final = 1e-3
 """The count of an outcome that has not occurred, so that every mean score is possible. Fishtest uses the same."""
 BISECTIONS: Final = 48
-"""Enough for 14 digits, and few enough that the midpoint stays strictly inside the interval."""
+"""Enough for 14 digits."""
 LENGTH_FACTOR: Final = 4.2
 """About 99 % of sequential tests end within this multiple of the games in which the mean ratio reaches a bound."""
 
@@ -101,15 +102,11 @@ def _repeat_chance(games: int, distinct: int) -> float:
     """Return the probability of two games being equal at which ``distinct`` of ``games`` are expected to differ."""
     if distinct >= games:
         return 0.0
-    return _root(lambda chance: _expected_distinct(games, chance) - distinct, 0.0, 1.0)
-
-
-def _root(falling: Callable[[float], float], low: float, high: float) -> float:
-    """Return the zero of a falling function between ``low`` and ``high``, without evaluating it at either."""
+    low, high = 0.0, 1.0
     for _ in range(BISECTIONS):
-        middle = (low + high) / 2
-        low, high = (middle, high) if falling(middle) > 0 else (low, middle)
-    return (low + high) / 2
+        chance = (low + high) / 2
+        low, high = (chance, high) if _expected_distinct(games, chance) > distinct else (low, chance)
+    return high
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,6 +230,11 @@ def _log_likelihood(outcomes: Sequence[tuple[float, float]], mean: float) -> flo
     It is relative to that of the observed frequencies. The best distribution divides each frequency by
     ``1 + x * (points - mean)``, where the Lagrange multiplier ``x`` makes the probabilities add up to 1.
     """
-    offsets = [(points - mean, count) for points, count in outcomes]
-    x = _root(lambda x: sum(count * by / (1 + x * by) for by, count in offsets), -1 / (1 - mean), 1 / mean)
-    return -sum(count * math.log1p(x * by) for by, count in offsets)
+    (a, wins), (b, draws), (c, losses) = offsets = [(points - mean, count) for points, count in outcomes]
+    # With three outcomes that condition is quadratic in x. Each form of its root avoids a cancellation.
+    square = (wins + draws + losses) * a * b * c
+    linear = wins * a * (b + c) + draws * b * (a + c) + losses * c * (a + b)
+    constant = wins * a + draws * b + losses * c
+    root = math.sqrt(max(0.0, linear * linear - 4 * square * constant))
+    x = 2 * constant / (root - linear) if linear < 0 else -(linear + root) / (2 * square)
+    return -sum(count * math.log(max(1 + x * by, sys.float_info.epsilon)) for by, count in offsets)
