@@ -1,4 +1,4 @@
-"""Plays two players against each other and prints the first one's wins, draws and losses as JSON."""
+"""Plays two players against each other and prints the first one's wins, draws, losses and distinct games as JSON."""
 
 import argparse
 import json
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from board import Board
 from search import load_evaluator, search
 
-OPENING_MOVES = 4
+OPENING_MOVES = 6
 """Random moves at the start of a game.
 
 Without them, two networks would play the same game every time. Each opening is played from both sides.
@@ -24,10 +24,13 @@ def load_player(name: str, simulations: int, rng: random.Random) -> Callable[[li
 
 
 def opening(rng: random.Random) -> Board:
-    board = Board()
-    for _ in range(OPENING_MOVES):
-        board = board.play(rng.choice(board.moves()))
-    return board
+    """Return a random position in which the player to move cannot win at once."""
+    while True:
+        board = Board()
+        for _ in range(OPENING_MOVES):
+            board = board.play(rng.choice(board.moves()))
+        if all(board.play(move).outcome() is None for move in board.moves()):
+            return board
 
 
 def play(names: list[str], games: int, simulations: int, seed: int) -> dict[str, int]:
@@ -35,18 +38,19 @@ def play(names: list[str], games: int, simulations: int, seed: int) -> dict[str,
     players = [load_player(name, simulations, rng) for name in names]
     openings = [opening(rng) for _ in range((games + 1) // 2)]
     # The games in which it is each player's turn. A player moves in all of them in one batch.
-    waiting = [openings, openings[: games // 2]]
-    wins, mover = [0, 0], 0
+    waiting = [[(board,) for board in boards] for boards in (openings, openings[: games // 2])]
+    wins, mover, played = [0, 0], 0, set()
     while any(waiting):
-        boards, waiting[mover] = waiting[mover], []
-        for board, move in zip(boards, players[mover](boards), strict=True):
-            after = board.play(move)
+        running, waiting[mover] = waiting[mover], []
+        for game, move in zip(running, players[mover]([game[-1] for game in running]), strict=True):
+            after = game[-1].play(move)
             if after.outcome() is None:
-                waiting[1 - mover].append(after)
-            elif after.outcome() == -1:
-                wins[mover] += 1
+                waiting[1 - mover].append((*game, after))
+            else:
+                wins[mover] += after.outcome() == -1
+                played.add((mover, *game, after))
         mover = 1 - mover
-    return {"wins": wins[0], "draws": games - sum(wins), "losses": wins[1]}
+    return {"wins": wins[0], "draws": games - sum(wins), "losses": wins[1], "distinct": len(played)}
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Plays two UCI engines against each other and prints the first one's wins, draws and losses as JSON."""
+"""Plays two UCI engines against each other and prints the first one's wins, draws, losses and distinct games as JSON."""
 
 import argparse
 import json
@@ -9,10 +9,10 @@ import chess.engine
 import chess.pgn
 from engines import start
 
-OPENINGS = [
+BOOK = [
     "e4 e5 Nf3 Nc6 Bb5 a6",
     "e4 e5 Nf3 Nc6 Bc4 Bc5",
-    "e4 c5 Nf3 d6 d4 cxd4",
+    "e4 c5 Nf3 d6 Bb5+ Bd7",
     "e4 c5 Nc3 Nc6 g3 g6",
     "e4 e6 d4 d5 Nc3 Bb4",
     "e4 c6 d4 d5 e5 Bf5",
@@ -23,14 +23,40 @@ OPENINGS = [
     "c4 e5 Nc3 Nf6 g3 d5",
     "Nf3 d5 g3 Nf6 Bg2 e6",
 ]
+RANDOM_PLIES = 4
+"""Random moves after a line of the book. Without them, deterministic engines would have only 24 games to play."""
+VALUES = {chess.PAWN: 1, chess.KNIGHT: 3, chess.BISHOP: 3, chess.ROOK: 5, chess.QUEEN: 9, chess.KING: 100}
 PLIES_MAX = 400
 """A longer game is a draw."""
 
 
-def play(white: chess.engine.SimpleEngine, black: chess.engine.SimpleEngine, opening: str, nodes: int) -> chess.Board:
-    board, game = chess.Board(), object()  # A new game object makes python-chess send ucinewgame.
-    for move in opening.split():
-        board.push_san(move)
+def has_loose_piece(board: chess.Board) -> bool:
+    """Return True if a piece is attacked by a cheaper one, or by more pieces than defend it."""
+    for square, piece in board.piece_map().items():
+        attackers = [VALUES[board.piece_type_at(each)] for each in board.attackers(not piece.color, square)]
+        defenders = board.attackers(piece.color, square)
+        if attackers and (min(attackers) < VALUES[piece.piece_type] or len(attackers) > len(defenders)):
+            return True
+    return False
+
+
+def random_opening(rng: random.Random) -> chess.Board:
+    """Return a line of the book followed by random moves, after which neither side has lost or left material."""
+    while True:
+        board = chess.Board()
+        for move in rng.choice(BOOK).split():
+            board.push_san(move)
+        for _ in range(RANDOM_PLIES):
+            quiet = [move for move in board.legal_moves if not board.is_capture(move) and not board.gives_check(move)]
+            board.push(rng.choice([move for move in quiet if move.from_square != board.king(board.turn)]))
+        if not has_loose_piece(board):
+            return board
+
+
+def play(
+    white: chess.engine.SimpleEngine, black: chess.engine.SimpleEngine, opening: chess.Board, nodes: int
+) -> chess.Board:
+    board, game = opening.copy(), object()  # A new game object makes python-chess send ucinewgame.
     while not board.is_game_over(claim_draw=True) and board.ply() < PLIES_MAX:
         engine = white if board.turn == chess.WHITE else black
         board.push(engine.play(board, chess.engine.Limit(nodes=nodes), game=game).move)
@@ -46,13 +72,15 @@ def main() -> None:
     parser.add_argument("--pgn", required=True, help="where the games are written")
     args = parser.parse_args()
 
-    openings = random.Random(args.seed).sample(OPENINGS, len(OPENINGS))
-    counts = {"wins": 0, "draws": 0, "losses": 0}
+    rng = random.Random(args.seed)
+    openings = [random_opening(rng) for _ in range((args.games + 1) // 2)]
+    counts, played = {"wins": 0, "draws": 0, "losses": 0}, set()
     with start(args.names[0]) as first, start(args.names[1]) as second, open(args.pgn, "w") as pgn:
         for number in range(args.games):
             # Each opening is played twice, with the colours swapped.
             colour, order = (chess.WHITE, 1) if number % 2 == 0 else (chess.BLACK, -1)
-            board = play(*[first, second][::order], openings[number // 2 % len(openings)], args.nodes)
+            board = play(*[first, second][::order], openings[number // 2], args.nodes)
+            played.add((colour, *board.move_stack))
             outcome = board.outcome(claim_draw=True)
             winner = outcome.winner if outcome else None
             counts["draws" if winner is None else "wins" if winner == colour else "losses"] += 1
@@ -62,7 +90,7 @@ def main() -> None:
             record.headers.update(Round=str(number + 1), White=white, Black=black, Result=result)
             print(record, end="\n\n", file=pgn)
             print(f"game {number + 1} of {args.games}: {white} against {black}, {result} after {board.ply()} plies")
-    print(json.dumps(counts))
+    print(json.dumps(counts | {"distinct": len(played)}))
 
 
 if __name__ == "__main__":

@@ -56,7 +56,8 @@ def test_each_generation_of_the_template_game_beats_the_previous_one(cli, tmp_pa
         nim.selfplay(Namespace(model=player, games=200, seed=3 * seed + generation, out=files[-1], **params))
         models.append(str(tmp_path / f"model{generation}"))
         nim.train(Namespace(model=models[-2], files=files, out=tmp_path / models[-1], **params))
-        assert nim.count_wins(nim.load_player(models[-1]), nim.load_player(models[-2]), 40, seed) >= 30
+        result = nim.play_match(nim.load_player(models[-1]), nim.load_player(models[-2]), 40, seed)
+        assert result["wins"] >= 30 and result["distinct"] == 40
 
 
 @pytest.mark.parametrize(
@@ -88,6 +89,37 @@ def test_check_reports_contract_violations(cli, tmp_path, files, words):
     assert code == 1 and words in err
     code, out, _ = cli("check", tmp_path, "--json")
     assert (code, json.loads(out)["ok"]) == (1, False)
+
+
+SCORE = 'echo "{\\"wins\\": $wins, \\"draws\\": 0, \\"losses\\": $(($1 - wins))$more}"'
+RECORD = 'seq "$((100 * $1))" > "$2/games"'
+
+
+@pytest.mark.parametrize(
+    ("script", "seed", "words"),
+    [
+        ("wins=$(($1 / 2))", "", "match.command has no {seed}, and three runs had the same score"),
+        (f"wins=$1; {RECORD}", "{seed}", "match wrote identical files with two seeds"),
+        ("wins=1", "{seed}", "match had the same score with 10 seeds"),
+        ("wins=$1; more=', \"distinct\": 1'", "{seed}", "match against random: distinct games: only 1 of 4"),
+        ("wins=$1; more=', \"distinct\": [5]'", "{seed}", "distinct = [5] is ignored; report a whole number from 1"),
+        pytest.param(f'wins=1; {RECORD}; echo "$3" >> "$2/games"', "{seed}", None, id="other games"),
+        pytest.param(f'wins=1; {RECORD}; echo $$ >> "$2/games"', "", None, id="seeds itself"),
+        pytest.param("wins=$((1 + $3 % 2 * ($1 / 2)))", "{seed}", None, id="other scores"),
+        pytest.param("wins=$(($1 / 2))", "{seed}", None, id="the first player always wins"),
+        pytest.param('wins=$1; seq 99 > "$2/settings"; echo $1 > "$2/score"', "{seed}", None, id="no records"),
+    ],
+)
+def test_check_warns_of_a_match_that_repeats_its_games(cli, tmp_path, script, seed, words):
+    (tmp_path / "match.sh").write_text(f"{script}\n{SCORE}")
+    command = f"sh match.sh {{num_games}} {{out}} {seed} {{candidate}} {{opponent}}"
+    (tmp_path / "game.yaml").write_text(f"name: g\nmatch: {{command: '{command}'}}")
+    report = json.loads(cli("check", tmp_path, "--json")[1])
+    assert report["ok"] and [step["name"] for step in report["steps"][2:]] == [
+        "match against random",
+        "match of one game",
+    ]
+    assert [words in warning for warning in report["warnings"]] == ([True] if words else [])
 
 
 def test_check_gives_stages_the_same_environment_as_a_worker(cli, tmp_path, monkeypatch):

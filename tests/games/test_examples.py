@@ -1,5 +1,6 @@
 """The games in examples/. They use the ``python3`` on PATH, and nothing is downloaded."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ import pytest
 
 from ringraft.games import check, manifest
 from ringraft.worker.inherited import search_path
+from tests.breadth import by_tier
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
@@ -18,6 +20,17 @@ def need_module(name):
     code = f"import importlib.util, sys; sys.exit(importlib.util.find_spec({name!r}) is None)"
     if subprocess.run(["python3", "-c", code], env={"PATH": search_path()}, cwd="/", check=False).returncode:
         pytest.skip(f"the python3 on PATH has no {name}")
+
+
+def need_stockfish():
+    if not shutil.which("stockfish", path=f"{search_path()}:/usr/games"):
+        pytest.skip("stockfish is not installed")
+    need_module("chess")
+
+
+def output_of(name, *arguments):
+    environment = {"PATH": search_path(), "PYTHONDONTWRITEBYTECODE": "1"}
+    return subprocess.check_output(["python3", *arguments], cwd=EXAMPLES / name, env=environment, text=True)
 
 
 def results(name, num_games, **params):
@@ -44,11 +57,41 @@ def test_alphazero_passes_the_game_check():
 
 @pytest.mark.timeout(600)
 def test_the_stronger_chess_engine_wins():
-    if not shutil.which("stockfish", path=f"{search_path()}:/usr/games"):
-        pytest.skip("stockfish is not installed")
-    need_module("chess")
+    need_stockfish()
     result = results("uci", 4, nodes=1000)["match against stockfish-skill0"]
     assert result["candidate"] == "stockfish-skill20" and result["wins"] > result["losses"]
+
+
+@pytest.mark.timeout(600)
+def test_deterministic_chess_engines_play_distinct_games_from_both_sides(tmp_path):
+    need_stockfish()
+    games, played = by_tier(2, long=20), []
+    for seed in range(2):
+        options = f"--games {games} --nodes 1 --seed {seed} --pgn".split()
+        output = output_of("uci", "match.py", "stockfish-skill20", "stockfish-skill20", *options, tmp_path / "pgn")
+        result = json.loads(output.splitlines()[-1])
+        moves = (tmp_path / "pgn").read_text().split("\n\n")[1::2]
+        assert (result["distinct"], result["wins"], moves[::2]) == (games, result["losses"], moves[1::2])
+        played += moves
+    assert len(set(played)) == games
+
+
+def test_chess_openings_do_not_repeat_across_items():
+    need_module("chess")
+    code = "import match, random; print(len({match.random_opening(random.Random(n)).epd() for n in range(200)}))"
+    assert int(output_of("uci", "-c", code)) >= 198
+
+
+def test_deterministic_connect_four_players_play_distinct_games():
+    code = """
+import json, match
+match.load_player = lambda *_: lambda boards: [board.moves()[0] for board in boards]
+print(json.dumps(match.play(["a", "b"], 200, 1, 0)))
+match.OPENING_MOVES = 0
+print(json.dumps(match.play(["a", "b"], 200, 1, 0)))
+"""
+    varied, fixed = map(json.loads, output_of("alphazero", "-c", code).splitlines())
+    assert (varied["distinct"] >= 194, varied["wins"], fixed["distinct"]) == (True, varied["losses"], 2)
 
 
 FAKE_PYTHON = """#!/bin/sh

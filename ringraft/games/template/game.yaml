@@ -20,6 +20,7 @@ train:
             --out, "{out}/model.json", "{files}"]
 
 # Prints {"wins": 3, "draws": 0, "losses": 1} for the candidate. A player is a model's path or one of the agents.
+# {seed} must change the games. An optional "distinct": 4 says how many differed, so that repeats are not counted.
 match:
   command: [python3, nim.py, match, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}"]
 agents: [random, greedy, perfect]

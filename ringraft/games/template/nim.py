@@ -31,9 +31,9 @@ def load_player(name: str) -> Callable[[int], float]:
     return AGENTS[name] if name in AGENTS else load_table(name).__getitem__
 
 
-def play(seats: Sequence[Callable[[int], float]], rng: random.Random, explore: float = 0) -> list[int]:
+def play(seats: Sequence[Callable[[int], float]], pile: int, rng: random.Random, explore: float = 0) -> list[int]:
     """One game, as the size of the pile at the start and after each move."""
-    piles = [rng.randint(SMALLEST_PILE, LARGEST_PILE)]
+    piles = [pile]
     while piles[-1] > 0:
         choices = list(range(max(0, piles[-1] - TAKE_MAX), piles[-1]))
         rng.shuffle(choices)
@@ -42,20 +42,28 @@ def play(seats: Sequence[Callable[[int], float]], rng: random.Random, explore: f
     return piles
 
 
-def count_wins(candidate: Callable[[int], float], opponent: Callable[[int], float], games: int, seed: int) -> int:
-    """The candidate's wins in games with alternating seats."""
+def opening(rng: random.Random) -> int:
+    return rng.randint(SMALLEST_PILE, LARGEST_PILE)
+
+
+def play_match(
+    candidate: Callable[[int], float], opponent: Callable[[int], float], games: int, seed: int
+) -> dict[str, int]:
+    """The candidate's result. The seed chooses the openings, and each is played from both sides."""
     rng = random.Random(seed)
-    wins = 0
+    openings = [opening(rng) for _ in range((games + 1) // 2)]
+    wins, played = 0, set()
     for number in range(games):
         seat = number % 2
-        piles = play([opponent, candidate] if seat else [candidate, opponent], rng)
+        piles = play([opponent, candidate] if seat else [candidate, opponent], openings[number // 2], rng)
         wins += len(piles) % 2 == seat
-    return wins
+        played.add((seat, *piles))
+    return {"wins": wins, "draws": 0, "losses": games - wins, "distinct": len(played)}
 
 
 def selfplay(args: argparse.Namespace) -> None:
     player, rng = load_player(args.model), random.Random(args.seed)
-    games = [play([player, player], rng, args.explore) for _ in range(args.games)]
+    games = [play([player, player], opening(rng), rng, args.explore) for _ in range(args.games)]
     args.out.write_text("".join(json.dumps(piles) + "\n" for piles in games))
     print(f"played {len(games)} games")
 
@@ -77,15 +85,14 @@ def train(args: argparse.Namespace) -> None:
 
 
 def match(args: argparse.Namespace) -> None:
-    wins = count_wins(load_player(args.candidate), load_player(args.opponent), args.games, args.seed)
-    print(json.dumps({"wins": wins, "draws": 0, "losses": args.games - wins}))
+    print(json.dumps(play_match(load_player(args.candidate), load_player(args.opponent), args.games, args.seed)))
 
 
 def tune(args: argparse.Namespace) -> None:
     """Score a player against the greedy agent. The player values a pile at ``weights[pile % len(weights)]``."""
     weights = json.loads(args.weights)
-    wins = count_wins(lambda pile: weights[pile % len(weights)], AGENTS["greedy"], args.games, args.seed)
-    print(json.dumps({"fitness": wins / args.games}))
+    result = play_match(lambda pile: weights[pile % len(weights)], AGENTS["greedy"], args.games, args.seed)
+    print(json.dumps({"fitness": result["wins"] / args.games}))
 
 
 def main() -> None:
