@@ -4,7 +4,7 @@ import { href } from "./address.js";
 import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { hundredths, NONE, record, shortHash, signed, words } from "./format.js";
+import { count, hundredths, NONE, record, shortHash, signed, words } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
 export const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
@@ -90,6 +90,7 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
       ["Test", (one) => testGauge(one.llr, one.bounds), "wide"],
       ["Elo", elo, "number"],
       ["W / D / L", record, "number wide"],
+      ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],
     ],
     gauntlet.opponents ?? [],
   );

@@ -241,7 +241,8 @@ gauntlet = _group(Kind(
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
     {"CANDIDATE": _agent("candidate"), "!DECISION": "decision", "GAMES#": "games"},
     (Rows("opponents", {"OPPONENT": _agent("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
-                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": _interval("elo"), "+LLR#": "llr"}),),
+                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": _interval("elo"), "+LLR#": "llr",
+                        "+DISTINCT#": lambda row: row.get("distinct")}),),
 ))  # fmt: skip
 tournament = _group(Kind(
     "tournament", "tournament", "Play several agents against each other.",

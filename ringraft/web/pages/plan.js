@@ -54,6 +54,7 @@ export function view(report, { path: [, kind, id] }) {
       ),
     ),
     trouble && notice(report.state === "failed" ? "red" : "amber", trouble),
+    report.warning && notice("amber", `Warning: ${report.warning}`),
     report.board_type
       ? VIEWS[kind](report)
       : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
