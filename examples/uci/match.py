@@ -1,4 +1,4 @@
-"""Plays two UCI engines against each other and prints the first one's wins, draws, losses and distinct games as JSON."""
+"""Plays two UCI engines against each other and prints the first one's result as JSON."""
 
 import argparse
 import json
