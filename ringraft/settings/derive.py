@@ -10,8 +10,8 @@ from typing import Any
 
 from ringraft.base.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
 from ringraft.base.credentials import CredentialError, read_credentials
+from ringraft.base.schema import NODE_ID_CHARS_MAX
 from ringraft.settings.choices import NodeRole
-from ringraft.settings.convert import NODE_ID_CHARS_MAX
 from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token
 
 DEFAULT_RANK, PROFILE_RANK, FILE_RANK, ALIAS_RANK, ENV_RANK, FLAG_RANK = range(6)

@@ -111,7 +111,7 @@ def test_ssh_details_are_not_sent_to_nodes(tmp_path: Path) -> None:
         ("voters: [a]\nnodes: {a: {host: h}}\nauth: {secret: s3cr3t}\n", "--secret-file"),
         ("voters: [a]\nnodes: {a: {hots: h}}\n", "hots"),
         ("voters: [a]\nnodes: {a: {host: h, public_port: 9}, b: {host: h, api_port: 9}}\n", "both at h:9"),
-        ("voters: [a]\nnodes: {a: {host: h, public_port: 70000}}\n", "public_port must be between 1 and 65535"),
+        ("voters: [a]\nnodes: {a: {host: h, public_port: 70000}}\n", "public_port is 70000, expected 1 to 65535"),
         ("voters: [a]\nnodes: {a: {host: h, public_port: 9}}\nmembership: {mode: swim}\n", "no public_swim_port"),
         ("- a\n", "must be a map"),
     ],

@@ -91,8 +91,8 @@ def test_all_errors_are_reported_at_once_with_suggestions(tmp_path: Path) -> Non
     assert "unknown section queu (did you mean queue?)" in message
     assert "lease must be a map of settings" in message
     assert "did you mean RINGRAFT_RAFT__HEARTBEAT_MS?" in message
-    assert "queue.items_max must be between 1 and 100,000,000, not 0 (command line)" in message
-    assert "http.waiters_max must be a number, not 'x' (RINGRAFT_HTTP__WAITERS_MAX)" in message
+    assert "queue.items_max is 0, expected 1 to 100000000 (command line)" in message
+    assert "http.waiters_max must be an integer, not a string ('x') (RINGRAFT_HTTP__WAITERS_MAX)" in message
 
 
 def test_rule_violations_are_reported_together_with_parse_errors(tmp_path: Path) -> None:
@@ -101,9 +101,9 @@ def test_rule_violations_are_reported_together_with_parse_errors(tmp_path: Path)
     message = faults(
         given | {"node.bind": "0.0.0.0:1", "node.log_level": "loud"}, {"RINGRIFT_RAFT_ENABLED": "off"}, file
     )
-    assert "stream.window must be a whole number" in message
+    assert "stream.window must be an integer" in message
     assert "unknown section queu" in message
-    assert "node.log_level must be one of" in message
+    assert "is not one of DEBUG" in message and "node.log_level" in message
     assert "both set" in message
     assert "auth.secret_file /nowhere is missing" in message
     assert "raft.election_max_ms (299) must exceed raft.election_min_ms (300)" in message
@@ -154,15 +154,15 @@ def test_an_invalid_file_causes_no_follow_up_errors(tmp_path: Path, text: str) -
         ({"consensus.mode": "hybrid", "consensus.lease_s": "2", "consensus.renew_s": "0.5"}, "outlive its election"),
         ({"membership.mode": "swim", "node.bind": "127.0.0.1:65000"}, "set membership.swim_bind"),
         ({"membership.mode": "swim", "membership.swim_bind": "0.0.0.0:9770"}, "secret to encrypt with"),
-        ({"membership.mode": "gossip"}, "must be one of http, swim, hybrid, not 'gossip'"),
-        ({"consensus.mode": "paxos"}, "must be one of raft, bully, hybrid, not 'paxos'"),
+        ({"membership.mode": "gossip"}, "'gossip' is not one of http, swim, hybrid"),
+        ({"consensus.mode": "paxos"}, "'paxos' is not one of raft, bully, hybrid"),
         ({"node.bind": "0.0.0.0:8770"}, "there is no cluster secret"),
         ({"node.bind": "8770"}, "node.bind must be host:port"),
         ({"node.bind": "http://a:1"}, "host:port"),
         ({"node.bind": "a..b:8770"}, "invalid host name"),
         ({"node.bind": "127.0.0.1:70000"}, "up to 65535"),
-        ({"node.node_id": "a/b"}, "node.node_id must be letters, digits"),
-        ({"node.node_id": "x" * 49}, "at most 48 characters"),
+        ({"node.node_id": "a/b"}, "node.node_id 'a/b' is not a node id"),
+        ({"node.node_id": "x" * 49}, "has 49 characters, the maximum is 48"),
         ({"cluster.voters": "n1=a:1,n2=a:1"}, "share the address a:1"),
         ({"cluster.voters": "n1=a:1,N1=a:2"}, "differ only by case"),
         ({"cluster.voters": "n1=a:1,n1=a:2"}, "names n1 twice"),
@@ -170,14 +170,17 @@ def test_an_invalid_file_causes_no_follow_up_errors(tmp_path: Path, text: str) -
         ({"worker.executors": "{play: {command: 'rm -rf x'}}"}, "no shell is used"),
         ({"worker.executors": "{play: {}}"}, "either command or entry_point"),
         ({"scaling.target_rates": "{hex8_2p: 5}"}, "'hex8_2p' is not TYPE/CONFIG"),
-        ({"scaling.target_rates": "{selfplay/hex8_2p: -5}"}, "entry selfplay/hex8_2p must be between 0 and"),
+        (
+            {"scaling.target_rates": "{selfplay/hex8_2p: -5}"},
+            "entry selfplay/hex8_2p is -5, expected a number from 0 to",
+        ),
         ({"scaling.workers_min": "51"}, "scaling.workers_min (51) must not exceed scaling.workers_max (50)"),
         ({"auth.secret": "a", "auth.secret_file": "/nowhere"}, "both set"),
         ({"auth.token_file": "/nowhere/token"}, "auth.token_file /nowhere/token is missing"),
         ({"tracing.endpoint": "localhost:4318"}, "tracing.endpoint must be a URL such as http://localhost:4318"),
         ({"tracing.endpoint": "http://me:word@localhost:4318"}, "without credentials"),
-        ({"raft.heartbeat_ms": "nan"}, "must be a number"),
-        ({"stream.window": "1.5"}, "must be a whole number"),
+        ({"raft.heartbeat_ms": "nan"}, "must be an integer"),
+        ({"stream.window": "1.5"}, "must be an integer"),
     ],
 )
 def test_invalid_settings_get_a_specific_error(overrides: dict[str, str], sentence: str) -> None:
@@ -377,7 +380,7 @@ hosts:
 def test_mistyped_field_of_a_node_is_named(tmp_path: Path) -> None:
     message = faults({}, {}, written(tmp_path / "h.yaml", "nodes: {a: {hots: x}, b: {host: y, port: z}}"))
     assert "nodes entry a has an unknown field hots (did you mean host?)" in message
-    assert "nodes entry b: port must be a number" in message
+    assert "nodes entry b: port must be an integer" in message
 
 
 def test_hosts_template_loads_without_errors() -> None:
@@ -528,7 +531,7 @@ def test_kubernetes_service_variables_are_ignored(service):
         ("RINGRAFT_VERSION", "1", "RINGRAFT_VERSION in the environment; unset it"),
         ("RINGRAFT_NODE_PORT", "8771", "did you mean RINGRAFT_NODE__PORT"),
         ("RINGRAFT_NODE__SERVICE_HOST", "10.0.0.11", "unknown setting RINGRAFT_NODE__SERVICE_HOST"),
-        ("RINGRAFT_NODE__PORT", "tcp://10.0.0.11:8770", "node.port must be a number"),
+        ("RINGRAFT_NODE__PORT", "tcp://10.0.0.11:8770", "node.port must be an integer"),
     ],
 )
 def test_a_typo_is_reported_beside_a_kubernetes_service(name, value, message):

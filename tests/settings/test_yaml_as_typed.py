@@ -53,7 +53,7 @@ def test_a_number_is_decimal_however_it_is_spelled(saved, typed):
 
 @pytest.mark.parametrize("typed", ["1:30", "yes", "true", ".inf", ".nan", "2026-01-01"])
 def test_a_non_number_is_refused_with_its_field(saved, typed):
-    with pytest.raises(ConfigError, match="entry a: port must be a number"):
+    with pytest.raises(ConfigError, match="entry a: port must be an integer"):
         read_cluster(saved(hosts(f"port: {typed}")))
 
 

@@ -60,7 +60,7 @@ def test_files_are_overwritten_only_with_replace(here: Path, capsys: pytest.Capt
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        (["a b"], "must be letters, digits"),
+        (["a b"], "is not a node id"),
         (["a..b"], "empty part"),
         (["n1", "--host", "https://n1"], "neither a host name nor an IP address"),
         (["n1", "--host", "n2.node.ringraft"], "is reserved for node ids"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from typing import Annotated, Any, get_args, get_origin
+from typing import Any, get_args
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
@@ -14,10 +14,9 @@ from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import Checker, Choice, Fault, Field, Integer, Number, Object, Schema
-from ringraft.settings.convert import setting_types
+from ringraft.base.schema import Checker, Choice, Fault, Field, Object
+from ringraft.settings.convert import number_schema, setting_types
 from ringraft.settings.limits import LIMIT_OF, to_limit, to_setting
-from ringraft.settings.tree import Range
 from ringraft.state.commands import ChangeLimits, Op, SetMembership, SetMode
 from ringraft.state.decide.node import MEMBERSHIP_MODES, MODES
 from ringraft.state.model import Command
@@ -32,23 +31,15 @@ RETRY_S = 0.05
 Body = dict[str, Any]
 
 
-def _limit_schema(key: str) -> Schema:
-    """The schema of a setting, from its declared bounds."""
-    hint = setting_types()[key]
-    assert get_origin(hint) is Annotated, f"{key} has no bounds"
-    kind, condition = get_args(hint)
-    assert isinstance(condition, Range)
-    if kind is int:
-        return Integer(int(condition.least), int(condition.most))
-    return Number(condition.least, condition.most)
-
-
 CHANGE = Object(
     {
         MODE: Field(Choice(MODES), "The consensus mode."),
         MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "The failure detection mode."),
         # Whether a limit is valid depends on the other current limits.
-        **{key: Field(_limit_schema(key), "See config/defaults.yaml.", refers=True) for key in LIMIT_OF},
+        **{
+            key: Field(number_schema(*get_args(setting_types()[key])), "See config/defaults.yaml.", refers=True)
+            for key in LIMIT_OF
+        },
     }
 )
 FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "maxProperties": 1})
