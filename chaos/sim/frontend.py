@@ -1,7 +1,7 @@
 """Routes requests to a replica as the API service does, without HTTP.
 
-A request is served locally or forwarded once to the leader, and waits for a leader until its deadline. Decided, not
-applied and unknown outcomes are kept distinct.
+A request is served locally or forwarded once to the leader, and waits for a leader until its deadline. The API's
+own ``retries`` decides when to retry and what is unknown.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from typing import Any
 from chaos.checkers.history import Ending
 from chaos.sim.loop import NodeLoop
 from chaos.sim.net import Calls
+from ringraft.api.server.retries import ANSWER_MARGIN_S, after_read, after_write, is_for_next_leader, leaves_unknown
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.api.work.locks import Locks
 from ringraft.auth.principals import ANYBODY
-from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
+from ringraft.auth.problems import Problem
+from ringraft.consensus.base import ProposalError
 from ringraft.replica.replica import Replica, WaitersFull
-from ringraft.state.model import Command, Done, Limits, Rejected
+from ringraft.state.model import Command, Done, Limits, Outcome, Rejected
 
 LIMITS = Limits(lease_min_ms=100)
 SUBMISSION = Submission(LIMITS)
@@ -31,8 +33,6 @@ VERBS = {
     "unlock": LOCKS.verbs["release"],
 }
 """The API operations, keyed by the verbs that histories use."""
-ANSWER_MARGIN_S = 0.5
-"""Extra time beyond the deadline for the leader's response to arrive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +53,8 @@ class Answer:
 
     ending: Ending
     body: dict[str, Any] | None = None
+    code: str | None = None
+    """The API's error code, which a forwarding node needs."""
 
 
 NOT_APPLIED = Answer(Ending.NOT_APPLIED)
@@ -87,37 +89,25 @@ class Frontend:
         until_s = self._loop.time() + request.deadline_s + request.wait_s
         is_unknown = False
         while True:
-            leader: str | None = None
-            left_s = until_s - self._loop.time()
-            try:
-                if request.wait_s > 0:
-                    wait_s = min(request.wait_s, left_s)
-                    deadline_s = max(0.01, left_s - wait_s)
-                    outcome = await self._replica.claim(command, deadline_s=deadline_s, wait_s=wait_s)
-                else:
-                    outcome = await self._replica.submit(command, deadline_s=max(0.01, left_s))
-            except NotLeader as error:
-                leader = error.leader_id
-            except (Unavailable, WaitersFull):
-                pass
-            except Indeterminate:
-                return UNKNOWN
-            else:
-                if isinstance(outcome, Done):
-                    return Answer(Ending.DONE, verb.answer(outcome.value, self._replica.machine, request.body))
-                assert isinstance(outcome, Rejected)
-                if outcome.code != "stale_epoch":
-                    refused = Answer(Ending.REFUSED, {"code": outcome.code, **outcome.members})
-                    return _after_unknown_try(refused, verb) if is_unknown else refused
-            if request.is_forwarded:
-                return NOT_APPLIED
+            outcome = await self._propose(request, command, until_s - self._loop.time())
+            if isinstance(outcome, Done):
+                return Answer(Ending.DONE, verb.answer(outcome.value, self._replica.machine, request.body))
+            step = after_write(outcome, is_unknown=is_unknown, is_keyed=verb.is_keyed)
+            if isinstance(step, Problem):
+                if (step.outcome or step.kind.outcome) == "unknown":
+                    return UNKNOWN
+                if isinstance(outcome, Rejected):
+                    return Answer(Ending.REFUSED, {"code": outcome.code, **outcome.members}, step.code)
+            if isinstance(step, Problem) or request.is_forwarded:
+                return Answer(Ending.NOT_APPLIED, code=step.code)
+            leader = step.leader
             if leader is not None and leader != self.node_id:
                 if request.key is None:
                     # Like the API service, add a key so that forwarding twice has one effect.
                     request = replace(request, key=f"{self.node_id}-{self._rng.getrandbits(64):016x}")
                 how, answer = await self._forward(leader, request, until_s)
-                if how == "answer" and answer.ending is not Ending.NOT_APPLIED:
-                    return _after_unknown_try(answer, verb) if is_unknown else answer
+                if how == "answer" and not is_for_next_leader({"code": answer.code, "outcome": answer.ending.value}):
+                    return UNKNOWN if is_unknown and leaves_unknown(answer.code, is_keyed=verb.is_keyed) else answer
                 if how == "no_answer":
                     is_unknown = True
                     command = Command(command.op, verb.key(ANYBODY, request.key, request.body))
@@ -125,16 +115,26 @@ class Frontend:
                 return UNKNOWN if is_unknown else NOT_APPLIED
             await self._wait_for_leader_change(until_s)
 
+    async def _propose(
+        self, request: Request, command: Command, left_s: float
+    ) -> Outcome | ProposalError | WaitersFull:
+        try:
+            if request.wait_s > 0:
+                wait_s = min(request.wait_s, left_s)
+                return await self._replica.claim(command, deadline_s=max(0.01, left_s - wait_s), wait_s=wait_s)
+            return await self._replica.submit(command, deadline_s=max(0.01, left_s))
+        except (ProposalError, WaitersFull) as error:
+            return error
+
     async def _get(self, request: Request) -> Answer:
         until_s = self._loop.time() + request.deadline_s
         while request.body["consistency"] != "stale":
             try:
                 await self._replica.read_barrier(deadline_s=max(0.01, until_s - self._loop.time()))
                 break
-            except (NotLeader, Unavailable, Indeterminate):
-                pass
-            if self._loop.time() >= until_s:
-                return NOT_APPLIED
+            except ProposalError as error:
+                if isinstance(after_read(error), Problem) or self._loop.time() >= until_s:
+                    return NOT_APPLIED
             await self._wait_for_leader_change(until_s)
         item = self._replica.machine.item(request.body["work_id"])
         if item is None:
@@ -164,11 +164,3 @@ class Frontend:
                 await self._changed.wait()
         except TimeoutError:
             return
-
-
-def _after_unknown_try(answer: Answer, verb: Verb) -> Answer:
-    """Turn the rejection of a retry without an idempotency key into an unknown outcome.
-
-    The API does the same, because the first try may have succeeded.
-    """
-    return UNKNOWN if answer.ending is Ending.REFUSED and not verb.is_keyed else answer

@@ -83,7 +83,7 @@ class Problem(Exception):
         self.members = dict(members or {})
         self.headers = dict(headers or {})
         self.outcome: str | None = None
-        """Replaces the error code's usual ``outcome`` in the problem document; see ``mark_unknown``."""
+        """Replaces the error code's usual ``outcome`` in the problem document."""
         self.closes = closes
         """Close the connection, because part of the request was not read."""
 
@@ -120,22 +120,6 @@ def document(problem: Problem, *, instance: str, where: LeaderHint) -> dict[str,
     for name, value in problem.members.items():
         out.setdefault(name, value)
     return out
-
-
-CAUSED_BY_FIRST_ATTEMPT = frozenset({"already_final", "stale_token", "wrong_state"})
-"""Error codes that a retry can get because its first attempt was applied, if the request has no idempotency key."""
-
-
-def mark_unknown(problem: Problem) -> Problem:
-    """Mark the outcome as unknown if the error may result from an earlier attempt that was applied."""
-    if problem.code in CAUSED_BY_FIRST_ATTEMPT:
-        problem.outcome = "unknown"
-    return problem
-
-
-def with_unknown_outcome(body: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Like ``mark_unknown``, for a problem document that another node returned."""
-    return {**body, "outcome": "unknown"} if body.get("code") in CAUSED_BY_FIRST_ATTEMPT else body
 
 
 def problem_from_faults(faults: list[Fault]) -> Problem:

@@ -16,6 +16,7 @@ from yarl import URL
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.read_your_writes import MIN_INDEX_HEADER
+from ringraft.api.server.retries import ANSWER_MARGIN_S, is_for_next_leader
 from ringraft.api.server.route import JSON_TYPE, Call, Reply
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
@@ -26,12 +27,6 @@ log = logging.getLogger(__name__)
 
 CONNECT_S_MAX = 1.0
 """The timeout for connecting to another node. After it, the request is retried."""
-
-ANSWER_MARGIN_S = 0.5
-"""Extra time after the deadline for the other node's response to arrive."""
-
-LEADERLESS_CODES = frozenset({"no_leader", "no_quorum", "shutting_down", "starting"})
-"""The error codes of a request that was not applied and that a new leader may accept."""
 
 WHOLE_BYTES_MAX = 512 * 1024
 """A forwarded body above this size is sent in chunks."""
@@ -155,7 +150,7 @@ def _reply(answer: aiohttp.ClientResponse, body: bytes) -> Reply:
     kind = answer.content_type
     if answer.status == 503 and kind == PROBLEM_TYPE:
         problem = strictjson.parse(body, depth_max=64)
-        if problem.get("code") in LEADERLESS_CODES and problem.get("outcome") == "not_applied":
+        if is_for_next_leader(problem):
             raise NotSent(str(problem.get("detail")))
     headers = {name: answer.headers[name] for name in RELAYED_HEADERS if name in answer.headers}
     served_by = answer.headers.get("X-Ringraft-Served-By") or answer.headers.get("X-Ringraft-Node")

@@ -11,19 +11,14 @@ from ringraft.api.server import strictjson
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_any, forward_to_node
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
+from ringraft.api.server.retries import Retry, after_read, after_write, leaves_unknown, unanswered
 from ringraft.api.server.route import Call, Consistency, Reply
 from ringraft.api.server.service import generate_key
 from ringraft.api.server.verbs import Verb
-from ringraft.auth.problems import Problem, mark_unknown, problem_from_rejection, with_unknown_outcome
-from ringraft.consensus.base import Indeterminate, NotLeader, Role, Unavailable
+from ringraft.auth.problems import PROBLEM_TYPE, Problem
+from ringraft.consensus.base import ProposalError, Role
 from ringraft.replica.replica import WaitersFull
-from ringraft.state.model import Command, Done, Outcome, Rejected
-
-RETRY_OUTCOMES = frozenset({"stale_epoch", "starting"})
-"""Rejection codes after which a command is retried: the leader changed, or the cluster is bootstrapping."""
-
-RETRY_ERRORS = frozenset({"no_leader", "no_quorum", "starting"})
-"""Error codes after which a request waits for a new leader. Other errors last until an operator acts."""
+from ringraft.state.model import Command, Done, Rejected
 
 ASK_LEADER_S = 1.0
 """The time that a read waits for the leader before it checks this node's replica again."""
@@ -53,38 +48,19 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
     If forwarding generates an idempotency key, ``verb`` rebuilds the command with that key. ``verb`` is None for a
     command that needs no key.
     """
-    is_unknown = False
+    is_unknown, is_keyed = False, verb is None or verb.is_keyed
     while True:
-        since, leader, code = call.service.leaders.changes, None, "no_leader"
-        try:
-            outcome = await _propose(call, command)
-        except NotLeader as error:
-            leader = error.leader_id
-        except Unavailable as error:
-            if error.code not in RETRY_ERRORS:
-                raise (
-                    _timeout_problem(call, True, error.code) if is_unknown else Problem(error.code, str(error))
-                ) from None
-            code = error.code
-        except Indeterminate as error:
-            raise Problem("commit_unknown", f"{error}; retry with the same idempotency key") from None
-        except WaitersFull as error:
-            raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
-        else:
-            if isinstance(outcome, Done):
-                if call.is_forwarded:
-                    call.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
-                return outcome
-            if outcome.code not in RETRY_OUTCOMES:
-                problem = problem_from_rejection(outcome)
-                raise mark_unknown(problem) if is_unknown and not _is_keyed(verb) else problem
-            code = "starting" if outcome.code == "starting" else code
-        if call.is_forwarded:
-            raise Problem(code, f"{call.service.node_id} is not the leader")
+        since = call.service.leaders.changes
+        outcome = await _propose(call, command)
+        if isinstance(outcome, Done):
+            if call.is_forwarded:
+                call.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
+            return outcome
+        code, leader = _retry_or_raise(call, after_write(outcome, is_unknown=is_unknown, is_keyed=is_keyed))
         if leader is not None and leader != call.service.node_id:
             try:
                 reply = await _write_at_leader(call, leader, forwarded)
-                return _with_unknown_outcome(reply) if is_unknown and not _is_keyed(verb) else reply
+                return _after_unanswered_try(reply, is_keyed) if is_unknown else reply
             except NoAnswer:
                 is_unknown = True
                 if verb is not None:
@@ -93,15 +69,14 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
             except NotSent:
                 pass
         if call.left_s() <= 0:
-            raise _timeout_problem(call, is_unknown, code)
+            raise unanswered() if is_unknown else call.service.no_leader(code)
         await call.service.leaders.wait(call.left_s(), since=since)
 
 
 async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarded) -> Reply | None:
     """Prepare a linearizable or leader read. Returns None if this node can serve it, else the leader's response."""
     while True:
-        leader: str | None = None
-        since, code = call.service.leaders.changes, "no_leader"
+        since = call.service.leaders.changes
         try:
             if consistency is Consistency.LINEARIZABLE:
                 await call.node.replica.read_barrier(deadline_s=max(0.01, call.left_s()))
@@ -109,24 +84,17 @@ async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarde
             status = call.service.status()
             if status.role is Role.LEADER:
                 return None
-            leader = status.leader_id
-        except NotLeader as error:
-            leader = error.leader_id
-        except Unavailable as error:
-            if error.code not in RETRY_ERRORS:
-                raise Problem(error.code, str(error)) from None
-            code = error.code
-        except Indeterminate:
-            code = "no_quorum"
-        if call.is_forwarded:
-            raise Problem(code, f"{call.service.node_id} is not the leader")
+            step: Retry | Problem = Retry(leader=status.leader_id)
+        except ProposalError as error:
+            step = after_read(error)
+        code, leader = _retry_or_raise(call, step)
         if leader is not None and leader != call.service.node_id:
             try:
                 return await _ask_leader(call, leader, forwarded)
             except (NotSent, NoAnswer):
                 pass
         if call.left_s() <= 0:
-            raise _timeout_problem(call, False, code)
+            raise call.service.no_leader(code)
         await call.service.leaders.wait(call.left_s(), since=since)
 
 
@@ -175,22 +143,32 @@ async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
             return reply
         if call.left_s() <= 0:
             if is_unknown:
-                raise Problem(
-                    "commit_unknown", "the cluster did not respond in time; retry with the same idempotency key"
-                )
+                raise unanswered("the cluster did not respond in time")
             raise Problem("no_leader", "no node of the cluster could be reached in time")
         await asyncio.sleep(min(0.1, call.left_s()))
 
 
-async def _propose(call: Call, command: Command) -> Outcome:
-    if call.wait_s > 0:
-        wait_left_s = min(call.wait_s, call.left_s())
-        deadline_s = max(0.01, call.left_s() - wait_left_s)
-        outcome: Outcome = await call.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)
-    else:
-        outcome = await call.node.replica.submit(command, deadline_s=max(0.01, call.left_s()))
+async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalError | WaitersFull:
+    try:
+        if call.wait_s > 0:
+            wait_left_s = min(call.wait_s, call.left_s())
+            deadline_s = max(0.01, call.left_s() - wait_left_s)
+            outcome = await call.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)
+        else:
+            outcome = await call.node.replica.submit(command, deadline_s=max(0.01, call.left_s()))
+    except (ProposalError, WaitersFull) as error:
+        return error
     assert isinstance(outcome, Done | Rejected)
     return outcome
+
+
+def _retry_or_raise(call: Call, step: Retry | Problem) -> Retry:
+    """Raise Problem unless the call is to be retried here. A request is forwarded only once."""
+    if isinstance(step, Problem):
+        raise step
+    if call.is_forwarded:
+        raise Problem(step.code, f"{call.service.node_id} is not the leader")
+    return step
 
 
 async def _write_at_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
@@ -213,22 +191,13 @@ async def _ask_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
     return await forward_to_node(call, leader, url, forwarded)
 
 
-def _timeout_problem(call: Call, is_unknown: bool, code: str) -> Problem:
-    if is_unknown:
-        return Problem("commit_unknown", "the leader did not respond in time; retry with the same idempotency key")
-    return call.service.no_leader(code)
-
-
-def _is_keyed(verb: Verb | None) -> bool:
-    """Whether a retry is recognised by its idempotency key. This is assumed if there is no verb."""
-    return verb is None or verb.is_keyed
-
-
-def _with_unknown_outcome(reply: Reply) -> Reply:
-    """Mark the outcome in another node's 409 response as unknown: an earlier attempt may have been applied."""
-    if reply.status != 409 or not isinstance(reply.body, bytes):
-        return reply
-    return replace(reply, body=strictjson.dump(with_unknown_outcome(json.loads(reply.body))))
+def _after_unanswered_try(reply: Reply, is_keyed: bool) -> Reply:
+    """Correct the outcome in the leader's error response, because an earlier try may have been applied."""
+    if reply.content_type.startswith(PROBLEM_TYPE):
+        problem = json.loads(reply.body)
+        if leaves_unknown(problem.get("code"), is_keyed=is_keyed):
+            return replace(reply, body=strictjson.dump(problem | {"outcome": "unknown"}))
+    return reply
 
 
 def ensure_key(call: Call, forwarded: Forwarded) -> None:

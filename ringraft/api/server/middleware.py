@@ -408,4 +408,7 @@ async def add_headers(request: web.Request, response: web.StreamResponse) -> Non
             headers["X-Ringraft-Leader"] = leader.node_id
         headers["X-Ringraft-Term"] = str(leader.term)
         headers["X-Ringraft-Index"] = "0"
+    if "X-Ringraft-Term" in call.headers:
+        # A leader belongs to a term. With another node's term, only that node can name the leader.
+        headers.pop("X-Ringraft-Leader", None)
     headers.update(call.headers)

@@ -22,15 +22,15 @@ from aiohttp import web
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.fair_queue import Ticket
-from ringraft.api.server.forward import CONNECT_S_MAX, LEADERLESS_CODES
-from ringraft.api.server.leader import RETRY_ERRORS, RETRY_OUTCOMES
+from ringraft.api.server.forward import CONNECT_S_MAX
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
+from ringraft.api.server.retries import after_write, is_for_next_leader, leaves_unknown, unanswered
 from ringraft.api.server.service import Service, generate_key
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Principal
-from ringraft.auth.problems import Problem, document, mark_unknown, problem_from_rejection, with_unknown_outcome
-from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
+from ringraft.auth.problems import Problem, document
+from ringraft.consensus.base import ProposalError, Unavailable
 from ringraft.reach.address_book import strip_scheme
 from ringraft.replica.replica import WaitersFull, may_wait
 from ringraft.state.model import Command, Done, Outcome, Rejected
@@ -164,56 +164,34 @@ class Dispatcher:
 
     def _on_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
         if done.cancelled():
-            call.answer(*problem_answer(self._service, Problem("shutting_down", "this node is shutting down")))
+            self._on_failure(call, Unavailable("shutting_down", "this node is shutting down"))
             return
-        error = done.exception()
-        if error is None:
-            outcome = done.result()
-            if isinstance(outcome, Done):
-                call.answer(200, call.verb.answer(outcome.value, self._service.node.replica.machine, call.body))
-            elif outcome.code in RETRY_OUTCOMES:
-                self._forward(call)
-            else:
-                assert isinstance(outcome, Rejected)
-                problem = problem_from_rejection(outcome)
-                is_repeat = call.is_unknown and not call.verb.is_keyed
-                call.answer(*problem_answer(self._service, mark_unknown(problem) if is_repeat else problem))
-            return
-        match error:
-            case NotLeader():
-                self._forward(call)
-            case Unavailable(code=code) if code in RETRY_ERRORS:
-                self._forward(call)
-            case Unavailable(code=code):
-                # An earlier leader may have applied the call, even if this node did not.
-                code = "commit_unknown" if call.is_unknown else code
-                call.answer(*problem_answer(self._service, Problem(code, str(error))))
-            case Indeterminate():
-                call.answer(
-                    *problem_answer(
-                        self._service, Problem("commit_unknown", f"{error}; retry with the same idempotency key")
-                    )
-                )
-            case WaitersFull():
-                call.answer(*problem_answer(self._service, Problem("rate_limited", str(error))))
-            case _:
-                log.error("stream call failed action=stream_call_failed verb=%s", call.verb.name, exc_info=error)
-                call.answer(*problem_answer(self._service, Problem("internal", "internal error; see the node's log")))
+        outcome = done.exception() or done.result()
+        if isinstance(outcome, Done):
+            call.answer(200, call.verb.answer(outcome.value, self._service.node.replica.machine, call.body))
+        elif isinstance(outcome, Rejected | ProposalError | WaitersFull):
+            self._on_failure(call, outcome)
+        else:
+            log.error("stream call failed action=stream_call_failed verb=%s", call.verb.name, exc_info=done.exception())
+            call.answer(*problem_answer(self._service, Problem("internal", "internal error; see the node's log")))
 
-    def _forward(self, call: StreamCall) -> None:
-        if call.is_forwarded:
+    def _on_failure(self, call: StreamCall, failure: Rejected | ProposalError | WaitersFull) -> None:
+        step = after_write(failure, is_unknown=call.is_unknown, is_keyed=call.verb.is_keyed)
+        if isinstance(step, Problem):
+            call.answer(*problem_answer(self._service, step))
+        elif call.is_forwarded:
             problem = self._service.no_leader() if self._service.status().leader_id is None else None
             problem = problem or Problem("no_leader", f"{self._service.node_id} is not the leader")
             call.answer(*problem_answer(self._service, problem))
-            return
-        self._enqueue(call)
+        elif len(self._calls) >= CALLS_MAX:
+            problem = Problem("rate_limited", f"{CALLS_MAX} calls are already waiting for the leader; retry later")
+            problem.outcome = "unknown" if call.is_unknown else None
+            call.answer(*problem_answer(self._service, problem))
+        else:
+            self._enqueue(call)
 
     def _enqueue(self, call: StreamCall) -> None:
         """Queue ``call`` for the leader. The response is delivered through ``call.answer``."""
-        if len(self._calls) >= CALLS_MAX:
-            problem = Problem("rate_limited", f"{CALLS_MAX} calls are already waiting for the leader; retry later")
-            call.answer(*problem_answer(self._service, problem))
-            return
         if call.key is None and call.verb.is_keyed:
             call.key = generate_key()
             call.command = type(call.command)(call.command.op, call.verb.key(call.principal, call.key, call.body))
@@ -346,15 +324,15 @@ class Dispatcher:
             call = self._calls.get(number)
             if call is None:
                 continue
-            if status == 503 and body.get("code") in LEADERLESS_CODES and body.get("outcome") == "not_applied":
+            if status == 503 and is_for_next_leader(body):
                 # That node is no longer the leader. The call is resent to the next one.
                 call.was_sent = False
                 self._unsent[number] = None
                 continue
             del self._calls[number]
-            call.answer(
-                status, dict(with_unknown_outcome(body)) if call.is_unknown and not call.verb.is_keyed else body
-            )
+            if call.is_unknown and status != 200 and leaves_unknown(body.get("code"), is_keyed=call.verb.is_keyed):
+                body["outcome"] = "unknown"
+            call.answer(status, body)
 
     async def _sweep(self) -> None:
         """Fail the calls whose deadline has passed."""
@@ -367,12 +345,7 @@ class Dispatcher:
     def _give_up(self, number: int) -> None:
         call = self._calls.pop(number)
         self._unsent.pop(number, None)
-        if call.was_sent or call.is_unknown:
-            problem = Problem(
-                "commit_unknown", "the leader did not respond in time; retry with the same idempotency key"
-            )
-        else:
-            problem = self._service.no_leader()
+        problem = unanswered() if call.was_sent or call.is_unknown else self._service.no_leader()
         call.answer(*problem_answer(self._service, problem))
 
 

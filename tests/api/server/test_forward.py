@@ -166,6 +166,37 @@ async def drop_next_response(
     return server
 
 
+async def test_a_relayed_term_is_not_paired_with_the_own_leader(cluster: FakeCluster, follower: ApiClient) -> None:
+    async def deposed(_: web.Request) -> web.Response:
+        return web.json_response({"status": "added"}, headers={"X-Ringraft-Term": "2"})
+
+    app = web.Application()
+    app.router.add_post("/work/add", deposed)
+    async with TestServer(app) as server:
+        cluster.nodes["n1"].url = f"http://127.0.0.1:{server.port}"
+        _, _, headers = await follower.post("/work/add", SELFPLAY)
+    assert (headers["X-Ringraft-Term"], headers.get("X-Ringraft-Leader")) == ("2", None)
+
+
+async def test_a_rate_limit_after_a_lost_answer_is_unknown(cluster: FakeCluster, follower: ApiClient) -> None:
+    tries = []
+
+    async def die_then_limit(request: web.Request) -> web.Response:
+        tries.append(request)
+        if len(tries) == 1:
+            assert request.transport is not None
+            request.transport.abort()
+        limited = {"code": "rate_limited", "outcome": "not_applied"}
+        return web.json_response(limited, status=429, content_type="application/problem+json")
+
+    app = web.Application()
+    app.router.add_post("/work/add", die_then_limit)
+    async with TestServer(app) as server:
+        cluster.nodes["n1"].url = f"http://127.0.0.1:{server.port}"
+        status, body, _ = await follower.post("/work/add", SELFPLAY)
+    assert (status, body["outcome"]) == (429, "unknown")
+
+
 async def test_a_leader_timeout_gives_an_unknown_outcome(cluster: FakeCluster, follower: ApiClient) -> None:
     async def hang(_: web.Request) -> web.Response:
         await asyncio.sleep(30)
