@@ -182,7 +182,7 @@ events:
   ring_size: 10000         # newest events kept in memory for /events; a reader that is further behind gets a "lost" marker
 
 data:
-  copies: 3                # replicas of each file; made before its item completes, and restored when a node is lost
+  copies: 3                # replicas of each file; made before its item completes if enough nodes take them, else later, and restored when a node is lost
   file_bytes_max: 17179869184 # 16 GiB; largest file
   free_bytes_min: 536870912 # 512 MiB; files never use this last free space, so that the WAL can be written
   spare_bytes: 2147483648  # 2 GiB; a node with less free space above free_bytes_min gets no new replicas and deletes surplus ones

@@ -9,7 +9,8 @@ answers with the files to fetch or delete (``plan``). The log holds only the ref
 pins and the newest models. The leader confirms its leadership with a read barrier before it orders a deletion, so a
 deposed leader deletes nothing.
 
-Copies on workers do not count as durable, because a rented machine can disappear. Two copies are placed on voters that
-have room. An item needs only one copy on a voter to complete. If it waited for all copies, one full or unresponsive
-node would block every item. The leader orders the missing copies later.
+A file is fully replicated when ``data.copies`` nodes hold it, three by default. At least two of them must be voters,
+because a rented worker can disappear. Before an item completes, its worker uploads all these copies (``transfer``). It
+settles for fewer if nodes are missing, full or unresponsive, since one such node would otherwise block every item, but
+never for none on a voter. The leader orders the missing copies later.
 """
