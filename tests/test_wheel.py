@@ -169,7 +169,7 @@ def test_each_program_takes_the_short_help_option(installed, program):
 
 
 def test_planning_cmaes_names_the_extra(installed):
-    done = installed.run("python", "-c", "from ringraft.training import cmaes; cmaes.plan('search', {}, {})")
+    done = installed.run("python", "-c", "from ringraft.training.planners import cmaes; cmaes.plan('search', {}, {})")
     assert "RuntimeError: a worker that plans CMA-ES needs the extra ringraft[selfplay]" in done.stderr
 
 

@@ -20,7 +20,8 @@ from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive, backfill, parse_cursor
 from ringraft.training.ratings.elo import ANCHORS, Rating, Result, ratings
 from ringraft.training.ratings.ladder import Ladder
-from ringraft.training.ratings.results import WORK_TYPES, GameResult, result_of
+from ringraft.training.ratings.results import WORK_TYPES, GameResult
+from ringraft.training.stages.results import result_of
 
 log = logging.getLogger(__name__)
 

@@ -17,6 +17,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties import weights as factors
 from ringraft.duties.gpu_throughput import vram_gb
+from ringraft.games.description import players_of
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, Op, SetFactors
 from ringraft.state.decide.control import WEIGHTS_MAX
@@ -26,7 +27,6 @@ from ringraft.state.scheduling.campaigns import shape_of
 from ringraft.state.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
 from ringraft.state.scheduling.unmet_demand import runnable_items
 from ringraft.state.tables import Tables
-from ringraft.training.boards import players_of
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally
 

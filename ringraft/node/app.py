@@ -65,7 +65,7 @@ from ringraft.telemetry.history import SAMPLE_S as HISTORY_SAMPLE_S
 from ringraft.telemetry.metrics import Metrics, Snapshot
 from ringraft.telemetry.rates import Rates
 from ringraft.tls.channel import CLEAR, Channel
-from ringraft.training.executors import built_in_executors
+from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.executors import ExecutorError
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.runtime import Worker

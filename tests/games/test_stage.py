@@ -17,8 +17,6 @@ from ringraft.base import endings
 from ringraft.base.endings import ProgramFailed
 from ringraft.games import stage
 from ringraft.games.child import LINE_BYTES_MAX, Lines
-from ringraft.games.results import winners_share
-from ringraft.training.pairing import points_of
 from ringraft.worker.task import ArgumentError, FileMissing, Task
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
@@ -164,7 +162,6 @@ def test_a_tournament_game_gives_one_point(task, arguments, printed, points):
     made = task("tournament", script, *arguments, config={"seats": seats}, players=len(seats))
     result = stage.run(made).result
     assert (lines(made), result["seats"], result["points"]) == (seats, seats, points)
-    assert winners_share(points) == list(points_of(points))
 
 
 def test_weights_are_one_json_array(task):

@@ -12,8 +12,9 @@ import pytest
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import cmaes
-from ringraft.training.steps import FinishedItem, plan_item
+from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import Task
 from tests.integration.waiting import until
 from tests.training.queue_model import PlanQueue

@@ -8,8 +8,8 @@ from typing import Any
 
 from ringraft.base.schema import Checker
 from ringraft.data.store import Store
-from ringraft.training.boards import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.training.builtin import evaluation, selfplay, trainer
+from ringraft.training.builtin.arguments import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.worker.task import Outcome, Task
 
 SCHEMAS = {"selfplay": ARGUMENTS, "training": TRAINING, "evaluation": EVALUATION}

@@ -10,8 +10,9 @@ from typing import Any
 
 import msgpack
 
+from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.planning import PLANNERS
-from ringraft.training.steps import STEPS_MAX, WORK_TYPE, FinishedItem, Step
+from ringraft.training.planners.steps import STEPS_MAX, FinishedItem, Step
 
 Play = Callable[[Mapping[str, Any]], FinishedItem]
 CONFIG_BYTES_MAX = 65_536

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from ringraft.client import Client
-from ringraft.training.executors import built_in_executors
+from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker import runtime
 from ringraft.worker.runtime import Worker
 from tests.worker.kit import RENEW_S, WORKLOADS, Config

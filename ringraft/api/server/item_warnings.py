@@ -7,17 +7,17 @@ not know.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Any, Final
 
 from ringraft.api.server import game_catalog
 from ringraft.api.server.bodies import WORK_TYPE_ALIASES
 from ringraft.base.schema import Checker, Fault, nearest
+from ringraft.games.arguments import STAGES
 from ringraft.state.scheduling.games import OPEN_SPIEL, offered_types, offers_of, takes_any_game
 from ringraft.state.tables import Tables
-from ringraft.training.game import BUNDLE, EXECUTOR
-from ringraft.training.resolve import NO_GAMES, NO_MODEL
-from ringraft.training.stages import STAGES
+from ringraft.training import catalog
+from ringraft.training.stages.resolve import NO_GAMES, NO_MODEL
 
 BUILT_IN_TYPES: Final = frozenset({*STAGES, *WORK_TYPE_ALIASES, "sync", "plan"})
 SIMILARITY_MIN: Final = 0.75
@@ -46,10 +46,10 @@ def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, 
     game = game_catalog.find(tables, name, (work_type,))
     if game is None:
         return [Fault(BOARD_TYPE, game_catalog.why_unknown(tables, name), "unsatisfiable")]
-    is_registered = game.source == BUNDLE
-    if game.source == EXECUTOR or (not is_registered and takes_any_game(tables, work_type)):
+    checker = game.arguments.get(work_type)
+    # A worker's own executor for any game also takes the items of a reserved name, and may accept other fields.
+    if checker is None or (name in catalog.RESERVED and takes_any_game(tables, work_type)):
         return []
-    checker = _checker(work_type, is_registered)
     if not checker.accepts(config):
         return checker.faults(config, "/config")[:WARNINGS_MAX]
     faults = game_catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
@@ -61,14 +61,15 @@ def find_warnings(tables: Tables, work_type: str, config: Mapping[str, Any], *, 
 
 
 def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
-    """Return a hint to install ``ringraft[selfplay]`` if workers are registered and none plays this built-in game."""
+    """Return a hint to install the extra that a game needs, if workers are registered and none plays the game."""
     offers = offers_of(tables)
     names = offers.names.get(work_type, frozenset())
     if not offers.work_types or names is None or name in names or OPEN_SPIEL + name in names:
         return None
-    if name in tables.games or name not in game_catalog.built_in():
+    game = game_catalog.find(tables, name)
+    if game is None or game.extra is None:
         return None
-    return f"{name} is a built-in game, which needs a worker with the extra ringraft[selfplay]"
+    return f"{name} is a built-in game, which needs a worker with the extra ringraft[{game.extra}]"
 
 
 def as_text(fault: Fault) -> str:
@@ -80,7 +81,8 @@ def _without_game(tables: Tables, work_type: str, config: Mapping[str, Any]) -> 
     """Warn about a missing ``board_type``, unless a worker has its own executor for the work type."""
     if work_type not in (offered_types(tables) or ()) or takes_any_game(tables, work_type):
         return []
-    return [fault for fault in _checker(work_type, False).faults(config, "/config") if fault.pointer == BOARD_TYPE]
+    faults = Checker(catalog.FUNCTIONS[work_type].schema).faults(config, "/config")
+    return [fault for fault in faults if fault.pointer == BOARD_TYPE]
 
 
 def _work_type_warnings(tables: Tables, work_type: str) -> list[Fault]:
@@ -95,12 +97,6 @@ def _work_type_warnings(tables: Tables, work_type: str) -> list[Fault]:
 @lru_cache(maxsize=1024)
 def _nearest_type(work_type: str, offered: frozenset[str]) -> str | None:
     return nearest(work_type.lower(), sorted(BUILT_IN_TYPES | offered), likeness=SIMILARITY_MIN)
-
-
-@cache
-def _checker(work_type: str, is_registered: bool) -> Checker:
-    stage = STAGES[work_type]
-    return Checker(stage.bundle_arguments if is_registered else stage.arguments)
 
 
 def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:

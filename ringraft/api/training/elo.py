@@ -11,6 +11,7 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.api.server import game_catalog
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_key, submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -36,9 +37,10 @@ from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
+from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
+from ringraft.games.description import Description
 from ringraft.state.commands import Add, Record
 from ringraft.state.view import rfc3339
-from ringraft.training.boards import SIMULATIONS, SIMULATIONS_MAX, class_key
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import (
     BUCKETS,
@@ -224,7 +226,7 @@ async def record(call: Call) -> Reply:
     They are stored as one item that is COMPLETED from the start, so that every voter archives it.
     """
     assert call.route is not None
-    games = _summary(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
+    games = _summary(call.body, game_catalog.of_config(call.node.replica.machine.tables, call.body))
     forwarded = Forwarded("POST", call.route.path, {}, call.body)
     ensure_key(call, forwarded)
     named = call.body.get("result_id")
@@ -251,14 +253,14 @@ async def record(call: Call) -> Reply:
     return Reply({"status": outcome.value["status"], "work_id": work_id})
 
 
-def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
+def _summary(body: dict[str, Any], game: Description) -> dict[str, Any]:
     """Validate an ``/elo/result`` body and build the config of the item that stores it. Raises Problem."""
     faults = []
     players = body.get("num_players", 2)
-    simulations = body.get("simulations", None if is_registered else SIMULATIONS)
+    simulations = body.get("simulations", SIMULATIONS if "simulations" in game.options else None)
     by_seat = [name for name in SEAT_FIELDS if name in body]
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
-    games: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}
+    games: dict[str, Any] = {"config": game.variant({"num_players": players})}
     if by_seat and by_count:
         faults.append(
             Fault(f"/{by_count[0]}", "cannot be combined with seats and points, which describe a single game")

@@ -31,6 +31,8 @@ from ringraft.base.schema import ID, Checker, Field, Object
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
+from ringraft.games.arguments import CONTENT
+from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.commands import AddGame, Op, RemoveGame
 from ringraft.state.decide.schedule import page as page_of
@@ -40,8 +42,7 @@ from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
-from ringraft.training.boards import CONTENT
-from ringraft.training.game import BUNDLE
+from ringraft.training import catalog
 
 Body = dict[str, Any]
 
@@ -98,7 +99,7 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
         raise Problem("not_found", f"bundle {sha256} is not in the content store; upload it first ({error})") from None
     except (BundleError, manifest.ManifestError) as error:
         raise Problem("invalid_field", f"bundle {sha256}: {error}") from None
-    if game.name in game_catalog.RESERVED:
+    if game.name in catalog.RESERVED:
         message = (
             f"{manifest.FILE_NAME}: name: {game.name} is a built-in game; choose another name, such as my_{game.name}"
         )
@@ -166,7 +167,7 @@ async def games(call: Call) -> Reply:
     """A page of the registered and the built-in games."""
     tables = call.node.replica.machine.tables
     known = {
-        **game_catalog.built_in(),
+        **catalog.GAMES,
         **{name: game_catalog.registered(record) for name, record in tables.games.items()},
     }
     found, next_cursor = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
@@ -181,7 +182,7 @@ async def game(call: Call) -> Reply:
     return Reply(_view(tables, found))
 
 
-def _view(tables: Tables, known: game_catalog.GameInfo) -> Body:
+def _view(tables: Tables, known: Description) -> Body:
     record = tables.games.get(known.name)
     return {
         "name": known.name,
@@ -199,13 +200,13 @@ def _view(tables: Tables, known: game_catalog.GameInfo) -> Body:
 
 GAME = shape(
     {
-        "name": TEXT, "source": enum(BUNDLE, game_catalog.BUILT_IN), "players": array(COUNT), "stages": array(TEXT),
+        "name": TEXT, "source": enum(catalog.BUNDLE, catalog.BUILT_IN), "players": array(COUNT), "stages": array(TEXT),
         "agents": array(TEXT), "params": MAP, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
         "added_at": TIME_OR_NULL, "added_by": TEXT_OR_NULL,
     }
 )  # fmt: skip
 EXAMPLE: Body = {
-    "name": "nim", "source": BUNDLE, "players": [2], "stages": ["selfplay", "train", "match"], "agents": ["random"],
+    "name": "nim", "source": "bundle", "players": [2], "stages": ["selfplay", "train", "match"], "agents": ["random"],
     "params": {"simulations": 100}, "version": 1, "bundle": "0f" * 32, "added_at": "2026-01-31T12:00:00.000Z",
     "added_by": "admin",
 }  # fmt: skip

@@ -26,14 +26,17 @@ from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
+from ringraft.games.description import OPTIONS, Description
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.records import ItemSpec
 from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
-from ringraft.training.game import BUNDLE, EXECUTOR, Game
+from ringraft.training import catalog
+from ringraft.training.plan_item import WORK_TYPE, plan_item
 from ringraft.training.planners import cmaes, gauntlet, loop, tournament
-from ringraft.training.steps import WORK_TYPE, FinishedItem, Reporter, plan_item
+from ringraft.training.planners.game import Game
+from ringraft.training.planners.steps import FinishedItem, Reporter
 from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
@@ -48,8 +51,6 @@ LIST_DEFAULT, LIST_MAX = 50, 200
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
 IS_ID = Checker(ID)
-BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
-"""Options that only the built-in search and trainer have. A registered game declares its own in ``params``."""
 NEEDS = {
     "requirements": Field(REQUIREMENTS, "Resources that a worker needs to run the games and trainings of this run."),
     "stage_requirements": Field(
@@ -88,7 +89,7 @@ class Plans:
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
-        if name_of_game not in game_catalog.RESERVED:
+        if name_of_game not in catalog.RESERVED:
             # Only the leader is sure to know the game's newest version and the workers.
             elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
@@ -108,17 +109,11 @@ class Plans:
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
-        config = {**body, "planner": self._kind.name}
-        faults = game_catalog.faults_of(game, body, self._kind.work_types)
-        if game.source == BUNDLE:
-            faults += _as_params(game, config)
-            config = {"num_players": game.players[0], "baselines": list(game.agents), **config}
-            if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
-                config.setdefault("mean", list(game.weights))
-        if faults:
+        config = {**game.plan_fields, **body, "planner": self._kind.name}
+        if faults := game_catalog.faults_of(game, body, self._kind.work_types) + _as_params(game, config):
             raise problem_from_faults(faults)
-        if game.source in (BUNDLE, EXECUTOR):
-            config["source"] = game.source
+        if game.tuning.weights and self._kind.name == "cmaes" and "dimensions" not in config:
+            config.setdefault("mean", list(game.tuning.weights))
         try:
             self._kind.check(config)
         except ArgumentError as fault:
@@ -242,16 +237,18 @@ def _result_of(step: Mapping[str, Any]) -> dict[str, Any]:
     return dict(step["result"]) if isinstance(step["result"], dict) else {}
 
 
-def _as_params(game: game_catalog.GameInfo, config: dict[str, Any]) -> list[Fault]:
-    """Move options such as ``simulations`` into a registered game's ``params``.
+def _as_params(game: Description, config: dict[str, Any]) -> list[Fault]:
+    """Move options such as ``simulations`` into ``params``, unless the game's items take them as fields.
 
     Returns a fault for each option that the game does not declare.
     """
     faults = []
-    for name in BUILT_IN_OPTIONS:
-        if name in config and name in game.params:
+    for name in OPTIONS:
+        if name not in config or name in game.options:
+            continue
+        if name in game.params:
             config["params"] = dict(sorted({name: config.pop(name), **config.get("params", {})}.items()))
-        elif name in config:
+        else:
             known = ", ".join(game.params) or "none"
             faults.append(
                 Fault(f"/{name}", f"applies only to built-in games; use params for {game.name} (declared: {known})")
@@ -265,11 +262,11 @@ def _body(own: Object) -> Object:
 
 KINDS = (
     Kind("gauntlet", _body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
-    Kind("cmaes", _body(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), cmaes.BUILT_IN_GAME),
+    Kind("cmaes", _body(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
     Kind("loop", _body(loop.BODY), loop.Loop.of, loop.report, ("selfplay", "training", "evaluation")),
     Kind(
         "tournament", _body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
-        tournament.BOARD_DEFAULT,
+        catalog.TOURNAMENT_GAME,
     ),
 )  # fmt: skip
 SUMMARIES = {

@@ -33,6 +33,8 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import ATTEMPTS, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
+from ringraft.games.arguments import STAGES
+from ringraft.games.description import Description, players_of
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.decide.schedule import page as page_of
@@ -42,9 +44,8 @@ from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
-from ringraft.training.boards import players_of
+from ringraft.training import catalog
 from ringraft.training.ratings.statistics import Sprt, Tally
-from ringraft.training.stages import STAGES
 
 Body = dict[str, Any]
 
@@ -152,8 +153,8 @@ class Campaigns:
         find, work_type = body.get, body["work_type"]
         work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
         config, tables = find("config") or {}, self._submission.tables()
-        is_registered = tables is not None and config.get("board_type") in list(tables.games)
-        config, takes_best = _with_model(work_type, config, is_registered=is_registered)
+        game = game_catalog.of_config(tables, config)
+        config, takes_best = _with_model(work_type, config, game)
         config, key = game_catalog.with_players(tables, config)
         needs = requirements(find("requirements") or {})
         if work_type == RUN_TYPE:
@@ -201,15 +202,15 @@ class Campaigns:
         )
 
 
-def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
+def _with_model(work_type: str, config: Body, game: Description) -> tuple[Body, bool]:
     """Return a campaign's item config, and whether its items get the promoted model.
 
     Items get it if their work type takes a model and the config has no ``model`` key.
     """
     known = STAGES.get(work_type)
-    takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
-    # An item of a registered game gets the best model unless it has an explicit null, so the null must stay.
-    if config.get("model", "") is None and not is_registered:
+    takes_best = known is not None and "model" in known.fields and "model" not in config
+    # Where an item gets the best model unless it has an explicit null, the null must stay.
+    if config.get("model", "") is None and not game.items_take_best:
         config = {name: value for name, value in config.items() if name != "model"}
     return config, takes_best
 
@@ -222,10 +223,10 @@ def _unit_field(
         if unit is not None or item_units not in (None, 1):
             faults.append(Fault("/unit", "each run of a command counts as one unit; leave out unit and item_units"))
         return "", None
-    known = STAGES.get(work_type)
+    known = catalog.FUNCTIONS.get(work_type)
     if known is None or work_type == TRAINING:
         return unit or UNIT, None
-    fields = known.arguments.fields
+    fields = known.schema.fields
     unit = unit or (UNIT if UNIT in fields else "")
     counted = fields[unit].type if unit in fields else None
     most = counted.maximum if isinstance(counted, Integer) else None
@@ -254,7 +255,7 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
             found.append(why and f"the trained models cannot be evaluated, because {work_type} items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
-        if game is not None and game.stages and "match" not in game.stages:
+        if game is not None and "match" not in game.stages:
             found.append(f"the trained models cannot be evaluated: game {game.name} has no match stage")
     return [warning for warning in found if warning]
 

@@ -1,1 +1,1 @@
-"""The built-in games: an example of a game's stages, on OpenSpiel and a small network."""
+"""The built-in games, an example of what a game provides: OpenSpiel's rules, a tree search and a small network."""

@@ -13,12 +13,13 @@ from typing import Any, Final
 
 import pyspiel
 
+from ringraft.games.arguments import SIMULATIONS
+from ringraft.games.results import winners_share
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.training.boards import SIMULATIONS, Board, board_of
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
+from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.network import Network, load_for
 from ringraft.training.builtin.selfplay import sample_action, winner
-from ringraft.training.pairing import points_of
 from ringraft.training.ratings.statistics import Tally
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError, Outcome, Task
@@ -166,7 +167,7 @@ def run_match(task: Task) -> Outcome:
             "num_players": plan.board.players,
             "seats": list(task.config["seats"]),
             "match": plan.match,
-            "points": list(points_of(returns)),
+            "points": winners_share(list(returns)),
             "returns": returns,
             "length": moves,
             "seed": plan.seed,

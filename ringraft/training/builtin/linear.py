@@ -9,7 +9,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from ringraft.training.boards import FEATURES
+from ringraft.training.builtin.arguments import FEATURES
 
 BOARD: Final = "connect_four"
 ROWS: Final = 6

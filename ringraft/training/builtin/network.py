@@ -18,7 +18,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from ringraft.training.boards import Board
+from ringraft.training.builtin.boards import Board
 from ringraft.worker.task import ArgumentError
 
 Array = npt.NDArray[np.float32]
@@ -235,8 +235,8 @@ class Adam:
 def load_for(board: Board, path: Path) -> Network:
     """Load a model. Raises FileDamaged, also if the model is for another game."""
     network = Network.load(path)
-    if (network.shape.board, network.shape.players) != (board.variant, board.players):
-        raise FileDamaged(f"{path.name} is a model for {network.shape.board}, not {board.variant}")
+    if (network.shape.board, network.shape.players) != (board.rules, board.players):
+        raise FileDamaged(f"{path.name} is a model for {network.shape.board}, not {board.rules}")
     return network
 
 

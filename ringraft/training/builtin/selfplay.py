@@ -19,8 +19,8 @@ import numpy.typing as npt
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.training.boards import Board, board_of
 from ringraft.training.builtin.agents import load_game, return_scale, search_by_network, search_by_rollouts
+from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.network import Network, load_for
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import Outcome, Task, artifact
@@ -115,7 +115,7 @@ def run(task: Task) -> Outcome:
         if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
             task.progress({"games": i + 1, "of": plan.games, "positions": len(record.action)})
             reported_s = time.monotonic()
-    directory = task.output_dir / plan.board.config
+    directory = task.output_dir / plan.board.variant
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{task.work_id}.npz"
     write(path, record.arrays(return_scale(game)))

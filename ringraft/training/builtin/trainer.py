@@ -19,8 +19,8 @@ import numpy.typing as npt
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.state.training import evaluation_config
-from ringraft.training.boards import Board, board_of
 from ringraft.training.builtin.agents import load_game, return_scale
+from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.learner import learner_for
 from ringraft.training.builtin.network import (
     HIDDEN,
@@ -37,8 +37,8 @@ from ringraft.training.builtin.network import (
     read_arrays,
     unpack,
 )
+from ringraft.training.plan_item import plan_item
 from ringraft.training.seeds import derived_seed
-from ringraft.training.steps import plan_item
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task, artifact
 
 EPOCHS: Final = 10
@@ -119,7 +119,7 @@ def run(task: Task) -> Outcome:
     if len(missing) < len(plan.files):
         plan = replace(plan, files=tuple(sha256 for sha256 in plan.files if sha256 not in missing))
     positions = load(plan, task)
-    directory = task.output_dir / plan.board.config
+    directory = task.output_dir / plan.board.variant
     directory.mkdir(parents=True, exist_ok=True)
     network, adam, losses = begin(plan, task, positions)
     learner = learner_for(network, adam, force_numpy=plan.engine == "numpy")
@@ -180,7 +180,7 @@ def batches(plan: Plan, positions: Positions, rows: npt.NDArray[Any], epoch: int
 def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, list[Loss]]:
     """Return the starting point: the last checkpoint if it is available, else the given model, else a new network."""
     size, players = positions.observation.shape[1], plan.board.players
-    shape = Shape(plan.board.variant, players, size * players, positions.policy.shape[1], plan.hidden)
+    shape = Shape(plan.board.rules, players, size * players, positions.policy.shape[1], plan.hidden)
     sha256 = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
     if isinstance(sha256, str) and CONTENT.match(sha256):
         try:
@@ -221,7 +221,7 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
             str(metadata["board"]), int(metadata["players"]), int(metadata["inputs"]), int(metadata["actions"]),
             (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
         )  # fmt: skip
-        if (metadata["seed"], shape.board) != (plan.seed, plan.board.variant):
+        if (metadata["seed"], shape.board) != (plan.seed, plan.board.rules):
             raise FileDamaged(f"checkpoint {path.name} is from a training run with another seed or game")
         network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)

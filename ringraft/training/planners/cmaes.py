@@ -8,36 +8,35 @@ state and the generation's results, so any worker can compute it.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.extras import missing_extra
-from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
+from ringraft.base.schema import ID, INTEGER_MAX, Array, Field, Integer, Number, Object
+from ringraft.games.arguments import PARAMS, PLAYERS, POPULATION_MAX
+from ringraft.games.description import Tuning
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.training.boards import FEATURES, PARAMS, PLAYERS
-from ringraft.training.game import Game
-from ringraft.training.ratings.statistics import Tally, wilson
+from ringraft.training import catalog
+from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.game import Game
+from ringraft.training.planners.steps import OPTIMISER_FIELD, FinishedItem, Step
 from ringraft.training.seeds import derived_seed
-from ringraft.training.steps import OPTIMISER_FIELD, FinishedItem, Step, plan_item
-from ringraft.worker.task import ArgumentError, Outcome, Task
+from ringraft.worker.task import ArgumentError
 
-DIMENSIONS: Final = len(FEATURES)
-BUILT_IN_GAME: Final = "connect_four"
 DIMENSIONS_MAX: Final = 512
 """Maximum number of weights. The optimiser's matrices grow quadratically, and are stored in one file."""
 IN_CONFIG_MAX: Final = 1024
 """A generation's candidates are stored in the plan's config up to this many weights, else in the optimiser's file."""
-POPULATION_MAX: Final = 64
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
-WEIGHT_MAX: Final = 100.0
 SIGMA: Final = 1.0
 GENERATIONS: Final = 10
 GAMES: Final = DEFAULT_GAMES["cmaes"]
 REPLAYS: Final = 2
 """Retries of a failed evaluation before its candidate gets the worst score."""
+_TUNED: Final = catalog.GAMES[catalog.TUNED_GAME].tuning
+_BOUND, _SIZE = _TUNED.weight_max or 0.0, len(_TUNED.features)
 
 BODY: Final = Object(
     {
@@ -55,7 +54,7 @@ BODY: Final = Object(
             Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
             "The initial weights; by default `tune.weights` in game.yaml, or zeros.",
             refers=True,
-            always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
+            always_valid=Array(Number(-_BOUND, _BOUND), _SIZE, _SIZE),
         ),
         "seed": Field(
             Integer(0, INTEGER_MAX), "Random seed of the search; derived from the search's id when left out."
@@ -63,20 +62,6 @@ BODY: Final = Object(
     }
 )
 """The body of ``/cmaes/start``."""
-
-ARGUMENTS: Final = Object(
-    {
-        "board_type": Field(Choice((BUILT_IN_GAME,)), "the game"),
-        "num_players": Field(Integer(2, 2), "the number of players"),
-        "weights": Field(
-            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "one weight per feature", required=True
-        ),
-        "num_games": Field(Integer(1, 2000), "games against the baseline; seats alternate"),
-        "candidate": Field(Integer(0, POPULATION_MAX), "the candidate's index in its generation"),
-        "seed": Field(Integer(0, INTEGER_MAX), "random seed of the games; derived from the work_id when left out"),
-    }
-)
-"""The config of a ``cmaes`` item: one candidate of one generation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +79,8 @@ class Search:
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
         """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
-        game = Game.of(config, BUILT_IN_GAME)
-        dimensions = config.get("dimensions", DIMENSIONS if game.is_built_in else 0)
+        game = Game.of(config, catalog.TUNED_GAME)
+        dimensions = config.get("dimensions", len(game.description.tuning.features))
         mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
         if not mean:
             raise ArgumentError(f"the number of weights of {game.board_type} is unknown: give mean=[…] or dimensions=N")
@@ -103,13 +88,8 @@ class Search:
             raise ArgumentError(f"{game.board_type} has {len(mean)} weights; CMA-ES tunes at most {DIMENSIONS_MAX}")
         if "dimensions" in config and dimensions != len(mean):
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
-        if game.is_built_in and (game.board_type != BUILT_IN_GAME or game.params):
-            raise ArgumentError(
-                f"board_type {game.board_type} has no tune stage: "
-                f"the only built-in game that can be tuned is {BUILT_IN_GAME} without params"
-            )
-        if game.is_built_in and (len(mean) != DIMENSIONS or max(map(abs, mean)) > WEIGHT_MAX):
-            raise ArgumentError(f"mean: the built-in player has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
+        if why := game.description.tuning.fault(game.params, mean):
+            raise ArgumentError(why)
         return cls(
             game,
             config.get("population", 10),
@@ -119,6 +99,10 @@ class Search:
             mean,
             config.get("seed", derived_seed(name, "cmaes")),
         )
+
+    @property
+    def tuning(self) -> Tuning:
+        return self.game.description.tuning
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -144,9 +128,10 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         return Step(report(work_id, config, {}) | {"state": "failed", "why": f"no candidate has a score: {why}"})
     history = list(config.get("shown", ()))
     if candidates:
-        worst = 0.0 if search.game.is_built_in else min(score for score in scores if score is not None)
+        known = [score for score in scores if score is not None]
+        worst = min(known) if search.tuning.worst is None else search.tuning.worst
         filled_scores = [worst if score is None else score for score in scores]
-        best = scores.index(max(score for score in scores if score is not None))
+        best = scores.index(max(known))
         state = tell(config[OPTIMISER_FIELD], candidates, filled_scores)
         history.append(
             [
@@ -208,7 +193,7 @@ def _report(
     best = max(history, key=lambda each: each[0]) if history else None
     return {
         "board_type": search.game.board_type,
-        "features": list(FEATURES) if search.game.is_built_in else [],
+        "features": list(search.tuning.features),
         "generation": generation,
         "generations": search.generations,
         "population": search.population,
@@ -246,11 +231,9 @@ def _item(search: Search, name: str, generation: int, candidates: Any, place: in
         "num_games": search.games,
         "candidate": place,
         # All candidates of a generation use the same seed, so only their weights differ.
-        "seed": derived_seed(search.seed, generation, bits=53 if search.game.is_built_in else 31),
+        "seed": derived_seed(search.seed, generation, bits=search.tuning.seed_bits),
+        **dict.fromkeys(search.tuning.omitted),
     }
-    if search.game.is_built_in:
-        # Workers of release 0.1 refuse a cmaes item that names its game.
-        config |= {"board_type": None, "num_players": None}
     return search.game.item(f"{name}.g{generation}.c{place}.{tries}", name, "cmaes", config)
 
 
@@ -262,7 +245,8 @@ def begin(search: Search) -> dict[str, Any]:
     import numpy as np
     from cmaes import CMA
 
-    bounds = np.asarray([(-WEIGHT_MAX, WEIGHT_MAX)] * DIMENSIONS) if search.game.is_built_in else None
+    most = search.tuning.weight_max
+    bounds = None if most is None else np.asarray([(-most, most)] * len(search.mean))
     optimiser = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
     return _to_json(optimiser.__getstate__())
 
@@ -303,40 +287,3 @@ def _optimiser(state: Mapping[str, Any]) -> Any:
 def _to_json(state: Mapping[str, Any]) -> dict[str, Any]:
     """Convert arrays to lists for JSON, without losing precision."""
     return {name: value.tolist() if hasattr(value, "tolist") else value for name, value in sorted(state.items())}
-
-
-# The executor of one candidate
-
-
-def run(task: Task) -> Outcome:
-    """The executor of ``cmaes``: scores one candidate by playing it against the baseline."""
-    import pyspiel
-
-    from ringraft.training.builtin.evaluation import finish
-    from ringraft.training.builtin.linear import BASELINE, BOARD, LinearPlayer
-
-    if not all(abs(value) < float("inf") for value in task.config["weights"]):
-        raise ArgumentError("/config/weights: a weight is not finite")
-    seed = task.config.get("seed", derived_seed(task.work_id, "cmaes", bits=53))
-    game, tally = pyspiel.load_game(BOARD), Tally()
-    games = task.config.get("num_games", GAMES)
-    for number in range(games):
-        game_seed = derived_seed(seed, number // 2)
-        own = number % 2
-        players = [LinearPlayer(BASELINE, derived_seed(game_seed, seat)) for seat in range(2)]
-        players[own] = LinearPlayer(task.config["weights"], derived_seed(game_seed, "own"))
-        returns, _ = finish(game, players, random.Random(game_seed), opening_moves=2)
-        tally += Tally(returns[own] > 0, returns[own] == 0, returns[own] < 0)
-    interval = wilson(tally)
-    return Outcome(
-        {
-            "candidate": task.config.get("candidate"),
-            "score": round(tally.score, 6),
-            "low": round(interval.low, 4),
-            "high": round(interval.high, 4),
-            "wins": tally.wins,
-            "draws": tally.draws,
-            "losses": tally.losses,
-            "seed": seed,
-        }
-    )

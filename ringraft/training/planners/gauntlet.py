@@ -19,10 +19,12 @@ from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.games import repeats
-from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, PARAMS, PLAYERS, SIMULATIONS, SPRT_FIELDS
-from ringraft.training.game import Game
+from ringraft.games.arguments import ANY_AGENT, PARAMS, PLAYERS, SPRT_FIELDS
+from ringraft.training.catalog import AGENT, BOARD
+from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.game import Game
+from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
-from ringraft.training.steps import TALLY, FinishedItem, Step, check_step, plan_item
 from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
@@ -111,7 +113,7 @@ class Gauntlet:
             config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)),
             config.get("games_per_round", GAMES_PER_ROUND),
             config.get("games_per_item", GAMES_PER_ITEM),
-            game.option(config, "simulations", SIMULATIONS),
+            game.description.option(config, "simulations", stage="match"),
             test,
             config.get("seed"),
         )

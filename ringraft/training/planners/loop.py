@@ -16,12 +16,14 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.games.arguments import CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.state.training import game_files, games_played, trained_model
-from ringraft.training.boards import BOARD, CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
-from ringraft.training.game import GAME_KEYS, Game
+from ringraft.training.catalog import BOARD
+from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.game import GAME_KEYS, Game
+from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings.statistics import Tally, between_two, elo, wilson
 from ringraft.training.seeds import derived_seed
-from ringraft.training.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step, plan_item
 
 GENERATIONS_MAX: Final = 200
 GENERATIONS_SHOWN: Final = 100
@@ -95,9 +97,9 @@ class Loop:
             config.get("generations", 3),
             config.get("num_games", 200),
             config.get("games_per_item", 20),
-            game.option(config, "simulations", 50),
-            game.option(config, "first_simulations", 8),
-            game.option(config, "epochs", 10),
+            game.description.option(config, "simulations", stage="selfplay"),
+            game.description.option(config, "first_simulations", stage="selfplay"),
+            game.description.option(config, "epochs", stage="train"),
             config.get("window"),
             config.get("judge_games", 40),
             config.get("final_games", 200),
@@ -154,7 +156,7 @@ def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
 
 def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Create the self-play items for the first round of the training loop."""
-    start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
+    start = config.get("model", config.get("promoted") if loop.game.description.loops_take_best else None)
     if start is not None:
         config |= {"best": start, "first": start}
     return _next_step(loop, name, config, "train", _games(loop, name, 0, start))
@@ -174,8 +176,8 @@ def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dic
 
 
 def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str, Any]:
-    """Set the item's model. A registered game needs an explicit null, because it defaults to the best model."""
-    if model is not None or loop.game.is_registered:
+    """Set the item's model. No model is an explicit null where the item would default to the best model."""
+    if model is not None or loop.game.description.items_take_best:
         item["config"]["model"] = model
     return item
 

@@ -10,7 +10,14 @@ from typing import Any, Final
 
 from ringraft.base.atomic_file import write_durably
 from ringraft.training.planners import cmaes, gauntlet, loop, tournament
-from ringraft.training.steps import OPTIMISER_BYTES_MAX, OPTIMISER_FIELD, STEPS_MAX, FinishedItem, Planner, Reporter
+from ringraft.training.planners.steps import (
+    OPTIMISER_BYTES_MAX,
+    OPTIMISER_FIELD,
+    STEPS_MAX,
+    FinishedItem,
+    Planner,
+    Reporter,
+)
 from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
 PLANNERS: Final[Mapping[str, Planner]] = {

@@ -12,9 +12,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
-from ringraft.training.boards import AGENT, ANY_AGENT, PARAMS, PLAYERS, SIMULATIONS, SIMULATIONS_MAX
-from ringraft.training.game import Game
-from ringraft.training.pairing import (
+from ringraft.games.arguments import ANY_AGENT, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
+from ringraft.training.plan_item import plan_item
+from ringraft.training.planners.game import Game
+from ringraft.training.planners.pairing import (
     AGENTS_MAX,
     Match,
     Played,
@@ -24,10 +26,9 @@ from ringraft.training.pairing import (
     swiss_round,
     swiss_rounds,
 )
-from ringraft.training.steps import FinishedItem, Step, plan_item
+from ringraft.training.planners.steps import FinishedItem, Step
 from ringraft.worker.task import ArgumentError
 
-BOARD_DEFAULT: Final = "hex8"
 REPLAYS: Final = 2
 """Maximum replays of a failed match. Each replay is a new item with its own attempts."""
 CYCLES_MAX: Final = 100
@@ -84,7 +85,7 @@ class Tournament:
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Tournament:
         """Parse a validated request body. Raises ArgumentError."""
-        game = Game.of(config, BOARD_DEFAULT)
+        game = Game.of(config, TOURNAMENT_GAME)
         agents = tuple(config["agents"])
         tournament = cls(
             game,
@@ -92,7 +93,7 @@ class Tournament:
             config.get("format", "round_robin") == "swiss",
             config.get("cycles", 1),
             config.get("rounds", swiss_rounds(len(agents), game.players)),
-            game.option(config, "simulations", SIMULATIONS),
+            game.description.option(config, "simulations", stage="match"),
             config.get("seed"),
         )
         try:

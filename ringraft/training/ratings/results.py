@@ -13,8 +13,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
-from ringraft.training.boards import SIMULATIONS, class_key, is_built_in
-
 RECORDED: Final = "elo_result"
 """The work type that records games played elsewhere. The result is in the item's config."""
 WORK_TYPES: Final = ("evaluation", "tournament", RECORDED)
@@ -130,14 +128,6 @@ class GameResult:
         return cls(key, config, work_id, source, at_wall_ms, agents, counts, points)
 
 
-def default_simulations(board_type: str, *, is_registered: bool) -> int | None:
-    """Return a model's default number of search simulations per move.
-
-    None for a user's game, whose models are rated by hash alone.
-    """
-    return SIMULATIONS if is_built_in(board_type) and not is_registered else None
-
-
 def identity(name: str, simulations: int | None) -> str:
     """Return an agent's identity for ratings: for a model, ``HASH@SIMULATIONS``.
 
@@ -154,41 +144,6 @@ def model_of(agent: str) -> tuple[str | None, int | None]:
     """Split an identity into its hash and simulations. Both are None if it is not a model."""
     found = MODEL.match(agent)
     return (None, None) if found is None else (found[1], int(found[2]) if found[2] else None)
-
-
-def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
-    """Return the result that a finished item reports, or None. The item's content is untrusted."""
-    work_type, config, reported = item.get("work_type"), item.get("config"), item.get("result")
-    if item.get("state") != "COMPLETED" or work_type not in WORK_TYPES or not isinstance(config, Mapping):
-        return None
-    work_id = str(item["work_id"])
-    row: dict[str, Any] = {"work_id": work_id, "source": work_type, "at_wall_ms": finished_wall_ms}
-    if work_type == RECORDED:
-        # The id derives from the result's name and is never reused.
-        key = work_id.lower()
-        return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
-    is_registered = bool(item.get("game"))
-    key = class_key(config, is_registered=is_registered)
-    if not key or not isinstance(reported, Mapping):
-        return None
-    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key}
-    simulations = config.get("simulations", default_simulations(config["board_type"], is_registered=is_registered))
-    if simulations is not None and not _is_count(simulations, 10**6 - 1):
-        return None
-    if work_type == "tournament":
-        names = config.get("seats")
-        row["points"] = reported.get("points")
-    else:
-        # If the config omits the players, they are chosen when the item starts and reported in its result.
-        names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
-        row["counts"] = [reported.get(each) for each in ("wins", "draws", "losses")]
-    if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
-        return None
-    return GameResult.of_map({**row, "agents": [identity(name, simulations) for name in names]})
-
-
-def _picked(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
-    return {name: config[name] for name in names if name in config}
 
 
 def _is_text(value: object, chars_max: int) -> TypeGuard[str]:

@@ -7,7 +7,7 @@ from typing import Any
 
 from ringraft.archive.row import to_row
 from ringraft.training.planners.planning import PLANNERS
-from ringraft.training.steps import FinishedItem
+from ringraft.training.planners.steps import FinishedItem
 from tests.api.fake_node import ApiClient, FakeCluster
 
 MODEL = "ab" * 32

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from ringraft.base.schema import Checker
+from ringraft.games.arguments import GAMES_MAX
 from ringraft.state.commands import SetFactors
 from ringraft.state.model import Command
-from ringraft.training.boards import GAMES_MAX, MATCH
+from ringraft.training.builtin.arguments import MATCH
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
 
 GAMES = {"campaign_id": "games", "work_type": "selfplay", "config": {"board_type": "hex8"}, "target": 25}

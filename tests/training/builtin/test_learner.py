@@ -11,7 +11,7 @@ import pytest
 np = pytest.importorskip("numpy")
 pytest.importorskip("pyspiel")
 
-from ringraft.training import learner  # noqa: E402 - need the extra
+from ringraft.training.builtin import learner  # noqa: E402 - need the extra
 from ringraft.training.builtin.learner import NumpyLearner, learner_for  # noqa: E402
 from ringraft.training.builtin.network import Adam, Network, Shape, softmax  # noqa: E402
 from tests.training.kit import LocalNode, games  # noqa: E402

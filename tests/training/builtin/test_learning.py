@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from ringraft.training.boards import BOARDS
+from ringraft.training.builtin.boards import BOARDS
 from ringraft.worker.task import FileMissing, Task
 
 np = pytest.importorskip("numpy")
 pytest.importorskip("pyspiel")
 
-from ringraft.training import network as network_module  # noqa: E402
-from ringraft.training import trainer  # noqa: E402 - need the extra
+from ringraft.training.builtin import network as network_module  # noqa: E402
+from ringraft.training.builtin import trainer  # noqa: E402 - need the extra
 from ringraft.training.builtin.network import Adam, FastPredictor, FileDamaged, Network, Shape, softmax  # noqa: E402
 from tests.training.kit import LocalNode, RecordingTask, games  # noqa: E402
 

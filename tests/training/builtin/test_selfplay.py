@@ -11,13 +11,14 @@ import msgpack
 import pytest
 
 from ringraft.base.schema import Checker
-from ringraft.training.boards import ARGUMENTS, BOARDS, board
+from ringraft.training.builtin.arguments import ARGUMENTS
+from ringraft.training.builtin.boards import BOARDS, board
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, ArgumentError, Outcome, Task
 
 np = pytest.importorskip("numpy")
 pyspiel = pytest.importorskip("pyspiel")
 
-from ringraft.training import selfplay  # noqa: E402 - needs the extra
+from ringraft.training.builtin import selfplay  # noqa: E402 - needs the extra
 
 
 def play(directory: Path, work_id: str = "sp-1", **config: Any) -> tuple[Outcome, dict[str, Any]]:

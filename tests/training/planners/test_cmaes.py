@@ -13,14 +13,17 @@ import pytest
 
 from ringraft.base.schema import Checker
 from ringraft.data.store import Store
+from ringraft.training.builtin.arguments import FITNESS
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import cmaes, planning
-from ringraft.training.steps import OPTIMISER_FIELD, FinishedItem, plan_item
+from ringraft.training.planners.steps import OPTIMISER_FIELD, FinishedItem
 from ringraft.worker.task import SURROUNDINGS_FILE, FileMissing, Task
 from tests.training.queue_model import PlanQueue
 
 pyspiel = pytest.importorskip("pyspiel")
 pytest.importorskip("cmaes")
 
+from ringraft.training.builtin import fitness  # noqa: E402 - needs the extra
 from ringraft.training.builtin.linear import BASELINE, LinearPlayer, features  # noqa: E402 - needs the extra
 
 TARGET = (3.0, 1.0, 0.0, -2.0, -1.0, 0.0, 1.0, -1.0)
@@ -28,7 +31,7 @@ TARGET = (3.0, 1.0, 0.0, -2.0, -1.0, 0.0, 1.0, -1.0)
 
 def near(item: Mapping[str, Any]) -> FinishedItem:
     """Score a candidate by how close its weights are to ``TARGET``."""
-    assert Checker(cmaes.ARGUMENTS).faults(item["config"]) == []
+    assert Checker(FITNESS).faults(item["config"]) == []
     away = sum((a - b) ** 2 for a, b in zip(item["config"]["weights"], TARGET, strict=True))
     return FinishedItem("COMPLETED", {"score": 1 / (1 + away)})
 
@@ -112,8 +115,8 @@ def test_features_match_the_board() -> None:
 
 def play(directory: Path, weights: Any, **config: Any) -> Mapping[str, Any]:
     config = {"weights": list(weights), "num_games": 40, "seed": 7, **config}
-    assert Checker(cmaes.ARGUMENTS).faults(config) == []
-    return cmaes.run(Task("item", "cmaes", 1, config, directory, directory)).result
+    assert Checker(FITNESS).faults(config) == []
+    return fitness.run(Task("item", "cmaes", 1, config, directory, directory)).result
 
 
 def test_better_weights_score_higher(tmp_path: Path) -> None:

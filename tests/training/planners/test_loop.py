@@ -12,9 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import Checker
-from ringraft.training.boards import ARGUMENTS, EVALUATION, TRAINING
+from ringraft.training.builtin.arguments import ARGUMENTS, EVALUATION, TRAINING
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import loop
-from ringraft.training.steps import FinishedItem, plan_item
+from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 

@@ -12,10 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import Checker
-from ringraft.training.boards import EVALUATION, MATCH
-from ringraft.training.game import BASELINES
+from ringraft.training.builtin.arguments import EVALUATION, MATCH
+from ringraft.training.builtin.games import BASELINES
+from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import gauntlet, tournament
-from ringraft.training.steps import FinishedItem, plan_item
+from ringraft.training.planners.steps import FinishedItem
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 

@@ -13,12 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringraft.api.server.game_catalog import with_players
 from ringraft.archive.results import Results, ResultTable, digest_of
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
-from ringraft.training.boards import class_key
 from ringraft.training.ratings.ladder import Ladder
-from ringraft.training.ratings.results import GameResult, identity, model_of, result_of
+from ringraft.training.ratings.results import GameResult, identity, model_of
+from ringraft.training.stages.results import result_of
 from tests.breadth import examples
 from tests.node.fakes import sealed
 
@@ -142,8 +143,12 @@ def test_malformed_result_from_a_peer_is_rejected(body: bytes) -> None:
 def test_ratings_use_the_scheduling_class_key(config: dict[str, Any]) -> None:
     item = {"work_id": "m", "work_type": "tournament", "state": "COMPLETED", "config": {**config, "seats": ["x"] * 4}}
     found = result_of({**item, "result": {"points": [3, 2, 1, 0]}}, 0)
-    assert found is not None and found.config == class_key(config) == "maedn4_4p"
-    assert class_key({"board_type": "go9"}) == "go9_2p" and class_key({}) == class_key({"board_type": 5}) == ""
+    assert found is not None and found.config == with_players(None, config)[1] == "maedn4_4p"
+    assert [with_players(None, each)[1] for each in ({"board_type": "go9"}, {}, {"board_type": 5})] == [
+        "go9_2p",
+        "",
+        "",
+    ]
 
 
 def test_agent_identity_is_the_model_and_its_simulations() -> None:

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.client import ApiError
-from ringraft.training.boards import class_key, players_of
-from ringraft.training.game import BASELINES, BUNDLE
-from ringraft.training.steps import plan_item
+from ringraft.games.description import Description, players_of
+from ringraft.training import catalog
+from ringraft.training.plan_item import plan_item
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import ArgumentError
@@ -31,26 +31,23 @@ Item = Mapping[str, Any]
 async def plan(cluster: Cluster, item: Item) -> Resolved:
     """Fetch the inputs of a planner's item: its finished dependencies and the game's best model."""
     config = item.get("config") or {}
-    is_registered = config.get("source") == BUNDLE
-    if (
-        is_registered
-        and (await _get(cluster, f"/games/{_key(config, True).rpartition('_')[0]}")).get("source") != BUNDLE
-    ):
+    game = catalog.of_plan(config)
+    if not await _agents(cluster, game, config):
         raise ArgumentError(f"game {config['board_type']} was removed: run 'ringraft game add DIR' and start again")
     found: dict[str, Any] = {}
     names = item.get("depends_on") or []
     for start in range(0, len(names), READS_AT_ONCE):
         some = names[start : start + READS_AT_ONCE]
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
-    key = class_key(config, is_registered=is_registered)
-    best = (await _get(cluster, f"/models/{key}")).get("model") if key else None
+    variant = game.variant(config)
+    best = (await _get(cluster, f"/models/{variant}")).get("model") if variant else None
     return Resolved(config, {"dependencies": found, "best": best})
 
 
 async def selfplay(cluster: Cluster, item: Item) -> Resolved:
-    """Default a registered game's ``model`` to its best model. An explicit null means no model."""
+    """Default ``model`` to the best model, if the game does so. An explicit null means no model."""
     config = item["config"]
-    if "model" not in config and item.get("game"):
+    if "model" not in config and catalog.of_item(item).items_take_best:
         config = {**config, "model": (await _models(cluster, item)).get("model")}
     return Resolved(_without_null(config))
 
@@ -58,14 +55,14 @@ async def selfplay(cluster: Cluster, item: Item) -> Resolved:
 async def training(cluster: Cluster, item: Item) -> Resolved:
     """Default ``files`` to the newest games and ``model`` to the best model.
 
-    A built-in game that lists ``files`` gets no default model.
+    An item that lists ``files`` gets a default model only if the game's items take the best one.
     """
     config = item["config"]
-    if "files" not in config or ("model" not in config and item.get("game")):
+    if "files" not in config or ("model" not in config and catalog.of_item(item).items_take_best):
         known = await _models(cluster, item)
         config = {"files": known.get("files"), "model": known.get("model"), **config}
     if not config["files"]:
-        raise ArgumentError(NO_GAMES.format(_key_of(item)))
+        raise ArgumentError(NO_GAMES.format(_variant_of(item)))
     return Resolved(_without_null(config))
 
 
@@ -78,9 +75,9 @@ async def evaluation(cluster: Cluster, item: Item) -> Resolved:
     newest_first = [*reversed(known.get("trained", ())), known.get("model")]
     candidate = config.get("candidate") or next(filter(None, newest_first), None)
     if candidate is None:
-        raise ArgumentError(NO_MODEL.format(_key_of(item)))
+        raise ArgumentError(NO_MODEL.format(_variant_of(item)))
     # If the newest model is the best, it plays the previous model. The first model plays the game's first agent.
-    rivals = (known.get("model"), *newest_first, *await _baselines(cluster, item))
+    rivals = (known.get("model"), *newest_first, *await _agents(cluster, catalog.of_item(item), config))
     opponent = config.get("opponent") or next((each for each in rivals if each and each != candidate), None)
     if opponent is None:
         raise ArgumentError(f"there is no default opponent for {candidate}: set opponent in the config")
@@ -98,16 +95,16 @@ async def tournament(cluster: Cluster, item: Item) -> Resolved:
     known = await _models(cluster, item)
     models = [each for each in (*known.get("trained", ())[-ROUND_MODELS:], known.get("model")) if each]
     if not models:
-        raise ArgumentError(NO_MODEL.format(_key_of(item)))
-    agents, players = list(dict.fromkeys(models)), players_of(_key_of(item))
-    agents += (await _baselines(cluster, item))[: max(0, players - len(agents))]
+        raise ArgumentError(NO_MODEL.format(_variant_of(item)))
+    agents, players = list(dict.fromkeys(models)), players_of(_variant_of(item))
+    agents += (await _agents(cluster, catalog.of_item(item), config))[: max(0, players - len(agents))]
     if len(agents) < players:
         raise ArgumentError(
             f"{len(agents)} models and agents are too few for {players} players: train more models first"
         )
     fields = {**config, "planner": "tournament", "agents": agents, "requirements": item.get("requirements")}
     name = f"tournament-{item['lease']['token']:x}"
-    then = plan_item(name, name, _without_null(fields | {"source": BUNDLE if item.get("game") else None}))
+    then = plan_item(name, name, _without_null({**catalog.of_item(item).plan_fields, **fields}))
     return Resolved(config, completion={"result": {"tournament": name, "agents": agents}, "then": then})
 
 
@@ -116,27 +113,29 @@ def _without_null(config: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in config.items() if value is not None or name == "judge"}
 
 
-def _key(config: Mapping[str, Any], is_registered: bool) -> str:
-    key = class_key(config, is_registered=is_registered)
-    if not key:
+def _variant(game: Description, config: Mapping[str, Any]) -> str:
+    variant = game.variant(config)
+    if not variant:
         raise ArgumentError(f"board_type {config.get('board_type')!r} is not a valid game")
-    return key
+    return variant
 
 
-def _key_of(item: Item) -> str:
-    return _key(item["config"], bool(item.get("game")))
+def _variant_of(item: Item) -> str:
+    return _variant(catalog.of_item(item), item["config"])
 
 
 async def _models(cluster: Cluster, item: Item) -> Mapping[str, Any]:
     """Fetch the models and the newest self-play files of the item's game. Empty before its first self-play."""
-    return await _get(cluster, f"/models/{_key_of(item)}")
+    return await _get(cluster, f"/models/{_variant_of(item)}")
 
 
-async def _baselines(cluster: Cluster, item: Item) -> list[str]:
-    if not item.get("game"):
-        return list(BASELINES)
-    game = await _get(cluster, f"/games/{item['game']['name']}")
-    return list(game["agents"]) if game.get("source") == BUNDLE else []
+async def _agents(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> list[str]:
+    """Return the game's agents, from the cluster if the description lacks them. A removed game has none."""
+    if game.agents:
+        return list(game.agents)
+    found = await _get(cluster, f"/games/{_variant(game, config).rpartition('_')[0]}")
+    # A built-in game of the same name can take the place of a removed one.
+    return list(found["agents"]) if found.get("source") == game.source else []
 
 
 async def _get(cluster: Cluster, path: str) -> Mapping[str, Any]:

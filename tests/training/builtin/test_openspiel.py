@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from ringraft.training import openspiel
-from ringraft.training.boards import BOARDS, board, class_key
-from ringraft.training.builtin import evaluation, selfplay, trainer
+from ringraft.training import catalog
+from ringraft.training.builtin import evaluation, openspiel, selfplay, trainer
 from ringraft.training.builtin.agents import load_game
+from ringraft.training.builtin.boards import BOARDS, board
 from ringraft.worker.task import ArgumentError, Task
 
 
@@ -33,12 +33,14 @@ def test_catalog_matches_the_installed_openspiel():
 )
 def test_parameters_are_part_of_the_config_key(config, key, game):
     found = board(config["board_type"], config.get("num_players"), config.get("params"))
-    assert class_key(config) == found.config == (key or found.config) and found.game == (game or found.game)
+    assert catalog.of_plan(config).variant(config) == found.variant == (key or found.variant) and found.game == (
+        game or found.game
+    )
     assert load_game(found).num_players() == found.players
 
 
 def test_parameters_of_a_registered_game_are_not_part_of_its_config_key():
-    assert class_key({"board_type": "go", "params": {"board_size": 9}}, is_registered=True) == "go_2p"
+    assert catalog.registered("go").variant({"params": {"board_size": 9}}) == "go_2p"
 
 
 @pytest.mark.parametrize(

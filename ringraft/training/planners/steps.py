@@ -12,11 +12,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.games.repeats import distinct_of
-from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
 from ringraft.training.ratings.statistics import Tally
 from ringraft.worker.task import ArgumentError
 
-WORK_TYPE: Final = "plan"
 STEPS_MAX: Final = 1000
 """Maximum items that one step adds. A larger plan proceeds in rounds."""
 OPTIMISER_FIELD: Final = "optimiser"
@@ -90,16 +88,3 @@ def check_step(parts: int, games: int, games_per_item: int) -> None:
             f"games_per_item {games_per_item} makes {items} items at once, the limit is {STEPS_MAX}; "
             "raise games_per_item"
         )
-
-
-def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Build an item that runs a planner. It runs even if its dependencies fail, as the planner handles failures."""
-    return {
-        "work_id": work_id,
-        "work_type": WORK_TYPE,
-        "config": dict(config),
-        "group": group,
-        "on_dependency_failure": "run",
-        "priority": PLAN_PRIORITY,
-        "max_attempts": PLAN_ATTEMPTS,
-    }

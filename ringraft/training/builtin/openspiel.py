@@ -1,7 +1,7 @@
 """The catalog of OpenSpiel's games: which ones the built-in search can play, and with which players and parameters.
 
 Voters validate requests without having OpenSpiel installed, so the catalog is stored in ``openspiel.json``. ``python -m
-ringraft.training.openspiel`` regenerates that file from the installed OpenSpiel.
+ringraft.training.builtin.openspiel`` regenerates that file from the installed OpenSpiel.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.games.arguments import PLAYERS_MAX
+
 CATALOG: Final = Path(__file__).with_suffix(".json")
-PLAYERS_MAX: Final = 8
-"""The maximum number of players that the ratings support."""
 PLAYERS_PARAMETER: Final = "players"
 
 

@@ -12,13 +12,12 @@ from typing import Any, Final
 from ringraft.base import approval
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import Checker
+from ringraft.games.arguments import INPUTS
 from ringraft.games.stage import is_warm, setup_of
-from ringraft.state.scheduling.games import OPEN_SPIEL
-from ringraft.training import openspiel, resolve
-from ringraft.training.boards import BOARDS
-from ringraft.training.planners.cmaes import BUILT_IN_GAME
-from ringraft.training.stages import STAGES
-from ringraft.training.steps import OPTIMISER_FIELD, WORK_TYPE
+from ringraft.training import catalog
+from ringraft.training.plan_item import WORK_TYPE
+from ringraft.training.planners.steps import OPTIMISER_FIELD
+from ringraft.training.stages import resolve
 from ringraft.worker.executors import Executor, Executors, Resolved
 from ringraft.worker.reporting.reports import Cluster
 
@@ -35,7 +34,6 @@ RESOLVERS: Final[Mapping[str, Resolver]] = {
 def built_in_executors(approved_dir: Path | None = None) -> Executors:
     """Return the built-in executors. With ``approved_dir``, only game bundles that are approved there may run."""
     absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
-    games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
     plan = Executor(
         WORK_TYPE,
         entry_point="ringraft.training.planners.planning:run",
@@ -44,15 +42,15 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
         warm=True,
     )
     offered, missing, bundled = {WORK_TYPE: plan}, {}, {}
-    for work_type, stage in STAGES.items():
+    for work_type, function in catalog.FUNCTIONS.items():
         built_in = Executor(
             work_type,
-            entry_point=stage.entry_point,
-            arguments=Checker(stage.arguments),
-            inputs=stage.inputs,
-            partial_input="files" if "files" in stage.inputs else None,
+            entry_point=function.entry_point,
+            arguments=Checker(function.schema),
+            inputs=INPUTS[work_type],
+            partial_input="files" if "files" in INPUTS[work_type] else None,
             resolve=RESOLVERS.get(work_type),
-            games=(BUILT_IN_GAME,) if work_type == "cmaes" else games,
+            games=function.games,
             isolates_gpus=True,
             warm=work_type != "training",  # Training runs long, and should free its memory when it ends.
             borrows_gpu=work_type == "training" and importlib.util.find_spec("torch") is not None,
@@ -64,7 +62,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
         bundled[work_type] = replace(
             built_in,
             entry_point="ringraft.games.stage:run",
-            arguments=Checker(stage.bundle_arguments),
+            arguments=catalog.ARGUMENTS[work_type],
             refusal=None if approved_dir is None else partial(_unapproved, approved_dir),
             borrows_gpu=False,
             games=None,

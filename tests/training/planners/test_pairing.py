@@ -7,7 +7,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.training.pairing import Match, Played, points_of, round_robin, standings, swiss_round, swiss_rounds
+from ringraft.games.results import winners_share
+from ringraft.training.planners.pairing import (
+    Match,
+    Played,
+    round_robin,
+    standings,
+    swiss_round,
+    swiss_rounds,
+)
 
 
 def agents(count: int) -> list[str]:
@@ -82,9 +90,9 @@ def test_neighbours_meet_and_seats_alternate() -> None:
 
 
 def test_points_are_shared_by_the_best() -> None:
-    assert points_of([1, -1]) == (1.0, 0.0)
-    assert points_of([0, 0]) == (0.5, 0.5)
-    assert points_of([3, 3, 1]) == (0.5, 0.5, 0.0)
+    assert winners_share([1, -1]) == [1.0, 0.0]
+    assert winners_share([0, 0]) == [0.5, 0.5]
+    assert winners_share([3, 3, 1]) == [0.5, 0.5, 0.0]
 
 
 def test_tied_agents_share_a_rank() -> None:

@@ -41,13 +41,6 @@ class Standing:
     won: int
 
 
-def points_of(returns: Sequence[float]) -> tuple[float, ...]:
-    """Give one point to the seat with the highest return. Tied seats share it."""
-    best = max(returns)
-    winners = sum(value == best for value in returns)
-    return tuple(1 / winners if value == best else 0.0 for value in returns)
-
-
 def round_robin(agents: Sequence[str], players: int = 2, cycles: int = 1) -> list[Match]:
     """Schedule ``players`` matches per cycle for every group of ``players`` agents, with each agent once in each seat.
 

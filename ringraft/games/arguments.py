@@ -1,0 +1,105 @@
+"""The schemas that all games share: the fields that name a game, and the config of each stage's items."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from ringraft.base.schema import (
+    ID,
+    INTEGER_MAX,
+    Anything,
+    Array,
+    Field,
+    Integer,
+    Map,
+    Nullable,
+    Number,
+    Object,
+    String,
+)
+
+GAMES_MAX: Final = 5000
+"""Maximum games in one item, so that its seeds and winners fit in a result."""
+SIMULATIONS_MAX: Final = 100_000
+SIMULATIONS: Final = 32
+"""Default MCTS simulations per move in evaluation games."""
+PLAYERS_MAX: Final = 8
+"""The maximum number of players that the ratings support."""
+FILES_MAX: Final = 512
+"""Maximum files in one training set, so that their hashes fit in a config."""
+PARAMS_MAX: Final = 256
+POPULATION_MAX: Final = 64
+"""Maximum candidates in one generation of a CMA-ES search."""
+PLAYERS: Final = Field(Integer(2, PLAYERS_MAX), "The number of players; the game's default when left out.", refers=True)
+PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Overrides of the game's default parameters.", refers=True)
+CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `ringraft data put FILE` prints it")
+"""A file, by the SHA-256 of its content."""
+ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$")
+"""An agent of any game: a model, or one of the game's named agents."""
+
+SPRT_FIELDS: Final[Mapping[str, Field]] = {
+    "num_games": Field(
+        Integer(1, GAMES_MAX),
+        "Maximum games against one opponent. When left out, as many as alpha and beta need, from 400 to 10,000: "
+        "1,300 for the default test with two players.",
+    ),
+    "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent in each round; 40 when left out."),
+    "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+    "simulations": Field(
+        Integer(1, SIMULATIONS_MAX),
+        "Simulations per move for a model not written as MODEL@SIMULATIONS; 32 when left out.",
+    ),
+    "elo0": Field(Number(-1000, 1000), "Elo difference of the null hypothesis; 0 when left out.", refers=True),
+    "elo1": Field(Number(-1000, 1000), "Elo difference of the alternative hypothesis; 50 when left out.", refers=True),
+    "alpha": Field(Number(0.001, 0.4), "The test's false positive rate; 0.05 when left out."),
+    "beta": Field(Number(0.001, 0.4), "The test's false negative rate; 0.05 when left out."),
+}
+"""The parameters of a candidate's sequential probability ratio test."""
+
+GAME_FIELDS: Final = {
+    "board_type": Field(ID, "A built-in or a registered game; `GET /games` lists them.", required=True, refers=True),
+    "num_players": PLAYERS,
+    "params": PARAMS,
+    "seed": Field(Integer(0, INTEGER_MAX), "random seed of the item; derived from the work_id when left out"),
+}
+"""The fields that the items of every stage have."""
+_OWN_FIELDS: Final = {
+    "selfplay": {
+        "model": Field(Nullable(CONTENT), "the model that plays, or null for none"),
+        "num_games": Field(Integer(1, GAMES_MAX), "games to play"),
+    },
+    "training": {
+        "model": Field(Nullable(CONTENT), "the model to continue from; without one, a new network"),
+        "files": Field(Array(CONTENT, FILES_MAX, 1), "the self-play files to train on; the newest when left out"),
+        "judge": Field(
+            Nullable(Object(SPRT_FIELDS)),
+            "test the new model against the best one, and promote it if it passes; "
+            "null disables the test; when left out, only a campaign's models are tested",
+        ),
+    },
+    "evaluation": {
+        "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
+        "first_game": Field(
+            Integer(0, INTEGER_MAX), "index of this item's first game, if a match is split over several items"
+        ),
+        "candidate": Field(ANY_AGENT, "the agent to evaluate; the newest model when left out"),
+        "opponent": Field(ANY_AGENT, "the candidate's opponent; the best model when left out"),
+    },
+    "tournament": {
+        "match": Field(Integer(0, INTEGER_MAX), "number of the match, which seeds its randomness"),
+        "seats": Field(Array(ANY_AGENT, PLAYERS_MAX, 2), "one agent per seat; left out: a round robin of new models"),
+    },
+    "cmaes": {
+        "num_games": Field(Integer(1, 2000), "games against the baseline; seats alternate"),
+        "candidate": Field(Integer(0, POPULATION_MAX), "the candidate's index in its generation"),
+        "weights": Field(Array(Number(-1e300, 1e300), 4096, 1), "the candidate's weights", required=True),
+    },
+}
+STAGES: Final = {work_type: Object(GAME_FIELDS | fields) for work_type, fields in _OWN_FIELDS.items()}
+"""The config of a stage's items, by work type."""
+INPUTS: Final = {
+    "selfplay": ("model",), "training": ("model", "files"), "evaluation": ("candidate", "opponent"),
+    "tournament": ("seats",), "cmaes": (),
+}  # fmt: skip
+"""The config fields that name input files, by work type."""

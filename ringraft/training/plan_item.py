@@ -1,0 +1,23 @@
+"""Builds the work item that runs a planner. Planners, stages and the API all add such items."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
+
+WORK_TYPE: Final = "plan"
+
+
+def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Build an item that runs a planner. It runs even if its dependencies fail, as the planner handles failures."""
+    return {
+        "work_id": work_id,
+        "work_type": WORK_TYPE,
+        "config": dict(config),
+        "group": group,
+        "on_dependency_failure": "run",
+        "priority": PLAN_PRIORITY,
+        "max_attempts": PLAN_ATTEMPTS,
+    }

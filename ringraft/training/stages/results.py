@@ -1,0 +1,44 @@
+"""Reads the game result that a finished item reports, for the ratings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ringraft.training import catalog
+from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, identity
+
+
+def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
+    """Return the result that a finished item reports, or None. The item's content is untrusted."""
+    work_type, config, reported = item.get("work_type"), item.get("config"), item.get("result")
+    if item.get("state") != "COMPLETED" or work_type not in WORK_TYPES or not isinstance(config, Mapping):
+        return None
+    work_id = str(item["work_id"])
+    row: dict[str, Any] = {"work_id": work_id, "source": work_type, "at_wall_ms": finished_wall_ms}
+    if work_type == RECORDED:
+        # The id derives from the result's name and is never reused.
+        key = work_id.lower()
+        return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
+    game = catalog.of_item(item)
+    key = game.variant(config)
+    if not key or not isinstance(reported, Mapping):
+        return None
+    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key}
+    simulations = config.get("simulations", game.defaults.get("match", {}).get("simulations"))
+    if simulations is not None and not (type(simulations) is int and 0 <= simulations < 10**6):
+        return None
+    if work_type == "tournament":
+        names = config.get("seats")
+        row["points"] = reported.get("points")
+    else:
+        # If the config omits the players, they are chosen when the item starts and reported in its result.
+        names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
+        row["counts"] = [reported.get(each) for each in ("wins", "draws", "losses")]
+    if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
+        return None
+    return GameResult.of_map({**row, "agents": [identity(name, simulations) for name in names]})
+
+
+def _picked(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
+    return {name: config[name] for name in names if name in config}
