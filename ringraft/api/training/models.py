@@ -12,10 +12,10 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
-from ringraft.games.arguments import CONTENT
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
 from ringraft.state.view import rfc3339
+from ringraft.training.boards import CONTENT
 
 Body = dict[str, Any]
 
