@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from ringraft.worker import backlog, speeds
-from ringraft.worker.backlog import Backlog
-from ringraft.worker.speeds import Speeds
+from ringraft.worker.leases import backlog, speeds
+from ringraft.worker.leases.backlog import Backlog
+from ringraft.worker.leases.speeds import Speeds
 from tests.worker.cluster import refusal
 from tests.worker.kit import Config, alive, entry, until
 
@@ -22,7 +22,7 @@ def on_any_machine(monkeypatch):
     monkeypatch.setattr(speeds, "SHORT_S", 1000)
     monkeypatch.setattr(backlog, "AHEAD_S", 1000)
     monkeypatch.setattr(backlog, "WAIT_S_MAX", 1000)
-    monkeypatch.setattr("ringraft.worker.attempt.run.BATCHED_S_MAX", 1000)
+    monkeypatch.setattr("ringraft.worker.attempt.driver.BATCHED_S_MAX", 1000)
 
 
 @pytest.fixture

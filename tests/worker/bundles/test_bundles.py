@@ -253,7 +253,7 @@ async def test_only_a_setup_gets_the_workers_proxies_and_package_indexes(start, 
 
 
 async def test_worker_registers_its_games_once_the_voters_support_games(start, cluster, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.runtime.ANNOUNCE_S", 0.01)
+    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
     post, named = cluster.post, []
     # The answers of an old voter, of an upgraded one in a mixed cluster, and of a fully upgraded cluster.
     answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True}]

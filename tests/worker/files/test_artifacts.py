@@ -105,9 +105,9 @@ async def test_a_finished_command_is_completed_by_the_next_start_of_the_worker(m
     first = make(config, transfer=transfer)
     await first.start()
     await until(lambda: transfer.asked)
-    for task in (first._task, *(run.task for run in first._runs.values())):
+    for task in (first._task, *first._slots._tasks.values()):
         task.cancel()
-    await until(lambda: not first._runs)
+    await until(lambda: not first.status()["running"])
     transfer.is_stuck = False
     await make(config, transfer=transfer, incarnation=2).start()
     [report] = await until(lambda: cluster.reports["complete"])

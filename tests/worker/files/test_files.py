@@ -180,7 +180,7 @@ async def test_item_that_finishes_during_a_drain_is_still_reported(
     cluster.add("k", "keep")
     await until(lambda: transfer.asked)
     stopping = asyncio.create_task(worker.stop())
-    await until(lambda: worker._runs and all(run._ending for run in worker._runs.values()))
+    await until(lambda: any(attempt.state.is_draining for attempt in worker._slots.attempts.values()))
     transfer.is_failing = False
     await stopping
     assert cluster.state("k") == "COMPLETED"

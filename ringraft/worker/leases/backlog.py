@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.worker.speeds import Speeds
+from ringraft.worker.leases.speeds import Speeds
 
 AHEAD_S: Final = 0.15
 """Seconds of work to claim ahead, in addition to the round-trip time of a claim."""

@@ -1,0 +1,449 @@
+"""The I/O of one attempt: performs the step of each phase, and the instructions of ``states``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import signal
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.base.bundle import BundleError
+from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.client import ApiError, ClientError
+from ringraft.data.store import StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.telemetry import trace
+from ringraft.worker.attempt.gang import gang_variables
+from ringraft.worker.attempt.progress import Progress
+from ringraft.worker.attempt.states import (
+    ABORTABLE,
+    NO_REPORT,
+    PASSED_ON,
+    RELEASED,
+    Do,
+    Event,
+    Exited,
+    Notice,
+    Outcome,
+    Phase,
+    Signal,
+    State,
+    StepEnded,
+    advance,
+)
+from ringraft.worker.bundles.cache import Bundles, SetupFailed
+from ringraft.worker.bundles.setup_failover import SetupFailover
+from ringraft.worker.executors import Executor, Resolved, SecretMissing
+from ringraft.worker.files.checkpoints import Checkpoints
+from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
+from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
+from ringraft.worker.process.session import (
+    Finished,
+    ItemProcess,
+    attempt_of,
+    fatal_signal,
+    note_finished,
+    read_progress,
+)
+from ringraft.worker.process.stopping import GRACE_S, Stopper
+from ringraft.worker.process.warm import WarmAttempt, WarmPool
+from ringraft.worker.reporting.batches import Batches
+from ringraft.worker.reporting.capture import Uploader
+from ringraft.worker.reporting.logs import Logs
+from ringraft.worker.reporting.metrics import MetricsReader
+from ringraft.worker.reporting.redaction import Redactor
+from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
+from ringraft.worker.task import METRICS_FILE, ArgumentError
+
+logger = logging.getLogger(__name__)
+
+START_RETRY_S: Final = 0.5
+REPLICATE_RETRY_S: Final = 1.0
+BATCHED_S_MAX: Final = 1.0
+"""An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
+FAULTS_SHOWN: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """The components of a worker that all its attempts share."""
+
+    cluster: Cluster
+    reports: Reports
+    batches: Batches
+    logs: Logs
+    uploader: Uploader
+    staging: Staging
+    gpus: Gpus
+    bundles: Bundles
+    failover: SetupFailover
+    processes: WarmPool
+    runs_dir: Path
+    output_dir: Path
+    context: Callable[[str, Path | None], RunContext]
+    """The context of the run directory with this name, with a shared output directory or with its own."""
+    checkpoint_s: float
+
+
+class Attempt:
+    """Takes one leased item from claim to report. Others influence it only through ``handle``."""
+
+    def __init__(
+        self,
+        item: dict[str, Any],
+        executor: Executor | None,
+        services: Services,
+        *,
+        is_short: bool,
+        safe_until_s: float,
+    ) -> None:
+        """An item that ``is_short`` is reported in a batch. Until ``safe_until_s`` the lease cannot have expired."""
+        self.work_id: str = item["work_id"]
+        self.work_type: str = item["work_type"]
+        self.token: int = item["lease"]["token"]
+        self.state = State(item.get("grace_s", executor and executor.grace_s), bool(executor and executor.inline))
+        self.took_s = 0.0
+        """The time from the start to the outcome."""
+        output = None if executor is not None and executor.collect else services.output_dir / self.work_type
+        self._context = services.context(f"{self.work_id}.{self.token}", output)
+        self.directory = self._context.run
+        self._item, self._offered, self._services = item, executor, services
+        self._is_short, self._safe_until_s = is_short, safe_until_s
+        self._bundle = None if executor is None else executor.bundle
+        """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
+        if item.get("game") and not (executor is not None and executor.is_declared):
+            self._bundle = item["game"]["bundle"]
+        self._loop = asyncio.get_running_loop()
+        self._claimed_s = self._started_s = self._loop.time()
+        self._progress = Progress(self.work_id, services.staging)
+        self._capture = services.uploader.capture(item)
+        self._redactor, self._stopper = Redactor(), Stopper()
+        self._process: ItemProcess | WarmAttempt | None = None
+        self._until_report = contextlib.ExitStack()
+        """The files, timers and tasks that end when the outcome is known."""
+        self._until_report.callback(self._progress.close)
+
+    def status(self) -> dict[str, Any]:
+        """The attempt's entry in the worker's status."""
+        return {
+            "work_id": self.work_id,
+            "work_type": self.work_type,
+            "token": self.token,
+            "phase": self.state.phase.name.lower(),
+            "pid": self._process.pid if self._process and self.state.phase is Phase.RUNNING else None,
+            "since_s": round(self._loop.time() - self._claimed_s, 3),
+            "progress": self._progress.last_sent,
+        }
+
+    def renewal(self, progress: Any) -> dict[str, Any]:
+        """The attempt's entry in a renewal request, given the program's latest progress."""
+        lease = {"work_id": self.work_id, "token": self.token}
+        progress = self._progress.to_send(self._redactor.value(progress))
+        return lease if progress is None else lease | {"progress": progress}
+
+    def handle(self, event: Event) -> None:
+        """Apply an event to the state, and carry out the instructions."""
+        was_stopped = self.state.stop is not None
+        self.state, instructions = advance(self.state, event)
+        if self.state.stop is not None and not was_stopped:
+            message = "stopped a run action=run_stopped work_id=%s token=%d why=%s"
+            logger.warning(message, self.work_id, self.token, self.state.stop.reason)
+        for instruction in instructions:
+            match instruction:
+                case Signal(grace_s):
+                    self._stopper.stop(GRACE_S if grace_s is None else grace_s)
+                case Do.ABORT_STEP if not self._abort.expired():
+                    self._abort.reschedule(0)
+                case Do.HOLD_ITEM:
+                    self._checkpoints.hold()
+                case Do.REPEAT_START:
+                    self._until_report.callback(asyncio.create_task(self._repeat_start()).cancel)
+
+    async def run(self) -> None:
+        """Perform the steps until the attempt is done, within the item's trace. Cancellation kills the program."""
+        within, bundles = trace.span_context_of(self._item.get("traceparent")), self._services.bundles
+        facts: trace.Attributes = {
+            "ringraft.work_id": self.work_id,
+            "ringraft.work_type": self.work_type,
+            "ringraft.attempt": attempt_of(self._item),
+        }
+        span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
+        trace.serve(span.context)
+        try:
+            with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle), self._until_report:
+                while self.state.phase is not Phase.DONE:
+                    self.handle(await self._perform(self.state.phase))
+            if self._bundle is not None:
+                await bundles.evict()
+        finally:
+            verb, stop = self.state.outcome.verb if self.state.phase is Phase.DONE else None, self.state.stop
+            span.end({"ringraft.outcome": verb or (stop.reason if stop else "lost")}, has_failed=verb == "fail")
+
+    async def _perform(self, phase: Phase) -> StepEnded | Exited:
+        if phase is Phase.RUNNING:
+            return await self._wait_for_exit()
+        # ``ABORT_STEP`` triggers this timeout, which costs far less than a task for each step.
+        self._abort = asyncio.timeout(None)
+        try:
+            async with self._abort if phase in ABORTABLE or phase is Phase.SAVING else contextlib.nullcontext():
+                return StepEnded(await STEPS[phase](self))
+        except (ArgumentError, TransferFailed, StoreError, ClientError, OSError) as error:
+            if self._abort.expired():
+                return StepEnded()
+            if not Phase.FETCHING <= phase <= Phase.SPAWNING:
+                raise
+            return StepEnded(_outcome_of(error, self.work_id))
+
+    async def _check(self) -> Outcome | None:
+        item, executor, config = self._item, self._offered, self._item.get("config") or {}
+        if await self._is_for_another_worker():
+            return self._pass_on()
+        if executor is None:
+            return self._refuse(f"this worker has no executor for work_type {self.work_type!r}")
+        if fault := (executor.refusal and executor.refusal(item)) or executor.fault(config):
+            return self._refuse(fault)
+        self._executor = executor
+        if executor.secrets is not None and config.get("secrets"):
+            try:
+                secrets = await asyncio.to_thread(executor.secrets, config)
+            except SecretMissing as error:
+                return _failure(error, retryable=True)
+            self._context, self._redactor = replace(self._context, variables=secrets), Redactor(secrets.values())
+        return None
+
+    async def _is_for_another_worker(self) -> bool:
+        """Whether to release the item so that another worker runs it.
+
+        That is so if the item has uploaded code and this worker runs none, or if the item's setup has failed here and
+        another capable worker has not tried it.
+        """
+        if self._bundle is None:
+            return self._offered is None and bool(self._item.get("runs_code"))
+        if self._offered is None or self._offered.setup is None:
+            return True
+        has_failed = self._services.bundles.has_failed(self._bundle) and self._services.failover.has_tried(self._item)
+        return has_failed and await self._services.failover.should_release(self._item)
+
+    def _pass_on(self) -> Outcome:
+        logger.info("released an item to another worker action=passed_on work_id=%s", self.work_id)
+        return PASSED_ON
+
+    def _refuse(self, fault: str) -> Outcome:
+        logger.warning("cannot run an item action=bad_item work_id=%s error=%s", self.work_id, fault)
+        return _failure(fault, retryable=False)
+
+    async def _set_up(self) -> Outcome | None:
+        services = self._services
+        self._log = log = self._until_report.enter_context(services.logs.open(self.work_id, self.token))
+        log.redactor, log.copy = self._redactor, self._capture.write
+        if self._bundle is None:
+            return None
+        assert self._executor.setup is not None
+        try:
+            bundle = await services.bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
+        except SetupFailed as error:
+            if await services.failover.should_release(self._item):
+                return self._pass_on()
+            return _failure(str(error)[:ERROR_CHARS_MAX], retryable=True)
+        except (TransferFailed, BundleError, ArgumentError) as error:
+            log.note(str(error))
+            return _failure(str(error)[:ERROR_CHARS_MAX], retryable=isinstance(error, TransferFailed))
+        self._context = replace(self._context, bundle=bundle)
+        await services.bundles.evict()
+        return None
+
+    async def _start(self) -> Outcome | None:
+        """A short item does not wait for the answer, unless its lease may have expired or an earlier one was lost.
+
+        Such an item may be crashing its workers, and only a started attempt counts against ``max_attempts``.
+        """
+        is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
+        if self._is_short and is_new and self._loop.time() < self._safe_until_s:
+            self._services.batches.start(self.work_id, self.token, lambda: self.handle(Notice.START_UNCONFIRMED))
+        elif not await self._send_start():
+            return NO_REPORT
+        self._started_s = self._loop.time()
+        return None
+
+    async def _repeat_start(self) -> None:
+        if not await self._send_start():
+            self.handle(Notice.START_REFUSED)
+
+    async def _send_start(self) -> bool:
+        """Tell the cluster that the item is running, until it answers. Returns False if the lease is lost."""
+        while True:
+            try:
+                await self._services.cluster.post("/work/start", {"work_id": self.work_id, "token": self.token})
+                return True
+            except ApiError as error:
+                # A rejected credential may be about to be replaced, and the lease is still valid.
+                if not error.retryable and error.status < 500 and error.status not in CREDENTIAL_STATUSES:
+                    message = "cannot start an item, because its lease is lost action=start_refused work_id=%s error=%s"
+                    logger.warning(message, self.work_id, error)
+                    return False
+            except ClientError as error:
+                message = "cannot start an item yet; retrying action=start_waits work_id=%s error=%s"
+                logger.info(message, self.work_id, error)
+            await asyncio.sleep(START_RETRY_S)
+
+    async def _fetch(self) -> Outcome | None:
+        item, executor, services, note = self._item, self._executor, self._services, self._log.note
+        if (timeout_s := item.get("timeout_s")) is not None:
+            self._until_report.callback(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
+        self._checkpoints = Checkpoints(
+            item, self.directory, self._context.user, services.staging, services.cluster, note
+        )
+        self._until_report.callback(self._checkpoints.close)
+        self._resolved = Resolved(item.get("config") or {})
+        if executor.resolve is not None:
+            self._resolved = await executor.resolve(services.cluster, item)
+            self._item = item = {**item, "config": dict(self._resolved.config)}
+        if self._resolved.completion is not None:
+            return Outcome("complete", self._resolved.completion)
+        self._gpus = await services.gpus.visible(item, executor)
+        if (files := executor.files(self._resolved.config)) or item.get("progress"):
+            await self._stage_inputs(files)
+        await self._checkpoints.restore()
+        if item.get("gang"):
+            variables = await gang_variables(services.cluster, item, note)
+            self._context = replace(self._context, variables={**self._context.variables, **variables})
+        return None
+
+    async def _stage_inputs(self, files: list[str]) -> None:
+        staging, note = self._services.staging, self._log.note
+        missing = await staging.fetch(files, note)
+        if missing and not self._executor.can_do_without(self._resolved.config, missing):
+            raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
+        for name in missing:
+            note(f"continuing without file {name}")
+            message = "continuing without an input file action=file_lacks work_id=%s sha256=%s"
+            logger.warning(message, self.work_id, name)
+        for error in (await staging.fetch(named_files(self._item.get("progress")), note)).values():
+            # Without its checkpoint the item starts from the beginning.
+            logger.warning("cannot fetch a checkpoint action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
+        if not self.state.is_inline:
+            self._context = replace(self._context, inputs=await staging.stage(files, self.directory / INPUTS_DIRECTORY))
+
+    async def _run_inline(self) -> Outcome:
+        assert self._executor.inline is not None
+        return Outcome(
+            "complete", {"result": await self._executor.inline(self._services.cluster, self._resolved.config)}
+        )
+
+    async def _spawn(self) -> None:
+        self._process = await self._services.processes.spawn(
+            self._executor, self._item, self._context, self._log, self._resolved.surroundings, self._gpus
+        )
+
+    async def _wait_for_exit(self) -> Exited:
+        process, checkpoints, context = self._process, self._checkpoints, self._context
+        assert process is not None
+        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor)
+        self._capture.follow_metrics(metrics, self._log.note)
+        self._until_report.callback(self._capture.stop_following)
+        checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
+        self._stopper.attach(process, checkpoints.before_sigterm)
+        try:
+            self._code = code = await process.wait()
+        except asyncio.CancelledError:
+            process.kill()
+            process.release()
+            raise
+        finally:
+            self._stopper.detach()
+        self._services.gpus.end_loan(self.token)
+        checkpoints.cancel_periodic()
+        self._log.flush()
+        level = logging.DEBUG if self._is_short and not code else logging.INFO
+        message = "the program ended action=run_ended work_id=%s token=%d code=%d"
+        logger.log(level, message, self.work_id, self.token, code)
+        ending, was_signalled = process.ending(code), self._stopper.has_signalled
+        if not isinstance(ending, Finished):
+            return Exited(_failure(ending.error, retryable=ending.retryable))
+        has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
+        if not has_artifacts and context.collects and ending.artifacts is None:
+            ending = replace(ending, artifacts=[])
+        has_checkpoint = was_signalled and checkpoints.has_files()
+        return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint)
+
+    async def _store(self) -> Outcome:
+        assert self._process is not None
+        staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
+        await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
+        try:
+            kept = await staging.keep(body.get("artifacts"), sources, self._log.note)
+            while True:
+                try:
+                    await staging.send(kept.files, is_training_data=self.work_type in TRAINING_DATA_TYPES)
+                    return Outcome("complete", body | {"artifacts": kept.artifacts})
+                except TransferFailed as error:
+                    message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                    logger.warning(message, self.work_id, error)
+                await asyncio.sleep(REPLICATE_RETRY_S)
+        except StoreError as error:
+            return Outcome("fail", storage_failure(error))
+
+    async def _save(self) -> None:
+        fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self.directory, self._code)
+        progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
+        await self._checkpoints.finish(progress, fatal)
+
+    async def _report(self) -> None:
+        """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
+        services, capture, verb = self._services, self._capture, self.state.outcome.verb
+        self.took_s = self._loop.time() - self._started_s
+        await capture.finish_metrics()
+        self._until_report.close()
+        is_reused = self._process is not None and self._process.release()
+        is_batched = self._is_short and self.took_s <= BATCHED_S_MAX
+        body = self._redactor.report(dict(self.state.outcome.body))
+        if verb is not None and is_batched:
+            after = capture.close if capture.has_content else None
+            await services.batches.report(verb, self.work_id, self.token, body, after=after)
+        else:
+            await capture.close()
+            if verb is not None:
+                await services.reports.put(verb, self.work_id, self.token, body)
+        # Remove the directory last: it holds the only copy of the result until the report is spooled.
+        if not is_reused and not (is_batched and remove_if_small(self.directory)):
+            await services.reports.on_disk(remove_tree, self.directory)
+
+
+STEPS: Final[dict[Phase, Callable[[Attempt], Awaitable[Outcome | None]]]] = {
+    Phase.CHECKING: Attempt._check,
+    Phase.SETTING_UP: Attempt._set_up,
+    Phase.STARTING: Attempt._start,
+    Phase.FETCHING: Attempt._fetch,
+    Phase.INLINE: Attempt._run_inline,
+    Phase.SPAWNING: Attempt._spawn,
+    Phase.STORING: Attempt._store,
+    Phase.SAVING: Attempt._save,
+    Phase.REPORTING: Attempt._report,
+}
+
+
+def _failure(error: object, *, retryable: bool) -> Outcome:
+    return Outcome("fail", {"error": str(error), "retryable": retryable})
+
+
+def _outcome_of(error: Exception, work_id: str) -> Outcome:
+    """The outcome of an attempt whose program could not be started because of ``error``."""
+    if isinstance(error, ArgumentError):
+        return _failure(error, retryable=False)
+    if isinstance(error, TransferFailed | StoreError):
+        logger.warning("a file is missing action=file_missing work_id=%s error=%s", work_id, error)
+        return _failure(error, retryable=True)
+    if isinstance(error, ClientError):
+        logger.warning("cannot read an item's dependencies action=unread work_id=%s error=%s", work_id, error)
+        if isinstance(error, ApiError) and not error.retryable and error.status < 500:
+            # A released item would be claimed again at once, forever.
+            return _failure(f"a dependency cannot be read: {error}", retryable=True)
+        return RELEASED
+    logger.error("cannot start a process action=spawn_failed work_id=%s error=%s", work_id, error)
+    return _failure(f"cannot start the executor: {error}", retryable=True)

@@ -1,0 +1,62 @@
+"""Ends the attempts that the worker's previous incarnation left: kills their programs and spools their results."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+from typing import Any
+
+from ringraft.client import ApiError, ClientError
+from ringraft.data.store import StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.attempt.driver import Services
+from ringraft.worker.files.scratch import remove_tree
+from ringraft.worker.files.staging import storage_failure
+from ringraft.worker.process.session import Leftover, clear_leftovers
+from ringraft.worker.reporting.reports import Cluster
+
+logger = logging.getLogger(__name__)
+
+
+async def end_leftovers(services: Services, retry_s: float) -> None:
+    """Return once every finished leftover has its artifacts replicated and its report in the spool."""
+    reports = services.reports
+    for leftover in await reports.on_disk(clear_leftovers, services.runs_dir):
+        try:
+            artifacts = await _store_artifacts(leftover, services, retry_s)
+        except (StoreError, TransferFailed) as error:
+            await reports.put("fail", leftover.work_id, leftover.token, storage_failure(error))
+        else:
+            body = replace(leftover.finished, artifacts=artifacts).body()
+            await reports.put("complete", leftover.work_id, leftover.token, body)
+        await reports.on_disk(remove_tree, leftover.directory)
+
+
+async def _store_artifacts(leftover: Leftover, services: Services, retry_s: float) -> Any:
+    """Store and replicate the artifacts. Raises StoreError, or TransferFailed once the lease is lost."""
+    context = services.context(leftover.directory.name, None)
+    if not context.output.is_dir():
+        context = replace(context, output=services.output_dir)
+    kept = await services.staging.keep(leftover.finished.artifacts, context.sources, logger.info)
+    while True:
+        try:
+            await services.staging.send(kept.files)
+            return kept.artifacts
+        except TransferFailed as error:
+            if await _is_lost(leftover, services.cluster):
+                raise
+            message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+            logger.warning(message, leftover.work_id, error)
+        await asyncio.sleep(retry_s)
+
+
+async def _is_lost(leftover: Leftover, cluster: Cluster) -> bool:
+    """Whether the cluster confirms that the lease has ended. False if the cluster is unreachable."""
+    try:
+        item = await cluster.get(f"/work/item/{leftover.work_id}")
+    except ApiError as error:
+        return error.status == 404
+    except ClientError:
+        return False
+    return (item.get("lease") or {}).get("token") != leftover.token

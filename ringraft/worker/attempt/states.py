@@ -1,0 +1,244 @@
+"""Every state of an attempt, as a pure function: ``advance(state, event)`` returns the next state and instructions.
+
+::
+
+    CHECKING ─▶ SETTING_UP ─▶ STARTING ─▶ FETCHING ─▶ SPAWNING ─▶ RUNNING ─▶ STORING or SAVING ─▶ REPORTING ─▶ DONE
+                                              └─────▶ INLINE
+
+The driver performs one step in each phase, and the event that ends the step selects the next phase. A step that
+decides the outcome leads straight to REPORTING. All other events come from outside at any moment. They never change
+the phase: they are recorded in the state, and their instructions make the current step end sooner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, IntEnum, auto
+from typing import Any, Final, NamedTuple
+
+from ringraft.state.model import record
+
+REPLACED_CODES: Final = frozenset({"stale_token", "not_found", "forbidden"})
+"""Renewal errors which mean that this worker may no longer save the item's checkpoint."""
+REQUEUED_CODES: Final = frozenset({"wrong_state", "preempted"})
+"""Renewal errors after which a result or a checkpoint still counts, until another worker claims the item."""
+
+
+class Phase(IntEnum):
+    CHECKING = auto()
+    """Decide whether this worker can run the item, and read its secrets."""
+    SETTING_UP = auto()
+    """Wait for the item's bundle. This precedes the start, so that it does not count against the time limit."""
+    STARTING = auto()
+    """Tell the cluster that the item is running."""
+    FETCHING = auto()
+    """Get the config's defaults, the GPUs, the input files, the checkpoint and the gang's addresses."""
+    INLINE = auto()
+    """Run an executor that needs no process."""
+    SPAWNING = auto()
+    """Start the program, or hand the item to a warm one."""
+    RUNNING = auto()
+    """Wait for the program to exit."""
+    STORING = auto()
+    """Store and replicate the artifacts of a program that has finished, however long that takes."""
+    SAVING = auto()
+    """Store the checkpoint and the last progress of a program that has not finished."""
+    REPORTING = auto()
+    """Write the outcome to the spool, and remove the attempt's directory."""
+    DONE = auto()
+
+
+ABORTABLE: Final = frozenset({Phase.SETTING_UP, Phase.STARTING, Phase.FETCHING, Phase.INLINE, Phase.STORING})
+"""The phases whose step a stop aborts. SAVING is aborted only by a stop ``at_once``."""
+
+
+class Outcome(NamedTuple):
+    """The report of an attempt. Without a verb nothing is reported, because the lease has ended."""
+
+    verb: str | None
+    body: Mapping[str, Any] = {}
+    is_passed_on: bool = False
+    """True if the item is released because this worker cannot run it."""
+
+
+NO_REPORT: Final = Outcome(None)
+RELEASED: Final = Outcome("release")
+PASSED_ON: Final = Outcome("release", is_passed_on=True)
+
+
+@record
+class StepEnded:
+    """The phase's step has returned or was aborted. ``outcome`` is set if the step has decided the attempt."""
+
+    outcome: Outcome | None = None
+
+
+@record
+class Exited:
+    """The step of RUNNING has ended. ``outcome`` is what the program left: a completion or a failure."""
+
+    outcome: Outcome
+    has_artifacts: bool = False
+    was_signalled: bool = False
+    has_checkpoint: bool = False
+
+
+@record
+class Stop:
+    """End the attempt: SIGTERM, then SIGKILL after the grace period, or SIGKILL ``at_once`` with nothing saved.
+
+    With ``release`` the item is returned to the queue. Otherwise nothing is reported.
+    """
+
+    reason: str
+    release: bool = False
+    at_once: bool = False
+
+
+@record
+class Drain:
+    """The worker is stopping, and the program has ``grace_s`` to exit. An item that does not complete is released."""
+
+    grace_s: float
+
+
+@record
+class LeaseLost:
+    """A renewal was refused with this error code."""
+
+    code: str
+
+
+class Notice(Enum):
+    """The events without data."""
+
+    TIMED_OUT = auto()
+    """The item's time limit has passed. The cluster ends the lease too, but a renewal would report that later."""
+    ORPHANED = auto()
+    """The cluster has been unreachable for so long that the item may be running elsewhere."""
+    START_UNCONFIRMED = auto()
+    """The start was sent without waiting for the answer, and the cluster has not confirmed it."""
+    START_REFUSED = auto()
+    """That start was sent again, and the lease is lost."""
+
+
+@record
+class Signal:
+    """Send SIGTERM to the program, and SIGKILL after ``grace_s``. None means the default grace period."""
+
+    grace_s: float | None
+
+
+class Do(Enum):
+    """The instructions without data."""
+
+    ABORT_STEP = auto()
+    HOLD_ITEM = auto()
+    """Ask the cluster not to grant the item again before its checkpoint is stored."""
+    REPEAT_START = auto()
+
+
+Event = StepEnded | Exited | Stop | Drain | LeaseLost | Notice
+Instruction = Signal | Do
+Transition = tuple["State", tuple[Instruction, ...]]
+
+
+class State(NamedTuple):
+    grace_s: float | None = None
+    """The grace period that the item, its stage or its executor sets."""
+    is_inline: bool = False
+    phase: Phase = Phase.CHECKING
+    stop: Stop | None = None
+    """The first stop. Later ones can only make it ``at_once``."""
+    is_draining: bool = False
+    outcome: Outcome = NO_REPORT
+    """The program's outcome in STORING and SAVING, and the attempt's from REPORTING on."""
+
+
+def advance(state: State, event: Event) -> Transition:
+    """Apply one event."""
+    if isinstance(event, StepEnded):
+        return _after_step(state, event.outcome), ()
+    if isinstance(event, Exited):
+        return _after_exit(state, event), ()
+    phase = state.phase
+    if phase >= Phase.REPORTING:
+        return state, ()
+    match event:
+        case Stop():
+            return _stop(state, event)
+        case Drain(grace_s):
+            return _drain(state, grace_s)
+        case LeaseLost(code) if code not in REQUEUED_CODES:
+            return _stop(state, Stop(f"lease_gone:{code}", at_once=code in REPLACED_CODES))
+        case LeaseLost(code) if phase is not Phase.STORING:
+            return _stop_and_hold(state, f"lease_gone:{code}")
+        case Notice.TIMED_OUT if phase is Phase.RUNNING:
+            return _stop_and_hold(state, "timeout")
+        case Notice.ORPHANED if phase is not Phase.STORING:
+            return _stop(state, Stop("orphaned", release=True))
+        case Notice.START_UNCONFIRMED:
+            return state, (Do.REPEAT_START,)
+        case Notice.START_REFUSED if not state.is_draining:
+            return _stop(state, Stop("start_refused"))
+    return state, ()
+
+
+def _after_step(state: State, outcome: Outcome | None) -> State:
+    phase = state.phase
+    if phase is Phase.REPORTING:
+        return state._replace(phase=Phase.DONE)
+    if outcome is not None:
+        return _report(state, outcome)
+    if phase is Phase.SPAWNING:
+        return state._replace(phase=Phase.RUNNING)
+    if state.stop is not None or state.is_draining:
+        return _give_up(state)
+    if phase is Phase.SAVING:
+        return _report(state, state.outcome)
+    if phase is Phase.FETCHING:
+        return state._replace(phase=Phase.INLINE if state.is_inline else Phase.SPAWNING)
+    return state._replace(phase=Phase(phase + 1))
+
+
+def _after_exit(state: State, exited: Exited) -> State:
+    stop, outcome = state.stop, exited.outcome
+    is_finished = outcome.verb == "complete" and (stop is None or stop.release)
+    if is_finished and exited.was_signalled:
+        # Many programs also exit with 0 after they have saved on SIGTERM.
+        is_finished = not exited.has_checkpoint and (state.grace_s is None or bool(outcome.body.get("result")))
+    if not is_finished:
+        is_abandoned = stop is not None and stop.at_once
+        return _give_up(state) if is_abandoned else state._replace(phase=Phase.SAVING, outcome=outcome)
+    if not exited.has_artifacts:
+        return _report(state, outcome)
+    return state._replace(phase=Phase.STORING, outcome=outcome) if stop is None else _give_up(state)
+
+
+def _stop(state: State, stop: Stop) -> Transition:
+    first, phase = state.stop or stop, state.phase
+    state = state._replace(stop=Stop(first.reason, first.release, first.at_once or stop.at_once))
+    if phase in (Phase.SPAWNING, Phase.RUNNING):
+        return state, (Signal(0 if stop.at_once else state.grace_s),)
+    return state, (Do.ABORT_STEP,) if phase in ABORTABLE or (phase is Phase.SAVING and stop.at_once) else ()
+
+
+def _stop_and_hold(state: State, reason: str) -> Transition:
+    state, instructions = _stop(state, Stop(reason))
+    return state, (*instructions, Do.HOLD_ITEM) if state.phase in (Phase.RUNNING, Phase.SAVING) else instructions
+
+
+def _drain(state: State, grace_s: float) -> Transition:
+    state = state._replace(is_draining=True)
+    if state.phase <= Phase.FETCHING or (state.phase is Phase.INLINE and state.grace_s is not None):
+        return _stop(state, Stop("drained", release=True))
+    return state, (Signal(grace_s),) if state.phase in (Phase.SPAWNING, Phase.RUNNING) else ()
+
+
+def _give_up(state: State) -> State:
+    is_released = state.is_draining or (state.stop is not None and state.stop.release)
+    return _report(state, RELEASED if is_released else NO_REPORT)
+
+
+def _report(state: State, outcome: Outcome) -> State:
+    return state._replace(phase=Phase.REPORTING, outcome=outcome)

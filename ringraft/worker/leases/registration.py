@@ -1,0 +1,123 @@
+"""What the cluster knows of this worker: its incarnation, work types, games and capabilities."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import ringraft
+from ringraft.base.clock import Clock
+from ringraft.client import ApiError, ClientError
+from ringraft.worker.executors import Executors
+from ringraft.worker.machine import resources
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.machine.health import Health
+from ringraft.worker.reporting.reports import Cluster
+
+logger = logging.getLogger(__name__)
+
+REREGISTER_AFTER_S: Final = 40.0
+"""After this long without contact the cluster may have removed this node. It is twice the long poll of a claim."""
+ANNOUNCE_S: Final = 10.0
+
+
+@dataclass(kw_only=True)
+class Registration:
+    """Registers the worker, and again when its GPUs change or the cluster may have forgotten it."""
+
+    node_id: str
+    next_incarnation: Callable[[], int]
+    addresses: tuple[str, ...]
+    declared: Mapping[str, Any]
+    """The capabilities in the settings."""
+    executors: Executors
+    health: Health
+    gpus: Gpus
+    cluster: Cluster
+    clock: Clock
+    poll_s: float
+    on_registered: Callable[[Mapping[str, Any]], None]
+    last_contact_s: float
+    incarnation: int | None = None
+    """The registered incarnation. Registering a different one would revoke the leases of the running items."""
+    capabilities: dict[str, Any] = field(default_factory=dict)
+    is_due: bool = False
+    """Whether to register again before the next claim."""
+    _are_games_unknown: bool = False
+    _health_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def register(self) -> None:
+        """Register this incarnation, retrying until it succeeds."""
+        gpus = self.health.detection
+        self.capabilities = await asyncio.to_thread(resources.capabilities, self.declared, gpus)
+        self.gpus.offer(gpus.offered, tuple(gpus.gpus))
+        while True:
+            incarnation = self.next_incarnation() if self.incarnation is None else self.incarnation
+            body = {
+                "node_id": self.node_id,
+                "incarnation": incarnation,
+                "roles": ["worker"],
+                "work_types": self.executors.work_types,
+                "capabilities": self.capabilities,
+                "addresses": list(self.addresses),
+                "version": ringraft.__version__,
+            }
+            try:
+                answer = await self._send_registration(body)
+                break
+            except ClientError as error:
+                logger.warning("cannot register the worker; retrying action=register_waits error=%s", error)
+                await asyncio.sleep(self.poll_s)
+        self.incarnation = incarnation
+        self.last_contact_s = self.clock.monotonic_s()
+        self.is_due = False
+        self.on_registered(answer)
+        freed = answer.get("freed") if isinstance(answer, dict) else None
+        logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
+
+    async def _send_registration(self, body: dict[str, Any]) -> Any:
+        """Register, including the games that this worker plays if the cluster supports games. Raises ClientError."""
+        offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled)}
+        if self.executors.secrets:
+            offer["secrets"] = list(self.executors.secrets)
+        try:
+            answer = await self.cluster.post("/nodes/register", body | offer)
+        except ApiError as error:
+            if error.code != "unknown_field":
+                raise
+            answer = await self.cluster.post("/nodes/register", body)
+        self._are_games_unknown = not (isinstance(answer, dict) and answer.get("knows_games"))
+        return answer
+
+    async def announce_games(self) -> None:
+        """Register again until the voters record which games this worker can run. They do so once all are upgraded."""
+        while self._are_games_unknown:
+            await asyncio.sleep(ANNOUNCE_S)
+            await self.register()
+
+    async def is_healthy(self) -> bool:
+        """Run the health checks, and register again if the GPUs have changed."""
+        if self.health.is_cached and not self._health_lock.locked():
+            return True
+        async with self._health_lock:
+            before = self.health.detection
+            is_healthy = await asyncio.to_thread(self.health.check)
+            now = self.health.detection
+            if now is not before and (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
+                await self.register()
+        return is_healthy
+
+    async def watch_gpus(self) -> None:
+        """Check the GPUs periodically, because a card may fail while all slots are busy or a claim is waiting."""
+        while True:
+            if self.health.detection.gpus or self.health.faults:
+                await self.is_healthy()
+            await asyncio.sleep(self.poll_s)
+
+    def note_contact(self, asked_s: float) -> None:
+        """Record that the cluster answered a request sent at ``asked_s``."""
+        self.is_due |= asked_s - self.last_contact_s > REREGISTER_AFTER_S
+        self.last_contact_s = asked_s

@@ -1,0 +1,128 @@
+"""A worker's slots: starts an attempt for each claimed item, and ends the attempts when the worker stops."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Any, Final
+
+from ringraft.worker.attempt.driver import Attempt, Services
+from ringraft.worker.attempt.states import Drain, Phase, Stop
+from ringraft.worker.executors import Executors
+from ringraft.worker.leases.backlog import Backlog
+from ringraft.worker.leases.speeds import Speeds
+from ringraft.worker.process.stopping import GRACE_S
+from ringraft.worker.reporting.capture import CLOSE_S
+
+logger = logging.getLogger(__name__)
+
+REPORT_S_MAX: Final = 3.0 + CLOSE_S
+"""Maximum time that a stopping worker waits for a stopped program to end and its report to be spooled."""
+SAVE_S_MAX: Final = 600.0
+"""Maximum time that a stopping worker waits for a checkpoint to be stored, after the program has ended."""
+
+
+class Slots:
+    """The attempts of a worker, and the claimed items that wait for a slot."""
+
+    def __init__(self, count: int, executors: Executors, services: Services, renew_s: float) -> None:
+        self.count = count
+        self.attempts: dict[int, Attempt] = {}
+        """By fencing token."""
+        self.speeds = Speeds()
+        self.backlog = Backlog(self.speeds, self._release)
+        self.has_room = asyncio.Event()
+        """Set when another claim may be worthwhile."""
+        self.has_passed_on = False
+        """Whether an item was released since the last claim because this worker cannot run it."""
+        self._executors = executors
+        self._services = services
+        self._renew_s = renew_s
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._releasing: set[asyncio.Task[None]] = set()
+
+    @property
+    def free(self) -> int:
+        return self.count - len(self.attempts)
+
+    def dispatch(self) -> None:
+        """Start claimed items in the free slots."""
+        taken, services = self.backlog.take(self.free), self._services
+        items = [(claimed.item, self._executors.for_item(claimed.item)) for claimed in taken]
+        services.gpus.admit(items)
+        for claimed, (item, executor) in zip(taken, items, strict=True):
+            is_short = (
+                self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
+            )
+            self._begin(
+                Attempt(item, executor, services, is_short=is_short, safe_until_s=claimed.asked_s + self._renew_s)
+            )
+            level = logging.DEBUG if is_short else logging.INFO
+            message = "claimed an item action=claimed work_id=%s token=%d type=%s"
+            logger.log(level, message, item["work_id"], item["lease"]["token"], item["work_type"])
+
+    def recall(self, token: int) -> None:
+        """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""
+        self.attempts[token].handle(Stop("gpu_leased", release=True))
+
+    async def drain(self, drain_s: float, *, at_once: bool) -> None:
+        """Give the attempts ``drain_s`` to finish or save, and spool a release for every other item."""
+        self.backlog.release_all()
+        for attempt in self.attempts.values() if at_once else ():
+            attempt.handle(Stop("drained", release=True, at_once=True))
+        ending = (self._end(attempt, self._tasks[token], drain_s, at_once) for token, attempt in self.attempts.items())
+        await asyncio.gather(*ending)
+
+    async def released(self) -> None:
+        """Wait until the releases of items that never started are in the spool."""
+        await asyncio.gather(*self._releasing)
+
+    async def _end(self, attempt: Attempt, task: asyncio.Task[None], drain_s: float, at_once: bool) -> None:
+        """An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends."""
+        grace_s, left_s = attempt.state.grace_s, drain_s
+        if grace_s is None:
+            grace_s = left_s = min(GRACE_S, drain_s / 2)
+            await asyncio.wait({task}, timeout=drain_s - grace_s)
+        if not at_once and not task.done():
+            attempt.handle(Drain(grace_s))
+            await asyncio.wait({task}, timeout=max(grace_s, left_s))
+        if not task.done():
+            attempt.handle(Stop("drained", release=True))
+            await asyncio.wait({task}, timeout=REPORT_S_MAX)
+        if attempt.state.phase is Phase.SAVING:
+            await asyncio.wait({task}, timeout=SAVE_S_MAX)
+
+    def _begin(self, attempt: Attempt) -> None:
+        self.attempts[attempt.token] = attempt
+        self._tasks[attempt.token] = asyncio.create_task(attempt.run(), name=f"run-{attempt.work_id}")
+        self._tasks[attempt.token].add_done_callback(lambda _: self._ended(attempt))
+
+    def _ended(self, attempt: Attempt) -> None:
+        del self.attempts[attempt.token]
+        task, outcome = self._tasks.pop(attempt.token), attempt.state.outcome
+        self._services.gpus.release(attempt.token)
+        self.has_passed_on |= outcome.is_passed_on
+        if outcome.verb == "complete":
+            self.speeds.note(attempt.work_type, attempt.took_s)
+            self.backlog.note_completed(attempt.work_type)
+        if not self.backlog:
+            self._services.batches.flush()  # No further item is waiting that could join the batch.
+        self.dispatch()
+        if self.free + self.backlog.wanted() > 0:
+            self.has_room.set()
+        if not task.cancelled() and task.exception() is not None:
+            message = "an attempt failed with an internal error action=run_broke work_id=%s"
+            logger.error(message, attempt.work_id, exc_info=task.exception())
+
+    def _release(self, items: list[dict[str, Any]]) -> None:
+        """Return prefetched items, which have not started, to the queue."""
+
+        async def release() -> None:
+            for item in items:
+                await self._services.batches.report("release", item["work_id"], item["lease"]["token"], {})
+            self._services.batches.flush()
+
+        logger.info("releasing prefetched items action=backlog_released items=%d", len(items))
+        task = asyncio.create_task(release(), name="release")
+        self._releasing.add(task)
+        task.add_done_callback(self._releasing.discard)
