@@ -65,6 +65,8 @@ class Description:
     """Whether an item without ``model`` gets the best model, so that only an explicit null means none."""
     loops_take_best: bool = True
     """Whether a loop without ``model`` starts from the best model."""
+    pairs_openings: bool = False
+    """Whether an opening follows from the seed and the game's number alone, so that items can share it."""
     item_fields: Params = field(default_factory=dict)
     """The fields that an item's config gets if it omits them."""
     plan_fields: Params = field(default_factory=dict)

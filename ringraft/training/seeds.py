@@ -12,3 +12,8 @@ def derived_seed(*parts: object, bits: int = SEED_BITS) -> int:
     """Return a pseudo-random number that is determined by ``parts``."""
     text = ":".join(map(str, parts)).encode()
     return int.from_bytes(hashlib.sha256(text).digest()[:8]) >> (64 - bits)
+
+
+def mixed_seed(seed: int, number: int) -> int:
+    """Combine ``seed`` with a match's number. Mixing twice gives ``seed`` again, so a planner can choose the result."""
+    return seed ^ derived_seed(number, "match", bits=53)

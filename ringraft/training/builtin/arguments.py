@@ -27,7 +27,9 @@ _EXPLORATION: Final = Field(Number(0, 100, above=True), "the search's exploratio
 _MATCH_FIELDS: Final = {
     "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @SIMULATIONS"),
     "uct_c": _EXPLORATION,
-    "opening_moves": Field(Integer(0, 100), "random moves at the start of each game, so that games differ"),
+    "opening_moves": Field(
+        Integer(0, 100), "random moves at the start of each game; when left out, enough for 10,000 openings"
+    ),
 }
 
 ARGUMENTS: Final = Object(

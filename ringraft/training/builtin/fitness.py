@@ -26,7 +26,7 @@ def run(task: Task) -> Outcome:
         own = number % 2
         players = [LinearPlayer(BASELINE, derived_seed(game_seed, seat)) for seat in range(2)]
         players[own] = LinearPlayer(task.config["weights"], derived_seed(game_seed, "own"))
-        returns, _ = finish(game, players, random.Random(game_seed), opening_moves=2)
+        returns = finish(game, players, random.Random(game_seed), opening_moves=2).returns
         tally += Tally(returns[own] > 0, returns[own] == 0, returns[own] < 0)
     interval = wilson(tally)
     return Outcome(

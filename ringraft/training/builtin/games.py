@@ -77,6 +77,7 @@ def _described(name: str, counts: tuple[int, ...], defaults: Params) -> Descript
         params_faults,
         defaults=DEFAULTS,
         loops_take_best=False,
+        pairs_openings=True,
         tuning=Tuning(
             features=arguments.FEATURES,
             weight_max=WEIGHT_MAX,

@@ -25,6 +25,7 @@ from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
+from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
@@ -206,6 +207,9 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedI
 
 def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) -> Iterable[dict[str, Any]]:
     """Yield evaluation items for ``count`` games against one opponent, starting at game number ``first``."""
+    seed = gauntlet.seed
+    if seed is None and gauntlet.game.description.pairs_openings:
+        seed = derived_seed(name, index)
     for start in range(first, first + count, gauntlet.games_per_item):
         config = {
             "candidate": gauntlet.candidate,
@@ -213,7 +217,7 @@ def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) ->
             "num_games": min(gauntlet.games_per_item, first + count - start),
             "first_game": start,
             "simulations": gauntlet.simulations,
-            "seed": gauntlet.seed,
+            "seed": seed,
         }
         yield gauntlet.game.item(f"{name}.o{index}.{start}", name, "evaluation", config)
 

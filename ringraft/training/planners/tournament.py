@@ -27,6 +27,7 @@ from ringraft.training.planners.pairing import (
     swiss_rounds,
 )
 from ringraft.training.planners.steps import FinishedItem, Step
+from ringraft.training.seeds import derived_seed, mixed_seed
 from ringraft.worker.task import ArgumentError
 
 REPLAYS: Final = 2
@@ -226,6 +227,11 @@ def _item(tournament: Tournament, name: str, match: Match, tries: int) -> dict[s
         "simulations": tournament.simulations,
         "seed": tournament.seed,
     }
+    if tournament.game.description.pairs_openings and not tournament.is_swiss:
+        # The matches in which one group takes turns in the seats share their opening.
+        cycle = match.number // (tournament.matches // tournament.cycles)
+        opening = derived_seed(name if tournament.seed is None else tournament.seed, cycle, *sorted(match.seats))
+        config["seed"] = mixed_seed(opening, match.number)
     return tournament.game.item(f"{name}.m{match.number}.{tries}", name, "tournament", config)
 
 

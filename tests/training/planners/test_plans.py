@@ -158,6 +158,25 @@ def test_gauntlet_without_a_finished_game_fails_with_the_reason(games: int, item
     assert sum(item["work_type"] == "evaluation" for item in queue.items.values()) == items
 
 
+def test_a_gauntlet_of_repeated_games_ends_undecided_with_a_warning() -> None:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
+        return FinishedItem("COMPLETED", {"wins": 20, "draws": 0, "losses": 0, "distinct": distinct})
+
+    body = {"board_type": "hex5", "candidate": MODEL, "opponents": ["random"], "games_per_round": 20}
+    distinct = 8
+    _, verdict = run_gauntlet(play, **body)
+    assert (verdict["decision"], verdict["games"], verdict["opponents"][0]["distinct"]) == ("undecided", 60, 9)
+    assert verdict["warning"].startswith("against random: distinct games: only about 9 of 60")
+    for distinct in (20, None, 0, 21, True, "8"):  # noqa: B007 - play reads it
+        _, verdict = run_gauntlet(play, **body)
+        assert (verdict["passed"], verdict["games"], "warning" in verdict) == (True, 40, False)
+
+
+@pytest.mark.parametrize(("body", "limit"), [({}, 1300), ({"elo0": -150, "elo1": 200}, 400), ({"elo1": 1e-9}, 10_000)])
+def test_the_default_limit_of_games_follows_from_the_test(body: dict[str, Any], limit: int) -> None:
+    assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).games_max == limit
+
+
 def test_no_game_is_played_twice() -> None:
     seen: Counter[tuple[str, int]] = Counter()
     good = evaluator({"random": 0.5, "mcts-16": 0.52}, random.Random(5))
