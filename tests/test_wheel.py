@@ -126,7 +126,7 @@ def test_every_file_of_the_package_is_installed(installed):
 
 
 def test_only_the_modules_of_an_extra_need_it(installed):
-    """The node, the API and the commands import parts of ``training``, so those parts must not need NumPy."""
+    """The node, the API and the commands import parts of ``training``, so those parts must not need OpenSpiel."""
     failed = json.loads(installed.output("python", "-c", EVERY_IMPORT))
     others = {module: needs for module, needs in failed.items() if not module.startswith("ringraft.training.")}
     assert others == {
@@ -134,8 +134,8 @@ def test_only_the_modules_of_an_extra_need_it(installed):
         "ringraft.fleet.ssh": "asyncssh",
         "ringraft.telemetry.otel": "requests",
     }
-    assert set(failed.values()) <= {"asyncssh", "requests", "numpy", "pyspiel", "open_spiel", "cmaes", "torch"}
-    assert "numpy" in failed.values()
+    assert set(failed.values()) <= {"asyncssh", "requests", "pyspiel", "open_spiel", "cmaes", "torch"}
+    assert "pyspiel" in failed.values()
 
 
 def test_every_command_shows_its_help(installed):

@@ -84,10 +84,10 @@ def _is_loss(name: object, value: Any) -> bool:
     return is_named and type(value) in (int, float) and math.isfinite(value)
 
 
-def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> tuple[list[dict[str, Any]], set[str]]:
-    """The newest ``limit`` models of a config, oldest first, and the hashes of the older ones."""
+def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> tuple[list[dict[str, Any]], list[str]]:
+    """The newest ``limit`` models of a config, and the hashes of the older ones. Both are oldest first."""
     sql = "SELECT model FROM trained WHERE config = ? ORDER BY at_wall_ms DESC, model DESC LIMIT -1 OFFSET ?"
-    older = {model for (model,) in connection.execute(sql, (config, limit))}
+    older = [model for (model,) in connection.execute(sql, (config, limit))][::-1]
     sql = "SELECT model, at_wall_ms, details FROM trained WHERE config = ? ORDER BY at_wall_ms, model LIMIT ? OFFSET ?"
     rows = connection.execute(sql, (config, limit, len(older)))
     return [{"model": model, "at_wall_ms": at_ms, **json.loads(details)} for model, at_ms, details in rows], older

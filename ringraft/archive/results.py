@@ -13,19 +13,19 @@ import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive, backfill, parse_cursor
-from ringraft.training.ratings.elo import ANCHORS, Rating, Result, ratings
-from ringraft.training.ratings.ladder import Ladder
+from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
+from ringraft.training.ratings.pool import Pool
 from ringraft.training.ratings.results import WORK_TYPES, GameResult
 from ringraft.training.stages.results import result_of
 
 log = logging.getLogger(__name__)
 
-VERSION: Final = 2
+VERSION: Final = 3
 """Version of the conversion from item to result. When it changes, the table is rebuilt from the archive."""
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS result (
@@ -48,7 +48,8 @@ CREATE INDEX IF NOT EXISTS result_by_bucket ON result (bucket, key);
 CREATE TABLE IF NOT EXISTS result_bucket (bucket INTEGER PRIMARY KEY, count INTEGER NOT NULL, digest TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER NOT NULL, replaced INTEGER NOT NULL);
 """
-MATCHES_AT_ONCE: Final = 5000
+RESULTS_AT_ONCE: Final = 2000
+"""Results per read of the archive, whose thread also stores the finished items."""
 CACHED_CONFIGS_MAX: Final = 64
 """Number of configs whose ratings are cached."""
 DIGEST_MOD: Final = 1 << 256
@@ -70,8 +71,9 @@ class ResultTable:
 
     def opened(self, connection: sqlite3.Connection) -> None:
         connection.executescript(SCHEMA)
+        _rate_matches_of_copies(connection)
         # Rows that were copied from other voters are kept.
-        backfill(connection, self, "results_version", version=VERSION)
+        backfill(connection, self, "results_version", f"work_type IN {WORK_TYPES}", VERSION)
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         found = [
@@ -82,13 +84,29 @@ class ResultTable:
         add(connection, [result for result in found if result is not None])
 
 
+def _rate_matches_of_copies(connection: sqlite3.Connection) -> None:
+    """Mark the evaluations of more than two players as rated, which tables before version 3 did not.
+
+    Their items may have left the archive, so the backfill does not reach them.
+    """
+    if connection.execute("SELECT 1 FROM meta WHERE name = 'results_version' AND value < 3").fetchone() is None:
+        return
+    unrated = _results(connection.execute("SELECT body FROM result WHERE players > 2 AND NOT is_rated"))
+    with connection:
+        connection.execute("BEGIN IMMEDIATE")
+        for result in unrated:
+            if result.is_rated:
+                connection.execute("UPDATE result SET is_rated = 1 WHERE key = ?", (result.key,))
+                _note(connection, result.config, 1, 0)
+
+
 def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
-    """Insert results and return the number of new ones. Of two results with one key, the earlier wins."""
+    """Insert results and return the number of new ones. Of two with one key, the lower ``precedence`` wins."""
     new = 0
     for result in results:
         body = result.body()
         known = _find(connection, result.key)
-        if known is not None and (known.at_wall_ms, known.body()) <= (result.at_wall_ms, body):
+        if known is not None and known.precedence <= result.precedence:
             continue
         if known is not None:
             _note(connection, known.config, 0, 1)
@@ -140,21 +158,30 @@ def digest_of(buckets: Mapping[int, Bucket]) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
+@dataclass(slots=True)
+class _Rated:
+    """The ratings of a config, and what they were computed from."""
+
+    version: tuple[int, int] = (0, 0)
+    anchors: Mapping[str, float] = field(default_factory=dict)
+    pool: Pool = field(default_factory=Pool)
+    last_row: int = 0
+    """The rowid of the last result in the pool."""
+    ratings: Ratings = field(default_factory=Ratings)
+
+
 class Results:
     """Reads results for the API, and computes and caches ratings."""
 
     def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
         """``anchor_of`` returns the agent whose rating is fixed in a config, or None to use the agent ``random``."""
         self._anchor_of = anchor_of
-        self._anchors: dict[str, Mapping[str, float]] = {}
         self._archive = archive
         # Computing ratings from many games takes seconds, so it runs on one separate thread.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
         self._lock = asyncio.Lock()
-        self._known: dict[str, tuple[tuple[int, int], list[Rating]]] = {}
-        self._ladders: dict[str, tuple[int, Ladder]] = {}
-        self._seen: dict[str, tuple[tuple[int, int], dict[str, int]]] = {}
-        self._computing: dict[str, asyncio.Task[list[Rating]]] = {}
+        self._known: dict[str, _Rated] = {}
+        self._computing: dict[str, asyncio.Task[Ratings]] = {}
         """Running computations by config. Callers share one, and it continues if they disconnect."""
 
     def close(self) -> None:
@@ -209,35 +236,25 @@ class Results:
         )
         return await self._archive.read(lambda connection: [row[0] for row in connection.execute(sql)])
 
-    async def first_seen(self, config: str) -> dict[str, int]:
-        """Return the wall-clock time of each agent's first rated two-player game. Raises ArchiveBusy."""
-        version = await self._archive.read(lambda connection: _version(connection, config))
-        if config in self._seen and self._seen[config][0] == version:
-            return self._seen[config][1]
-        sql = (
-            "SELECT agent, MIN(at) FROM ("
-            "SELECT first AS agent, MIN(at_wall_ms) AS at FROM result WHERE config = ? AND is_rated GROUP BY first "
-            "UNION ALL "
-            "SELECT second, MIN(at_wall_ms) FROM result WHERE config = ? AND is_rated GROUP BY second"
-            ") WHERE agent IS NOT NULL GROUP BY agent"
-        )
-        found = await self._archive.read(lambda connection: dict(connection.execute(sql, (config, config)).fetchall()))
-        if len(self._seen) >= CACHED_CONFIGS_MAX and config not in self._seen:
-            del self._seen[next(iter(self._seen))]
-        self._seen[config] = version, found
-        return found
+    async def first_seen(self, config: str) -> Mapping[str, int]:
+        """Return the wall-clock time of each agent's first rated result. Raises ArchiveBusy."""
+        return (await self.ratings(config)).first_seen
 
     async def leaderboard(self, config: str) -> list[Rating]:
         """Return the ratings of one config, strongest first. Raises ArchiveBusy."""
+        return (await self.ratings(config)).rows
+
+    async def ratings(self, config: str) -> Ratings:
+        """Return the ratings from all of a config's results so far. Raises ArchiveBusy."""
         if earlier := self._computing.get(config):
             # That computation may predate the newest result, so the version is read after it ends.
             await asyncio.shield(earlier)
         version = await self._archive.read(lambda connection: _version(connection, config))
         known = self._known.get(config)
-        if known is not None and known[0] == version and self._anchors[config] == self._anchors_of(config):
-            return known[1]
+        if known is not None and (known.version, known.anchors) == (version, self._anchors_of(config)):
+            return known.ratings
         if version[0] == 0:
-            return []
+            return Ratings()
         task = self._computing.get(config)
         if task is None:
             task = self._computing[config] = asyncio.create_task(self._compute(config), name="elo-ratings")
@@ -248,45 +265,42 @@ class Results:
         anchor = self._anchor_of(config)
         return ANCHORS if anchor is None else {anchor: ANCHORS["random"]}
 
-    def _computed(self, config: str, task: asyncio.Task[list[Rating]]) -> None:
+    def _computed(self, config: str, task: asyncio.Task[Ratings]) -> None:
         del self._computing[config]
         if not task.cancelled() and task.exception() is not None:
             log.info("computing ratings failed action=elo_not_computed config=%s fault=%r", config, task.exception())
 
-    async def _compute(self, config: str) -> list[Rating]:
+    async def _compute(self, config: str) -> Ratings:
+        """Add the new results to the config's pool, and rate it. Start over if a result was replaced."""
+        loop = asyncio.get_running_loop()
         async with self._lock:
             version = await self._archive.read(lambda connection: _version(connection, config))
-            anchors = self._anchors_of(config)
-            if self._anchors.get(config) != anchors:
-                self._ladders.pop(config, None)
-            is_ladder = int(config[-2]) > 2
-            found = await (
-                self._update_ladder(config, version[1], anchors) if is_ladder else self._rate(config, anchors)
-            )
-            if len(self._known) >= CACHED_CONFIGS_MAX and config not in self._known:
-                forgotten = next(iter(self._known))
-                del self._known[forgotten], self._anchors[forgotten]
-                self._ladders.pop(forgotten, None)
-            self._known[config], self._anchors[config] = (version, found), anchors
-            return found
+            # A partly updated pool is invalid, so it returns to the cache only when it is complete.
+            known = self._known.pop(config, None)
+            if known is None or known.version[1] != version[1]:
+                known = _Rated()
+            known.version, known.anchors = version, self._anchors_of(config)
+            newest = await self._archive.read(_last_row)
+            while rows := await self._archive.read(_bodies_between(config, known.last_row, newest)):
+                await loop.run_in_executor(self._thread, _add_to_pool, known.pool, rows)
+                known.last_row = rows[-1][1]
+            known.last_row = newest
+            known.ratings = await loop.run_in_executor(self._thread, _rate, known.pool, known.anchors)
+            if len(self._known) >= CACHED_CONFIGS_MAX:
+                del self._known[next(iter(self._known))]
+            self._known[config] = known
+            return known.ratings
 
-    async def _rate(self, config: str, anchors: Mapping[str, float]) -> list[Rating]:
-        pairs = await self._archive.read(lambda connection: _pairs(connection, config))
-        return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
 
-    async def _update_ladder(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
-        """Update multiplayer ratings with the new matches. Start over if a match has arrived out of order."""
-        # A partly updated ladder is invalid, so it returns to the cache only when it is complete.
-        of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))
-        last = ladder.last
-        folded = await self._archive.read(lambda connection: _before(connection, config, last))
-        if of_count != replaced or folded != ladder.folded:
-            ladder = Ladder(config, int(config[-2]), anchors)
-        loop = asyncio.get_running_loop()
-        while matches := await self._archive.read(_matches_behind(config, ladder.last)):
-            await loop.run_in_executor(self._thread, ladder.take, matches)
-        self._ladders[config] = replaced, ladder
-        return await loop.run_in_executor(self._thread, ladder.ratings)
+def _add_to_pool(pool: Pool, rows: Iterable[Sequence[Any]]) -> None:
+    pool.add(_results(rows))
+
+
+def _rate(pool: Pool, anchors: Mapping[str, float]) -> Ratings:
+    # Imported here, so that a node that rates nothing does not load NumPy.
+    from ringraft.training.ratings.fit import rate_pool
+
+    return rate_pool(pool, anchors)
 
 
 def _results(rows: Iterable[Sequence[Any]]) -> list[GameResult]:
@@ -300,28 +314,11 @@ def _version(connection: sqlite3.Connection, config: str) -> tuple[int, int]:
     return (found[0], found[1]) if found else (0, 0)
 
 
-def _pairs(connection: sqlite3.Connection, config: str) -> list[Result]:
-    """Sum the games of each pair of agents. The likelihood depends only on these sums."""
-    rows = connection.execute(
-        "SELECT first, second, SUM(wins), SUM(draws), SUM(losses) FROM result "
-        "WHERE config = ? AND is_rated GROUP BY first, second",
-        (config,),
-    )
-    return [
-        Result(f"{first} {second}", config, first, second, wins, draws, losses)
-        for first, second, wins, draws, losses in rows
-    ]
+def _last_row(connection: sqlite3.Connection) -> int:
+    return int(connection.execute("SELECT MAX(rowid) FROM result").fetchone()[0] or 0)
 
 
-def _before(connection: sqlite3.Connection, config: str, last: tuple[int, str]) -> int:
-    sql = "SELECT COUNT(*) FROM result WHERE config = ? AND is_rated AND (at_wall_ms, key) <= (?, ?)"
-    (count,) = connection.execute(sql, (config, *last)).fetchone()
-    return int(count)
-
-
-def _matches_behind(config: str, last: tuple[int, str]) -> Callable[[sqlite3.Connection], list[GameResult]]:
-    sql = (
-        "SELECT body FROM result WHERE config = ? AND is_rated AND (at_wall_ms, key) > (?, ?) "
-        "ORDER BY at_wall_ms, key LIMIT ?"
-    )
-    return lambda connection: _results(connection.execute(sql, (config, *last, MATCHES_AT_ONCE)))
+def _bodies_between(config: str, after: int, last: int) -> Callable[[sqlite3.Connection], list[tuple[bytes, int]]]:
+    # The plus keeps SQLite from choosing the index by config, with which it would sort all of the config's rows.
+    sql = "SELECT body, rowid FROM result WHERE rowid > ? AND rowid <= ? AND +config = ? ORDER BY rowid LIMIT ?"
+    return lambda connection: connection.execute(sql, (after, last, config, RESULTS_AT_ONCE)).fetchall()

@@ -172,7 +172,7 @@ class Populator:
             if decision is not Decision.UNDECIDED:
                 return f"its test is decided: {decision.value}, +{tally.wins} ={tally.draws} -{tally.losses}"
         if order.target_elo is not None and rated is not None:
-            best = max((one.elo for one in rated[0] if not one.is_pinned), default=None)
+            best = max((one.elo for one in rated[0] if one.is_confirmed and not one.is_pinned), default=None)
             if best is not None and best >= order.target_elo:
                 return f"its best model is rated {best:.0f}, {order.target_elo} was wanted"
         return ""
@@ -216,10 +216,10 @@ def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors
 def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_ms: int) -> float | None:
     """Return the Elo gain of the best model over the best model of a day ago, or None if there is no baseline.
 
-    Both values are current ratings, so they are on the same scale.
+    Both values are current ratings, so they are on the same scale. Provisional ones would show luck as gain.
     """
     since_ms = now_wall_ms - DAY_S * 1000
-    models = [one for one in ratings if not one.is_pinned]
+    models = [one for one in ratings if not (one.is_pinned or one.is_provisional)]
     before = [one.elo for one in models if seen_wall_ms.get(one.model, now_wall_ms) <= since_ms]
     if not before:
         # The config is less than a day old: compare with its first model.

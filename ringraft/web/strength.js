@@ -1,10 +1,9 @@
 // Summarises and charts the strength of one game config's models, from /training/progress.
 
 import { chart, SERIES_COLORS } from "./chart.js";
-import { ago, count, plural, signed, words } from "./format.js";
+import { count, plural, signed, words } from "./format.js";
 
-/** Training counts as stalled after this many models in a row did not become the best. */
-const STALL_GENERATIONS = 3;
+const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
 
 const isRated = (model) => model.elo !== null;
 
@@ -21,38 +20,19 @@ export function ancestry(model, models) {
   return [...line];
 }
 
-/** Summarises whether the model is improving, as { color, answer, headline, detail }. An Elo gain adds `margin`. */
+/** The server's verdict on whether the model is improving: { color, answer, headline, detail }. A gain adds `margin`. */
 export function strengthVerdict(progress) {
   const { models, games } = progress;
+  // A node that forwards the request to a voter of an earlier release gets no verdict.
+  const { state, answer, detail, gain } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
+  const shown = { color: VERDICT_COLORS[state] ?? "gray", answer, detail };
   const best = bestModel(progress);
-  const first = models.find(isRated);
-  const tooEarly = (headline, detail) => ({ color: "gray", answer: "Too early", headline, detail });
+  if (gain) return { ...shown, headline: `${signed(gain.value)} Elo`, margin: gain.high - gain.value };
   if (models.length === 0) {
-    return tooEarly("No model yet", `${plural(games.total, "game")} of self-play so far. No training has finished.`);
+    return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };
   }
-  if (best === null || !isRated(best)) {
-    return tooEarly("Not rated yet", `${plural(models.length, "model")} so far. A rating needs a finished match.`);
-  }
-  const newer = models.filter((model) => model.generation > best.generation && isRated(model)).length;
-  const hasStalled = newer >= STALL_GENERATIONS;
-  const stalled = { color: "amber", answer: "Not lately" };
-  const since = `The last ${plural(newer, "model")} did not replace it.`;
-  if (best === first) {
-    const detail = `Generation ${best.generation} is the best. ${newer ? since : "No newer model is rated yet."}`;
-    return { ...tooEarly(`${count(best.elo)} Elo`, detail), ...(hasStalled ? stalled : {}) };
-  }
-  const gain = best.elo - first.elo;
-  const margin = Math.hypot(best.error, first.error);
-  const headline = `${signed(gain)} Elo`;
-  const promoted =
-    best.model === progress.best && progress.promoted_at ? ` It became the best ${ago(progress.promoted_at)}.` : "";
-  const detail = `Generation ${best.generation} compared with generation ${first.generation}.${hasStalled ? ` ${since}` : promoted}`;
-  const verdict = { headline, margin, detail };
-  if (gain < -margin) return { ...verdict, color: "red", answer: "No" };
-  if (hasStalled) return { ...verdict, ...stalled };
-  return gain > margin
-    ? { ...verdict, color: "green", answer: "Yes" }
-    : { ...verdict, color: "amber", answer: "Not clear" };
+  if (state === "unconfirmed") return { ...shown, headline: "Gain unknown" };
+  return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */
@@ -68,12 +48,14 @@ export function eloChart(progress, { size, withBaselines = false } = {}) {
     values: models.map((model) => (isIn(model) ? model.elo : null)),
     errors: models.map((model) => model.error),
   });
+  const confirmed = (isIn) => (model) => !model.is_provisional && isIn(model);
   const all = hasLineage
     ? [
-        series("Best model and its ancestors", "blue", "marked", (model) => line.has(model)),
-        series("Other models", "gray", "dots", (model) => !line.has(model)),
+        series("Best model and its ancestors", "blue", "marked", confirmed((model) => line.has(model))),
+        series("Other models", "cyan", "dots", confirmed((model) => !line.has(model))),
       ]
-    : [series("Elo", "blue", "marked", () => true)];
+    : [series("Elo", "blue", "marked", confirmed(() => true))];
+  all.push(series("Provisional", "gray", "dots", (model) => model.is_provisional));
   return chart({
     label: "Elo by generation, with 95% intervals",
     size,

@@ -292,21 +292,14 @@ async def test_long_lists_are_paged_and_an_archived_failure_is_added_again(page)
         assert node.replica.machine.item("old.again1")["config"] == {"lr": 0.1}
 
 
-@pytest.mark.parametrize(
-    ("elos", "best", "answer"),
-    [
-        ([], None, "Too early"),
-        ([500, None], 0, "Too early"),
-        ([500, 700], 1, "Yes"),
-        ([500, 540], 1, "Not clear"),
-        ([500, 700, 690, 650, 680], 1, "Not lately"),
-        ([500, 480, 490, 470], 0, "Not lately"),
-        ([700, 500], 1, "No"),
-    ],
-)
-async def test_a_model_counts_as_stronger_only_beyond_the_intervals(page, cluster, elos, best, answer):
-    models = [{"generation": number, "model": f"m{number}", "elo": elo, "error": 40} for number, elo in enumerate(elos)]
-    progress = {"models": models, "best": f"m{best}", "promoted_at": None, "games": {"total": 0}}
+async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
+    progress = cluster.get("n1", "/training/progress?config=hex5_2p").ok()
+    gain = progress["verdict"]["gain"]
     await page.open(cluster.nodes["n1"].url + "/livez")
-    verdict = f"import('/web/strength.js').then(module => module.strengthVerdict({json.dumps(progress)}).answer)"
-    assert await page.evaluate(verdict) == answer
+    script = "import('/web/strength.js').then(module => module.strengthVerdict({}))"
+    shown = await page.evaluate(script.format(json.dumps(progress)))
+    assert (shown["color"], shown["headline"]) == ("green", f"{gain['value']:+.0f} Elo")
+    assert shown["margin"] == pytest.approx(gain["high"] - gain["value"])
+    progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
+    shown = await page.evaluate(script.format(json.dumps(progress)))
+    assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")

@@ -46,8 +46,9 @@ class FakeResults:
         return self._seen
 
 
-def rating(model: str, elo: float, is_pinned: bool = False) -> Any:
-    return SimpleNamespace(model=model, elo=elo, is_pinned=is_pinned)
+def rating(model: str, elo: float, is_pinned: bool = False) -> Rating:
+    is_provisional, is_anchored = model == "provisional", model != "unanchored"
+    return Rating("hex8_2p", model, elo, 50, 10, 5, 0, 5, is_pinned, is_provisional, is_anchored)
 
 
 def populator(log: Log, rated: Any = None, leads: bool = True, now_ms: int = WALL_MS) -> Populator:
@@ -182,7 +183,7 @@ async def test_a_campaign_ends_at_its_target_elo_or_sprt_decision() -> None:
     campaign(queue, "elo", target_elo=1800)
     campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000))
     log = Log(queue)
-    await populator(log, FakeResults(("m", 1799.0, 0))).run()
+    await populator(log, FakeResults(("m", 1799.0, 0), ("provisional", 1900, 0), ("unanchored", 1900, 0))).run()
     assert {one.state for one in queue.machine.tables.campaigns.values()} == {"ACTIVE"}
     await populator(log, FakeResults(("m", 1801.0, 0))).run()
     record = queue.machine.tables.campaigns["elo"]

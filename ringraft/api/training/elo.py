@@ -140,8 +140,8 @@ async def leaderboard(call: Call) -> Reply:
                     break
                 first = shown if each == at else 0
                 last = first + limit - len(rows)
-                found = await results.leaderboard(each)
-                seen = await results.first_seen(each)
+                ratings = await results.ratings(each)
+                found, seen = ratings.rows, ratings.first_seen
                 rows += [_row(rank, one, seen) for rank, one in enumerate(found[first:last], first + 1)]
                 if len(found) > last:
                     next_cursor = f"{each}~{last}"
@@ -179,7 +179,10 @@ def _row(rank: int, rating: Rating, seen: Mapping[str, int]) -> dict[str, Any]:
         "draws": rating.draws,
         "losses": rating.losses,
         "is_pinned": rating.is_pinned,
+        "is_provisional": rating.is_provisional,
+        "is_anchored": rating.is_anchored,
         "first_at": rfc3339(first_wall_ms),
+        # Programs know the Plackett-Luce model by this name.
         "method": "openskill" if int(rating.config[-2]) > 2 else "bradley_terry",
     }
 
@@ -213,6 +216,8 @@ def _shown(result: GameResult) -> dict[str, Any]:
         "losses": losses,
         "points": None if result.points is None else list(result.points),
         "is_rated": result.is_rated,
+        "is_gate": result.is_gate,
+        "distinct": result.distinct,
     }
 
 
@@ -387,13 +392,13 @@ RESULT_EXAMPLE: Final = {"board_type": "hex8", "candidate": MODEL, "opponent": "
 ROW_EXAMPLE: Final = {
     "rank": 1, "config": "hex8_2p", "agent": f"{MODEL}@32", "model": MODEL, "simulations": 32, "elo": 1017.25,
     "error": 210.5, "games": 10, "wins": 9, "draws": 0, "losses": 1, "is_pinned": False, "first_at": AT,
-    "method": "bradley_terry",
+    "is_provisional": False, "is_anchored": True, "method": "bradley_terry",
 }  # fmt: skip
 ID_EXAMPLE: Final = "elo-0123456789abcdef0123456789abcdef"
 GAME_EXAMPLE: Final = {
     "key": ID_EXAMPLE, "config": "hex8_2p", "work_id": ID_EXAMPLE,
     "source": RECORDED, "at": AT, "agents": [f"{MODEL}@32", "random"], "wins": 9, "draws": 0, "losses": 1,
-    "points": None, "is_rated": True,
+    "points": None, "is_rated": True, "is_gate": False, "distinct": None,
 }  # fmt: skip
 STATUS_EXAMPLE: Final = {
     "node_id": "n1", "results": 12, "digest": MODEL, "pulled": 0,
@@ -406,12 +411,14 @@ def routes() -> list[Route]:
         "rank": COUNT, "config": TEXT, "agent": TEXT, "model": TEXT_OR_NULL, "simulations": COUNT_OR_NULL,
         "elo": NUMBER, "error": NUMBER, "games": COUNT, "wins": COUNT, "draws": COUNT, "losses": COUNT,
         "is_pinned": FLAG, "first_at": TEXT_OR_NULL, "method": enum("bradley_terry", "openskill"),
+        "is_provisional": FLAG, "is_anchored": FLAG,
     })  # fmt: skip
     board = page(row)
     board = {**board, "properties": {**board["properties"], "digest": TEXT}, "required": [*board["required"], "digest"]}
     game = shape({
         "key": TEXT, "config": TEXT, "work_id": TEXT, "source": TEXT, "at": TEXT, "agents": array(TEXT),
         "wins": COUNT_OR_NULL, "draws": COUNT_OR_NULL, "losses": COUNT_OR_NULL, "points": ANY, "is_rated": FLAG,
+        "is_gate": FLAG, "distinct": COUNT_OR_NULL,
     })  # fmt: skip
     status = shape({"node_id": TEXT, "results": COUNT, "digest": TEXT, "pulled": COUNT, "voters": array(ANY)})
     bucket = {"bucket": 7, "count": 1, "digest": MODEL}
@@ -419,14 +426,16 @@ def routes() -> list[Route]:
     peers_only = (Role.PEER,)
     return [
         Route("GET", "/elo/leaderboard", leaderboard, (Role.READER,), "Get the leaderboard", "training",
-              doc="Two-player games are rated by Bradley-Terry maximum likelihood, others by openskill's "
-                  "Plackett-Luce model on the same scale. Ratings depend only on the result log. `error` is half the "
-                  "width of the 95 % interval. `digest` identifies the results used. `first_at` is the end of an "
-                  "agent's first two-player game.",
+              doc="Two-player games are rated by the Bradley-Terry model, and others by the Plackett-Luce model "
+                  "(`method` is `openskill`) on the same scale. Ratings depend only on the result log. `error` is half "
+                  "the width of the 95 % interval. A rating `is_provisional` if it rests on games that decided a "
+                  "promotion. Unless it `is_anchored`, it is relative to its group, whose mean is 1500. `digest` "
+                  "identifies the results used. `first_at` is the end of an agent's first rated game.",
               answers=[Answer(200, "A page, strongest first within each config.", board,
                               {"items": [ROW_EXAMPLE], "next_cursor": None, "digest": MODEL})],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
+              doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats.",
               answers=[Answer(200, "A page, newest first.", page(game),
                               {"items": [GAME_EXAMPLE], "next_cursor": None})],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),

@@ -11,6 +11,7 @@ from ringraft.api.server.responses import (
     AT,
     COUNT,
     COUNT_OR_NULL,
+    FLAG,
     NUMBER,
     NUMBER_OR_NULL,
     TEXT,
@@ -22,14 +23,16 @@ from ringraft.api.server.responses import (
     shape,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.training.verdict import VERDICT, view
 from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, trained_models
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
 from ringraft.state.view import rfc3339
-from ringraft.training.ratings.elo import Rating
+from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
+from ringraft.training.ratings.verdict import verdict
 
 MODELS_MAX = 1000
 BASELINES_MAX = 16
@@ -65,26 +68,31 @@ async def progress(call: Call) -> Reply:
         trained, older = await node.archive.read(lambda connection: trained_models(connection, config, MODELS_MAX))
         played = await node.archive.read(lambda connection: games_by_minute(connection, config, since_ms))
         async with asyncio.timeout(RATINGS_WAIT_S):
-            ratings = await node.results.leaderboard(config)
-        first_rated = await node.results.first_seen(config)
+            ratings = await node.results.ratings(config)
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
         raise Problem("rate_limited", "the ratings are still being computed; try again shortly") from None
     record = node.replica.machine.tables.configs.get(config)
     best, promoted_ms = (record.model.hex(), record.promoted_wall_ms) if record and record.model else (None, None)
-    simulations, rated = _comparable(ratings, best)
-    known = {model: first_rated.get(rating.model, now_ms) for model, rating in rated.items() if model not in older}
-    if best is not None and best not in older:
+    simulations, rated = _comparable(ratings.rows, best)
+    hashes = {rating.model: model for model, rating in rated.items()}
+    known = {hashes[agent]: at_ms for agent, at_ms in ratings.first_seen.items() if agent in hashes}
+    if best is not None:
         known.setdefault(best, promoted_ms or now_ms)
-    baselines = [rating for rating in ratings if model_of(rating.model)[0] is None][:BASELINES_MAX]
+    for model in older:
+        known.pop(model, None)
+    ordered = _oldest_first(trained, known)
+    numbered = list(enumerate(ordered, len(older) + 1))[-MODELS_MAX:]
+    baselines = [rating for rating in ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
     return Reply(
         {
             "config": config,
             "best": best,
             "promoted_at": rfc3339(promoted_ms),
             "simulations": simulations,
-            "models": _models(trained, known, rated, len(older)),
+            "verdict": _verdict(ratings, [*older, *(row["model"] for row in ordered)], rated, best),
+            "models": [_model(generation, row, rated.get(row["model"])) for generation, row in numbered],
             "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
             "games": _games(played, now_ms),
         }
@@ -105,25 +113,33 @@ def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None
     return max(by_simulations.items(), key=lambda pair: (best in pair[1], len(pair[1])), default=(None, {}))
 
 
-def _models(
-    trained: list[dict[str, Any]], known: Mapping[str, int], rated: Mapping[str, Rating], older: int
-) -> list[dict[str, Any]]:
-    """List the trained models and the other ``known`` ones, oldest first, with generation numbers from 1."""
+def _oldest_first(trained: list[dict[str, Any]], known: Mapping[str, int]) -> list[dict[str, Any]]:
+    """List the trained models and the other ``known`` ones, whose order decides between equal times."""
     by_model: dict[str, dict[str, Any]] = {
         model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED} for model, at_ms in known.items()
     }
     by_model |= {row["model"]: row for row in trained}
-    # The two models of a first match have the same time; the weaker one is taken to be the older.
-    elos = {model: rating.elo for model, rating in rated.items()}
-    ordered = sorted(by_model.values(), key=lambda row: (row["at_wall_ms"], elos.get(row["model"], 0)))
-    rows = []
-    for generation, row in list(enumerate(ordered, older + 1))[-MODELS_MAX:]:
-        rating, created_at = rated.get(row["model"]), rfc3339(row.pop("at_wall_ms"))
-        elo, error, games = (rating.elo, rating.error, rating.games) if rating else (None, None, 0)
-        rows.append(
-            {"generation": generation, **row, "created_at": created_at, "elo": elo, "error": error, "games": games}
-        )
-    return rows
+    return sorted(by_model.values(), key=lambda row: row["at_wall_ms"])
+
+
+def _model(generation: int, row: Mapping[str, Any], rating: Rating | None) -> dict[str, Any]:
+    return {
+        "generation": generation,
+        **{name: value for name, value in row.items() if name != "at_wall_ms"},
+        "created_at": rfc3339(row["at_wall_ms"]),
+        "elo": rating and rating.elo,
+        "error": rating and rating.error,
+        "games": rating.games if rating else 0,
+        "is_provisional": rating is not None and rating.is_provisional,
+    }
+
+
+def _verdict(ratings: Ratings, models: Sequence[str], rated: Mapping[str, Rating], best: str | None) -> dict[str, Any]:
+    """Judge ``models``, which are the hashes of all generations in order."""
+    agents = {model: rated[model].model if model in rated else model for model in models}
+    generations = {agent: generation for generation, agent in enumerate(agents.values(), 1)}
+    best = agents.get(best or "")
+    return view(verdict(ratings, list(generations), best), generations, best)
 
 
 def _games(by_minute: Mapping[int, int], now_ms: int) -> dict[str, Any]:
@@ -148,7 +164,7 @@ MODEL = shape(
     {
         "generation": COUNT, "model": TEXT, "parent": TEXT_OR_NULL, "work_id": TEXT_OR_NULL, "created_at": TIME,
         "name": TEXT_OR_NULL, "bytes": COUNT_OR_NULL, "losses": {"type": "object", "additionalProperties": NUMBER},
-        "elo": NUMBER_OR_NULL, "error": NUMBER_OR_NULL, "games": COUNT,
+        "elo": NUMBER_OR_NULL, "error": NUMBER_OR_NULL, "games": COUNT, "is_provisional": FLAG,
     }
 )  # fmt: skip
 GAMES = shape(
@@ -158,7 +174,7 @@ PROGRESS = shape(
     {
         "config": TEXT, "best": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "simulations": COUNT_OR_NULL,
         "models": array(MODEL), "baselines": array(shape({"agent": TEXT, "elo": NUMBER, "error": NUMBER})),
-        "games": GAMES,
+        "games": GAMES, "verdict": VERDICT,
     }
 )  # fmt: skip
 
@@ -167,11 +183,17 @@ def routes() -> list[Route]:
     model = {
         "generation": 1, "model": "0f" * 32, "parent": None, "work_id": WORK_ID, "created_at": AT, "name": "model.pt",
         "bytes": 181_000, "losses": {"policy_loss": 1.72}, "elo": 1204.5, "error": 61.2, "games": 80,
+        "is_provisional": False,
     }  # fmt: skip
     example = {
         "config": "hex8_2p", "best": "0f" * 32, "promoted_at": AT, "simulations": 50, "models": [model],
         "baselines": [{"agent": "random", "elo": 400, "error": 0}],
         "games": {"total": 20, "per_hour": 1200, "every_s": 60, "series": [{"at_s": 1767225600, "games": 20}]},
+        "verdict": {
+            "state": "too_early", "answer": "Too early", "generation": 1, "gain": None, "first_generation": None,
+            "detail": "Generation 1 is the best. No newer model is rated yet.",
+            "recent_gain": None, "since_generation": None,
+        },
     }  # fmt: skip
     return [
         Route("GET", "/training/configs", configs, (Role.READER,), "List configs with games, models or ratings",
@@ -183,7 +205,10 @@ def routes() -> list[Route]:
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
                   "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
-                  "at `simulations`, and `error` is half of its 95 % interval. `games` counts self-play.",
+                  "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
+                  "rests on games that decided a promotion. `verdict` says whether the models are getting stronger: "
+                  "`gain` is the Elo of `generation` over `first_generation`, and `recent_gain` over "
+                  "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play.",
               query={"config": Field(NAME, "A game and its number of players, such as `hex8_2p`.", required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),
                                      f"Seconds of history in which games are counted. Default: {SPAN_S}.")},

@@ -9,12 +9,13 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_json
+from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_fields, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
 HASH_CHARS = 12
 """Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
+BOUNDS = ("value", "low", "high")
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
@@ -27,6 +28,7 @@ def elo() -> None:
 
     \b
     Examples:
+      ringraft elo progress
       ringraft elo leaderboard --config hex8_2p
     """
 
@@ -49,7 +51,8 @@ def _query(config: str | None, limit: int) -> dict[str, Any]:
 async def leaderboard(target: Target, config: str | None, limit: int) -> int:
     """Rank the agents of each game config by Elo.
 
-    The column ± is the error of the rating. A pinned agent has a fixed rating that anchors the scale.
+    The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional
+    rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one.
 
     \b
     Examples:
@@ -63,11 +66,47 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
     rows = [
         (row["config"], row["rank"], short_agent(row["agent"]), f"{row['elo']:.0f}",
          "pinned" if row["is_pinned"] else f"{row['error']:.0f}", row["games"], row["wins"], row["draws"],
-         row["losses"])
+         row["losses"], _note(row))
         for row in found["items"]
     ]  # fmt: skip
-    columns = ("CONFIG", "RANK#", "!AGENT", "!ELO#", "±#", "GAMES#", "WINS#", "DRAWS#", "LOSSES#")
+    columns = ("CONFIG", "RANK#", "!AGENT", "!ELO#", "±#", "GAMES#", "WINS#", "DRAWS#", "LOSSES#", "!NOTE")
     print_table(columns, rows, empty="no rated games yet")
+    return ExitCode.OK
+
+
+def _note(row: dict[str, Any]) -> str:
+    notes = {"provisional": row.get("is_provisional"), "unanchored": row.get("is_anchored") is False}
+    return ",".join(note for note, applies in notes.items() if applies)
+
+
+@elo.command()
+@click.option("--config", default=None, metavar="BOARD_Np", help="Such as hex8_2p. Default: the most recently active.")
+@cluster_command
+@watchable
+async def progress(target: Target, config: str | None) -> int:
+    """Say whether a game's models are getting stronger.
+
+    The gain and its 95 % interval rest on rating games alone. The dashboard shows the same answer.
+
+    \b
+    Examples:
+      ringraft elo progress --config hex8_2p
+    """
+    async with target.client() as client:
+        known = [row["config"] for row in (await client.get("/training/configs"))["items"]]
+        if not known:
+            raise CommandFailed(ExitCode.ERROR, "nothing has been trained yet; start with `ringraft loop start`")
+        if config is not None and config not in known:
+            raise CommandFailed(ExitCode.ERROR, f"--config {config!r} has no models; try {', '.join(known[:5])}")
+        found = await client.get("/training/progress", params={"config": config or known[0]})
+    if (verdict := found.get("verdict")) is None:
+        raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
+    if target.as_json:
+        print_json({"config": found["config"], "best": found["best"], **verdict})
+        return ExitCode.OK
+    gain = verdict["gain"] and "{:+d} Elo ({:+d} to {:+d})".format(*map(round, map(verdict["gain"].get, BOUNDS)))
+    fields = [("config", found["config"]), ("stronger", verdict["answer"]), ("gain", gain), ("why", verdict["detail"])]
+    print_fields(fields, whole=True)
     return ExitCode.OK
 
 
@@ -79,7 +118,8 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
 async def history(target: Target, config: str | None, limit: int) -> int:
     """List game results, newest first.
 
-    A two-player result reads +wins =draws -losses, for the first agent.
+    A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion, and count only
+    towards provisional ratings.
 
     \b
     Examples:
@@ -92,10 +132,10 @@ async def history(target: Target, config: str | None, limit: int) -> int:
         return ExitCode.OK
     rows = [
         (row["config"], ago(row["at"]), " : ".join(short_agent(agent) for agent in row["agents"]), _score(row),
-         "yes" if row["is_rated"] else "no", row["work_id"])
+         "yes" if row["is_rated"] else "no", row["work_id"], "yes" if row.get("is_gate") else "no")
         for row in found["items"]
     ]  # fmt: skip
-    print_table(("CONFIG", "ENDED", "AGENTS", "!RESULT", "?RATED", "WORK ID"), rows, empty="no results yet")
+    print_table(("CONFIG", "ENDED", "AGENTS", "!RESULT", "?RATED", "WORK ID", "?GATE"), rows, empty="no results yet")
     return ExitCode.OK
 
 

@@ -13,6 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
+from ringraft.games.repeats import distinct_of
+from ringraft.training.ratings.purpose import is_gate
+
 RECORDED: Final = "elo_result"
 """The work type that records games played elsewhere. The result is in the item's config."""
 WORK_TYPES: Final = ("evaluation", "tournament", RECORDED)
@@ -50,6 +53,8 @@ class GameResult:
     agents: tuple[str, ...]
     counts: tuple[int, int, int] | None = None
     points: tuple[float, ...] | None = None
+    distinct: int | None = None
+    """How many of the counted games were different, if some were repeats."""
 
     @property
     def players(self) -> int:
@@ -57,13 +62,18 @@ class GameResult:
 
     @property
     def is_rated(self) -> bool:
-        """True if the result can be rated: all agents are distinct and every seat's outcome is known.
+        """True unless an agent played against itself. An evaluation's opponent may have several seats."""
+        return len(set(self.agents)) == len(self.agents)
 
-        An evaluation with more than two players has several copies of one opponent, so it is not rated.
-        """
-        if len(set(self.agents)) < len(self.agents):
-            return False
-        return len(self.agents) == self.players
+    @property
+    def is_gate(self) -> bool:
+        """True if the games decided a promotion."""
+        return self.source == "evaluation" and is_gate(self.work_id)
+
+    @property
+    def precedence(self) -> tuple[int, bool, bytes]:
+        """Of two results with one key, the lower counts. A voter of release 0.2 has them without ``distinct``."""
+        return self.at_wall_ms, self.distinct is None, self.body()
 
     @property
     def pair(self) -> tuple[int, int, int] | None:
@@ -91,6 +101,8 @@ class GameResult:
             reported["counts"] = list(self.counts)
         if self.points is not None:
             reported["points"] = list(self.points)
+        if self.distinct is not None:
+            reported["distinct"] = self.distinct
         return json.dumps(reported, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
@@ -125,7 +137,8 @@ class GameResult:
             points = _points(reported["points"], players)
             if points is None or len(agents) != players or reported.get("counts") is not None:
                 return None
-        return cls(key, config, work_id, source, at_wall_ms, agents, counts, points)
+        distinct = distinct_of(reported, sum(counts) - 1) if counts else None
+        return cls(key, config, work_id, source, at_wall_ms, agents, counts, points, distinct)
 
 
 def identity(name: str, simulations: int | None) -> str:

@@ -35,6 +35,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         # If the config omits the players, they are chosen when the item starts and reported in its result.
         names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
         row["counts"] = [reported.get(each) for each in ("wins", "draws", "losses")]
+        row["distinct"] = reported.get("distinct")
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
         return None
     return GameResult.of_map({**row, "agents": [identity(name, simulations) for name in names]})

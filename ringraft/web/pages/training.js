@@ -90,6 +90,7 @@ export function view({ configs, progress, plans, gauntlets, campaigns, newest, m
     card(
       "Elo by generation",
       { id: "elo", aside: h("small", `95% intervals${search}`) },
+      models.length > 0 && verdictLine(verdict),
       eloChart(progress, { size: "tall", withBaselines: true }) ?? empty(verdict.headline, verdict.detail),
     ),
     h(
@@ -113,6 +114,9 @@ export function view({ configs, progress, plans, gauntlets, campaigns, newest, m
 }
 
 const rating = ({ elo, error }) => (elo === null ? muted(NONE) : [count(elo), muted(` ± ${count(error)}`)]);
+const provisional = (model) =>
+  model.is_provisional &&
+  h("span", { title: "This rating rests on games that decided a promotion." }, muted("provisional "));
 const loss = (value) => (Math.abs(value) < 0.01 ? number(value) : thousandths(value));
 const fileName = (config, model) =>
   `${config}-generation-${model.generation}-${model.name?.split("/").at(-1) ?? shortHash(model.model)}`;
@@ -120,13 +124,12 @@ const fileName = (config, model) =>
 function summary(progress, verdict, span) {
   const { config, games, models } = progress;
   const best = bestModel(progress);
-  const gain = verdict.margin && verdict.headline;
   return h(
     "div.card.split",
     { id: "summary" },
     figures(
       ["Best model", best ? `Generation ${best.generation}` : NONE, best && shortHash(best.model)],
-      ["Elo", best ? rating(best) : NONE, gain && `${gain} over the first model`],
+      ["Elo", best ? rating(best) : NONE, best && provisional(best)],
       [
         "Models",
         count(models.at(-1)?.generation ?? 0),
@@ -140,6 +143,11 @@ function summary(progress, verdict, span) {
     ),
     best && downloadButton(best.model, fileName(config, best), "Download best model"),
   );
+}
+
+function verdictLine({ answer, color, headline, margin, detail }) {
+  const gain = margin !== undefined && [h("b", headline), ` ± ${count(margin)}. `];
+  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, detail);
 }
 
 function lossCards(progress) {
@@ -183,7 +191,7 @@ function modelsCard(progress, nameOf, params) {
         ["Generation", (model) => h("div.beside", h("b", model.generation), lineage(model))],
         ["Model", (model) => h("code", { title: model.model }, shortHash(model.model)), "wide"],
         ["Trained from", parent, "wide"],
-        ["Elo", rating, "number"],
+        ["Elo", (model) => [provisional(model), rating(model)], "number"],
         ["Rated games", (model) => count(model.games), "number wide"],
         ...losses.map((name) => [words(name), (model) => loss(model.losses[name]), "number wide"]),
         ["Size", (model) => bytes(model.bytes), "number wide"],

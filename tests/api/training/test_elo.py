@@ -16,7 +16,7 @@ from ringraft.archive.row import to_row
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
-from ringraft.training.ratings.elo import ratings
+from ringraft.training.ratings.fit import rate_pool
 from ringraft.training.ratings.results import GameResult
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode, until
 
@@ -190,6 +190,22 @@ async def test_a_voter_that_lacks_results_pulls_them(cluster: FakeCluster) -> No
         assert later["digest"] == status["digest"]
 
 
+async def test_a_result_without_its_distinct_games_is_completed_by_the_sync(cluster: FakeCluster) -> None:
+    """A voter of release 0.2 stores and sends a result without that field."""
+    n1, n2, n3 = cluster.nodes.values()
+    whole = GameResult("e@1", "hex5_2p", "e", "evaluation", 1, ("a", "random"), (15, 0, 5), None, 4)
+    await log(n1).add([whole])
+    await log(n2).add([replace(whole, distinct=None)])
+    before = await log(n2).leaderboard("hex5_2p")
+    for node in (n1, n2, n3):
+        async with ApiClient(node) as api:
+            await api.post("/elo/sync/trigger")
+    assert [await log(node).find("e@1") for node in (n1, n2, n3)] == [whole] * 3
+    after = await log(n2).leaderboard("hex5_2p")
+    assert after == await log(n1).leaderboard("hex5_2p")
+    assert (round(before[0].error), round(after[0].error)) == (169, 332), "the intervals of 15-5 and of 3-1"
+
+
 async def test_the_sync_status_names_an_unreachable_voter(cluster: FakeCluster) -> None:
     server = cluster.nodes["n2"].server
     assert server is not None
@@ -244,14 +260,14 @@ async def test_ratings_are_cached_even_if_the_request_timed_out(
 ) -> None:
     begun, release, computed = threading.Event(), threading.Event(), 0
 
-    def slow(pairs: Any, anchors: Any) -> Any:
+    def slow(pool: Any, anchors: Any) -> Any:
         nonlocal computed
         computed += 1
         begun.set()
         assert release.wait(10)
-        return ratings(pairs, anchors)
+        return rate_pool(pool, anchors)
 
-    monkeypatch.setattr(results_module, "ratings", slow)
+    monkeypatch.setattr(results_module, "_rate", slow)
     async with ApiClient(cluster.nodes["n1"]) as api:
         await api.post("/elo/result", RESULT)
         monkeypatch.setattr(elo, "COMPUTE_S_MAX", 0.05)

@@ -43,6 +43,42 @@ async def test_models_have_a_lineage_losses_and_comparable_ratings(api, monkeypa
     assert [(one["generation"], one["model"]) for one in newest] == [(3, C), (4, ELSEWHERE)]
 
 
+async def evaluate(api, work_id, candidate, opponent, **result):
+    config = HEX | {"candidate": candidate, "opponent": opponent}
+    item = {"work_type": "evaluation", "work_id": work_id, "config": config}
+    await finish(api, item, result={"wins": 32, "draws": 0, "losses": 8} | result)
+
+
+async def test_a_gain_is_confirmed_by_rating_games_and_not_by_gate_games(api, monkeypatch):
+    for number, model in enumerate((A, B, C)):
+        await train(api, f"t{number}", model)
+        api.node.clock.advance_ms(1000)
+    await evaluate(api, "loop-1.rate.0", A, "random")
+    await evaluate(api, "loop-1.g1.judge.0", B, A)
+    await evaluate(api, "loop-1.g2.judge.0", C, B)
+    await ok(api.post("/models", {"config": "hex5_2p", "model": C}))
+    found = await ok(api.get("/training/progress?config=hex5_2p"))
+    assert [one["is_provisional"] for one in found["models"] if one["elo"]] == [False, True, True]
+    assert (found["verdict"]["state"], found["verdict"]["gain"]) == ("unconfirmed", None)
+    assert "The gain of generation 3 is not yet confirmed" in found["verdict"]["detail"]
+    history = (await ok(api.get("/elo/history")))["items"]
+    assert sorted(row["work_id"] for row in history if row["is_gate"]) == ["loop-1.g1.judge.0", "loop-1.g2.judge.0"]
+
+    await evaluate(api, "loop-1.final.0", C, A, wins=130, losses=70)
+    monkeypatch.setattr(progress, "MODELS_MAX", 2)
+    found = await ok(api.get("/training/progress?config=hex5_2p"))
+    verdict = found["verdict"]
+    assert [one["is_provisional"] for one in found["models"]] == [True, False]
+    assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Yes", 3, 1)
+    assert verdict["gain"] == pytest.approx({"value": 107, "low": 57, "high": 157}, abs=1)
+
+
+async def test_a_candidate_trained_elsewhere_is_newer_than_its_first_opponent(api):
+    await ok(api.post("/elo/result", HEX | {"candidate": A, "opponent": B, "wins": 5, "losses": 35}))
+    found = await ok(api.get("/training/progress?config=hex5_2p"))
+    assert ([one["model"] for one in found["models"]], found["verdict"]["answer"]) == ([B, A], "No")
+
+
 async def test_games_are_counted_per_config_and_per_hour(api):
     await finish(api, {"work_type": "selfplay", **HEX, "num_games": 100}, result={})
     await finish(api, {"work_type": "selfplay", **HEX, "num_games": 100}, error="no games")

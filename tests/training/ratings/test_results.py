@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import random
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +16,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.api.server.game_catalog import with_players
-from ringraft.archive.results import Results, ResultTable, digest_of
+from ringraft.archive.results import SCHEMA, Results, ResultTable, add, digest_of
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
-from ringraft.training.ratings.ladder import Ladder
 from ringraft.training.ratings.results import GameResult, identity, model_of
 from ringraft.training.stages.results import result_of
 from tests.breadth import examples
@@ -159,22 +160,25 @@ def test_agent_identity_is_the_model_and_its_simulations() -> None:
     assert model_of("mcts-64") == (None, None)
 
 
-def test_ladder_recovers_the_order_and_approximate_strengths() -> None:
-    """Draw three-player games from a Plackett-Luce model with known strengths. The anchor's rating stays fixed."""
-    strengths = {"random": 400.0, "a": 600.0, "b": 800.0, "c": 1000.0}
-    draws, matches = random.Random(7), []
-    for number in range(3000):
-        seats = draws.sample(sorted(strengths), 3)
-        # Ranking by strength plus Gumbel noise samples the Plackett-Luce distribution.
-        scores = [strengths[s] / 400 * math.log(10) - math.log(-math.log(draws.random())) for s in seats]
-        matches.append(
-            GameResult(f"m{number}", "maedn3_3p", "m", "elo_result", number, tuple(seats), None, tuple(scores))
-        )
-    ladder = Ladder("maedn3_3p", 3)
-    ladder.take(matches)
-    found = {one.model: one for one in ladder.ratings()}
-    assert list(found) == ["c", "b", "a", "random"]
-    assert (found["random"].elo, found["random"].error) == (400, 0)
-    for name, strength in strengths.items():
-        assert found[name].elo == pytest.approx(strength, abs=60), found
-        assert found[name].games > 2000
+async def test_results_of_release_0_2_are_rated_anew(tmp_path: Path) -> None:
+    """One result has left the archive, and was not rated. The other lacks what its item says about distinct games."""
+    item = {
+        "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [{"node_id": "w1"}],
+        "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 30, "draws": 0, "losses": 10, "distinct": 4},
+        "config": {"board_type": "hex5", "candidate": MODEL, "opponent": "random"},
+    }  # fmt: skip
+    gone = GameResult("l.g1.judge.0@1", "maedn3_3p", "l.g1.judge.0", "evaluation", 1, ("a", "random"), (20, 0, 20))
+    archive = Archive(tmp_path / "state.db", render_body=json.loads)
+    await archive.open()
+    await archive.store([sealed(item)], [], 1)
+    await archive.close()
+    with closing(sqlite3.connect(tmp_path / "state.db")) as old, old:
+        old.executescript(SCHEMA)
+        add(old, [gone, replace(result_of(item, sealed(item).finished_wall_ms), distinct=None)])
+        old.execute("UPDATE result SET is_rated = 0 WHERE players = 3")
+        old.execute("UPDATE result_config SET rated = 0 WHERE config = 'maedn3_3p'")
+        old.execute("INSERT INTO meta VALUES ('results_version', 2)")
+    _, history, boards = await store_and_read(tmp_path / "state.db", [])
+    assert [one.distinct for one in history] == [4, None]
+    assert (boards["hex5_2p"][0].games, boards["hex5_2p"][0].error > 300) == (40, True)
+    assert (boards["maedn3_3p"][0].elo, boards["maedn3_3p"][0].is_provisional) == (pytest.approx(520.41), True)

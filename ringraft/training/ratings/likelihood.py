@@ -1,0 +1,152 @@
+"""Maximises the likelihood of contests, in which a seat wins with a probability proportional to ``exp(strength)``.
+
+For two seats that is the Bradley-Terry model, and for more the Plackett-Luce model.
+
+The prior consists of virtual draws between real opponents, as in BayesElo. Their number is the contest's leverage, as
+in Firth's bias reduction: one draw where a contest is the only link between its agents, and almost none where other
+games already show that it is one-sided. A fixed number per pair or per game would pull on every such pair, and these
+pulls add up along a chain of generations.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+Floats = NDArray[np.float64]
+Indexes = NDArray[np.intp]
+
+ITERATIONS_MAX: Final = 60
+"""About ten are typical."""
+CONVERGED: Final = 2e-5
+"""The last step, in natural units: 0.003 Elo."""
+STEP_MAX: Final = 2.0
+"""The most that a step changes the log-odds of an even contest. The curvature says little about points further away."""
+HALVINGS_MAX: Final = 20
+ONE_SIDED_WEIGHT: Final = 1e-4
+"""The first guess hardly uses a contest in which a seat has no points, because that only bounds the difference."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contests:
+    """A row for each contest and a column for each seat. An empty seat has a ``bias`` of minus infinity."""
+
+    seats: Indexes
+    """The index of the seat's unknown strength."""
+    bias: Floats
+    """The known part of the seat's strength."""
+    points: Floats
+    dispersion: Floats
+
+
+@dataclass(frozen=True, slots=True)
+class Solution:
+    strengths: Floats
+    covariance: Floats
+    inverse: Floats
+    """The inverse of the Fisher information. Without draws it is the covariance."""
+    information: Floats
+    """Each contest's Fisher information, as a matrix over its seats."""
+
+
+def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
+    """Fit the strengths by Newton's method. The ``fixed`` ones are 0, and each connected group needs one."""
+    seats = contests.seats
+    strengths, virtual = _first_guess(contests, fixed), np.zeros(seats.shape)
+    for iteration in range(ITERATIONS_MAX):
+        chances = _chances(contests, strengths)
+        games = (contests.points + virtual).sum(1, keepdims=True)
+        information = _information(chances, games)
+        inverse = _inverse(_matrix(seats, information, len(fixed)), fixed)
+        virtual = _virtual_points(inverse[seats[:, :, None], seats[:, None, :]], chances, games)
+        step = _damped(contests, contests.points + virtual, strengths, inverse)
+        strengths = strengths + step
+        # The first iteration's information lacks the virtual games.
+        if iteration and np.abs(step).max() < CONVERGED:
+            break
+    covariance = inverse
+    if (contests.dispersion < 1).any():
+        # The sandwich estimator, because a draw varies less than the half win and half loss that it counts as.
+        scatter = _matrix(seats, information * contests.dispersion[:, None, None], len(fixed))
+        covariance = inverse @ scatter @ inverse
+    return Solution(strengths, covariance, inverse, information)
+
+
+def sum_by(seats: Indexes, values: Floats, size: int) -> Floats:
+    """Sum the values that have the same index in ``seats``."""
+    return np.asarray(np.bincount(seats.ravel(), values.ravel(), size), dtype=np.float64)
+
+
+def _first_guess(contests: Contests, fixed: NDArray[np.bool_]) -> Floats:
+    """Fit the observed log-odds by least squares. From zero, a long chain would need hundreds of steps."""
+    is_taken = np.isfinite(contests.bias)
+    points = contests.points + is_taken * 0.5
+    games = points.sum(1, keepdims=True)
+    is_one_sided = (is_taken & (contests.points == 0)).any(1, keepdims=True)
+    information = _information(points / games, games * np.where(is_one_sided, ONE_SIDED_WEIGHT, 1))
+    observed = np.log(np.where(is_taken, points, 1)) - np.where(is_taken, contests.bias, 0)
+    pull = sum_by(contests.seats, np.einsum("cij,cj->ci", information, observed), len(fixed))
+    return _inverse(_matrix(contests.seats, information, len(fixed)), fixed) @ pull
+
+
+def _chances(contests: Contests, strengths: Floats) -> Floats:
+    logits = strengths[contests.seats] + contests.bias
+    odds: Floats = np.exp(logits - logits.max(1, keepdims=True))
+    odds /= odds.sum(1, keepdims=True)
+    return odds
+
+
+def _information(chances: Floats, games: Floats) -> Floats:
+    found = -games[:, :, None] * chances[:, :, None] * chances[:, None, :]
+    diagonal = np.arange(chances.shape[1])
+    # Summing the other seats is exact also where a chance rounds to 1.
+    found[:, diagonal, diagonal] = 0
+    found[:, diagonal, diagonal] = -found.sum(2)
+    return found
+
+
+def _matrix(seats: Indexes, information: Floats, size: int) -> Floats:
+    return sum_by(seats[:, :, None] * size + seats[:, None, :], information, size * size).reshape(size, size)
+
+
+def _inverse(matrix: Floats, fixed: NDArray[np.bool_]) -> Floats:
+    """Invert the part of the free strengths. The rows and columns of the fixed ones are 0."""
+    matrix[fixed], matrix[:, fixed] = 0, 0
+    matrix[fixed, fixed] = 1
+    found = np.asarray(np.linalg.inv(matrix), dtype=np.float64)
+    found[fixed, fixed] = 0
+    return found
+
+
+def _virtual_points(covariance: Floats, chances: Floats, games: Floats) -> Floats:
+    """Return the prior's points for each seat. With two seats, each gets half of the contest's leverage."""
+    mixed = np.einsum("cij,cj->ci", covariance, chances)
+    spread = np.einsum("cii->ci", covariance) - 2 * mixed + (mixed * chances).sum(1, keepdims=True)
+    leverage: Floats = games * chances * np.maximum(spread, 0)
+    points: Floats = (leverage + chances * leverage.sum(1, keepdims=True)) / 2
+    return points
+
+
+def _damped(contests: Contests, points: Floats, strengths: Floats, inverse: Floats) -> Floats:
+    """Return the Newton step, shortened until it does not pass the maximum by much."""
+    games, is_taken = points.sum(1, keepdims=True), np.isfinite(contests.bias)
+
+    def gradient(at: Floats) -> Floats:
+        return sum_by(contests.seats, points - games * _chances(contests, at), len(at))
+
+    def spread(values: Floats) -> Floats:
+        found: Floats = values.max(1, where=is_taken, initial=-np.inf) - values.min(1, where=is_taken, initial=np.inf)
+        return found
+
+    slope = gradient(strengths)
+    step = inverse @ slope
+    allowed = STEP_MAX + spread(strengths[contests.seats] + contests.bias) / 2
+    step /= max(1.0, (spread(step[contests.seats]) / allowed).max())
+    for _ in range(HALVINGS_MAX):
+        if gradient(strengths + step) @ step >= -(slope @ step) / 2:
+            break
+        step /= 2
+    return step

@@ -1,0 +1,120 @@
+"""Answers "Is my model getting stronger?" from the ratings. Only differences that rating games measured count."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from statistics import NormalDist
+from typing import Final
+
+from ringraft.training.ratings.elo import Ratings
+from ringraft.training.ratings.statistics import Z_95, Interval
+
+FALSE_ALARMS: Final = 0.05
+"""The most that runs without a gain are ever called gaining, even if someone looks after every generation."""
+RECENT_MIN: Final = 10
+RECENT_MAX: Final = 50
+RECENT_SHARE: Final = 1 / 3
+"""The newest third of the generations are the recent ones, within these two limits."""
+FLAT_ELO: Final = 10.0
+"""Generations without a clear gain, and with clearly less than this each, are a plateau."""
+
+
+class State(StrEnum):
+    TOO_EARLY = "too_early"
+    """There are no two models to compare."""
+    UNCONFIRMED = "unconfirmed"
+    """No rating games compare the best model with an older one."""
+    UNCLEAR = "unclear"
+    GAINING = "gaining"
+    PLATEAU = "plateau"
+    LOSING = "losing"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """``gain`` is the Elo of ``model`` over ``first``, and ``recent`` is its Elo over ``since``."""
+
+    state: State
+    model: str | None = None
+    first: str | None = None
+    gain: Interval | None = None
+    since: str | None = None
+    recent: Interval | None = None
+    newer: int = 0
+    """The number of rated models that are newer than the best one."""
+
+
+def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdict:
+    """Judge a line of ``models``, which are agents, oldest first and with the rejected ones.
+
+    Without a ``best`` one the newest is judged: the highest rating would be partly luck.
+    """
+    rated = [model for model in dict.fromkeys(models) if ratings.of(model) is not None or model == best]
+    if not any(map(ratings.of, rated)):
+        return Verdict(State.TOO_EARLY)
+    at = rated.index(best) if best in rated else len(rated) - 1
+    window = min(max(RECENT_MIN, round(RECENT_SHARE * len(rated))), RECENT_MAX)
+    newer = len(rated) - 1 - at
+    if at == 0:
+        return Verdict(State.PLATEAU if newer >= window else State.TOO_EARLY, rated[0], newer=newer)
+    # A new best model has no rating games yet. Until it has, one of its recent predecessors stands in.
+    for model in reversed(rated[max(1, at - window) : at + 1]):
+        older = [one for one in rated[: rated.index(model)] if ratings.difference(model, one) is not None]
+        if older:
+            break
+    else:
+        return Verdict(State.UNCONFIRMED, rated[at], newer=newer)
+    place = {one: number for number, one in enumerate(rated)}
+    end = place[model] if model != rated[at] else len(rated) - 1
+    since = next((one for one in reversed([*older, model]) if place[one] <= end - window), older[0])
+    first = older[0]
+    gain, earlier, recent = (
+        _Stretch.of(ratings, new, old, last - place[old])
+        for new, old, last in ((model, first, end), (since, first, place[since]), (model, since, end))
+    )
+    return Verdict(_state(gain, earlier, recent, len(older)), model, first, gain.elo, since, recent.elo, newer)
+
+
+@dataclass(frozen=True, slots=True)
+class _Stretch:
+    """The gain over some generations."""
+
+    elo: Interval
+    generations: int
+
+    @classmethod
+    def of(cls, ratings: Ratings, new: str, old: str, generations: int) -> _Stretch:
+        elo = ratings.difference(new, old)
+        assert elo is not None, f"no rating games link {new} and {old}"
+        return cls(elo, generations)
+
+    @property
+    def variance(self) -> float:
+        return ((self.elo.high - self.elo.value) / Z_95) ** 2
+
+    @property
+    def is_flat(self) -> bool:
+        return self.generations >= RECENT_MIN and self.elo.low <= 0 and self.elo.high < FLAT_ELO * self.generations
+
+
+def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch, looks: int) -> State:
+    """``gain`` consists of ``earlier`` and ``recent``. ``looks`` is the number of times it could have been judged."""
+    # Every rated model is another chance of a false alarm. The k-th may use 1 / (k (k + 1)) of them, which sums to 1.
+    margin = -NormalDist().inv_cdf(FALSE_ALARMS / (looks * (looks + 1))) * math.sqrt(gain.variance)
+    if gain.elo.value < -margin:
+        return State.LOSING
+    if gain.is_flat or recent.is_flat:
+        return State.PLATEAU
+    if gain.elo.value <= margin:
+        return State.UNCLEAR
+    # Compare the recent gain with what the earlier pace would have given.
+    ratio = recent.generations / max(earlier.generations, 1)
+    expected = ratio * earlier.elo.value
+    if recent.elo.low > 0 or recent.elo.value > expected / 2:
+        return State.GAINING
+    covariance = (gain.variance - earlier.variance - recent.variance) / 2
+    variance = max(0.0, recent.variance + ratio**2 * earlier.variance - 2 * ratio * covariance)
+    return State.PLATEAU if recent.elo.value + Z_95 * math.sqrt(variance) < expected else State.UNCLEAR
