@@ -19,8 +19,7 @@ seconds. The node is restored before the next fault. With ``--vs``, faults alter
 changes in machine load affect both. Writes to etcd are puts through its JSON gateway.
 
 At the end every acknowledged write is read back from the leader, and a lost write fails the run. The column
-``elections`` counts the new terms, since a leader that is only slow may keep its role. Each run appends its rows to
-``bench/results/failover.jsonl``.
+``elections`` counts the new terms, since a leader that is only slow may keep its role.
 """
 
 from __future__ import annotations
@@ -36,7 +35,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import pairwise
-from pathlib import Path
 from ssl import SSLContext
 from typing import Protocol
 
@@ -48,7 +46,6 @@ from bench.hosts import HOST_FAULTS, Hosts
 from bench.membership import quantile
 from chaos.machine import commit, machine_line
 
-RESULTS = Path(__file__).parent / "results" / "failover.jsonl"
 WRITES_PER_S = 50
 BEFORE_S = 1.0
 AFTER_S = 3.0
@@ -294,9 +291,6 @@ def main() -> int:
         "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
     rows = [{**figures, **metadata} for figures in found]
-    RESULTS.parent.mkdir(exist_ok=True)
-    with RESULTS.open("a", encoding="utf-8") as file:
-        file.writelines(json.dumps(row) + "\n" for row in rows)
     if options.json:
         print(json.dumps(rows, indent=2))
     else:

@@ -1,8 +1,7 @@
 """Measures how fast a change spreads by gossip, and the bandwidth that gossip uses.
 
     python -m bench.gossip                    measure 20 nodes over HTTP and 200 simulated nodes
-    python -m bench.gossip --record           also append the results to bench/results/gossip.jsonl
-    python -m bench.gossip --table            print the newest recorded results
+    python -m bench.gossip --only simulated
 
 "20 over HTTP" runs the gossip service of 20 nodes in one process on loopback, each with its own port, server, client
 and credentials. Only message bodies count as bytes sent. "200 simulated" runs the same protocol code on a virtual
@@ -13,18 +12,16 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import random
 import statistics
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 import aiohttp
 from aiohttp import web
 
-from chaos.machine import commit, machine_line
+from chaos.machine import machine_line
 from ringraft.base.clock import SystemClock
 from ringraft.config import load_settings
 from ringraft.gossip.core import Gossip
@@ -35,7 +32,6 @@ from ringraft.node.gossip import HttpGossip
 from ringraft.reach.address_book import AddressBook
 from tests.gossip.network import Network
 
-RESULTS = Path(__file__).parent / "results" / "gossip.jsonl"
 SECRET = "a secret for measurements only"
 SETTLE_S = 3.0
 COST_S = 120.0
@@ -183,10 +179,9 @@ def _figures(what: str, spreads_s: list[float], bytes_per_s: float, **more: Any)
 
 
 def table(rows: list[dict[str, Any]]) -> str:
-    """Return a Markdown table with the newest row for each cluster."""
-    newest = {row["nodes"]: row for row in rows}
+    """Return a Markdown table with one row for each cluster."""
     lines = ["| nodes | changes | spread p50 / p99 / max | bytes per node per second |", "|---|---|---|---|"]
-    for row in newest.values():
+    for row in rows:
         spread = " / ".join(f"{row[f'spread_{name}_s']:.2f}" for name in ("p50", "p99", "max"))
         lines.append(f"| {row['nodes']} | {row['changes']} | {spread} s | {row['bytes_per_node_and_s']} |")
     return "\n".join(lines)
@@ -197,23 +192,12 @@ def main() -> int:
     parser.add_argument("--times", type=int, default=30, help="number of changes to time (30)")
     parser.add_argument("--cost-s", type=float, default=COST_S, help="seconds over which to count bytes (120)")
     parser.add_argument("--only", choices=("http", "simulated"), help="measure only this cluster")
-    parser.add_argument("--record", action="store_true", help="append to bench/results/gossip.jsonl")
-    parser.add_argument("--table", action="store_true", help="print the newest recorded results and exit")
     options = parser.parse_args()
-    if options.table:
-        print(table([json.loads(line) for line in RESULTS.read_text("utf-8").splitlines()]))
-        return 0
     rows = []
     if options.only != "simulated":
         rows.append(asyncio.run(over_http(20, options.times, options.cost_s)))
     if options.only != "http":
         rows.append(simulated(200, options.times, options.cost_s))
-    command = "python -m bench.gossip " + " ".join(sys.argv[1:])
-    rows = [{"commit": commit(), "command": command.strip(), "machine": machine_line(), **row} for row in rows]
-    if options.record:
-        RESULTS.parent.mkdir(exist_ok=True)
-        with RESULTS.open("a", encoding="utf-8") as results:
-            results.writelines(json.dumps(row) + "\n" for row in rows)
     print(machine_line())
     print(table(rows))
     return 0

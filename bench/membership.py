@@ -2,13 +2,12 @@
 
     python -m bench.membership detect --mode swim --nodes 20 --kills 30
     python -m bench.membership throttle --mode swim --nodes 20 --minutes 10
-    python -m bench.membership table
 
 The nodes are ``bench.member`` processes on loopback: the real membership and SWIM code with the
 ``lan`` profile, without the Raft log. Five nodes are voters and the rest are workers. ``detect`` kills
 one node at a time with SIGKILL and waits until each surviving voter reports it dead. ``throttle`` limits
 two nodes to a tenth of a CPU each, shared with a busy loop (needs root and cgroup v1). All nodes stay
-alive, so each ``dead`` is a false positive. Rows are appended to ``bench/results/membership.jsonl``.
+alive, so each ``dead`` is a false positive.
 """
 
 from __future__ import annotations
@@ -28,13 +27,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from chaos.machine import commit, machine_line
+from chaos.machine import machine_line
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 ROOT = Path(__file__).parent.parent
-RESULTS = ROOT / "bench" / "results" / "membership.jsonl"
 CGROUP = Path("/sys/fs/cgroup/cpu")
 VOTERS = 5
 FIRST_PORT = 21_000
@@ -213,54 +211,22 @@ def throttle(mode: str, count: int, minutes: float) -> dict[str, Any]:
     }
 
 
-def table() -> str:
-    """Return a Markdown table with the newest results for each mode and cluster size."""
-    newest: dict[tuple[str, str, int], dict[str, Any]] = {}
-    for line in RESULTS.read_text().splitlines() if RESULTS.exists() else ():
-        row = json.loads(line)
-        newest[row["kind"], row["mode"], row["nodes"]] = row
-    lines = [
-        "| membership | nodes | kill -9 to dead at the first voter, p50 / p99 | at each voter, p50 / p99 | kills | "
-        "false positives | suspicions | minutes |",
-        "|---|---|---|---|---|---|---|---|",
-    ]
-    for mode, nodes in sorted({(mode, nodes) for _, mode, nodes in newest}, key=lambda k: (k[1], k[0])):
-        seen, slow = newest.get(("detect", mode, nodes), {}), newest.get(("throttle", mode, nodes), {})
-        lines.append(
-            f"| `{mode}` | {nodes} | {seen.get('first_p50_s', '–')} / {seen.get('first_p99_s', '–')} s "
-            f"| {seen.get('each_p50_s', '–')} / {seen.get('each_p99_s', '–')} s | {seen.get('kills', '–')} "
-            f"| {slow.get('false_dead', '–')} | {slow.get('suspicions', '–')} | {slow.get('minutes', '–')} |"
-        )
-    return "\n".join(lines)
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.membership")
-    parser.add_argument("kind", choices=("detect", "throttle", "table"))
+    parser.add_argument("kind", choices=("detect", "throttle"))
     parser.add_argument("--mode", choices=("http", "swim", "hybrid"), default="http")
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--minutes", type=float, default=10)
     options = parser.parse_args()
-    if options.kind != "table":
-        load = os.getloadavg()[0]
-        measured = (
-            detect(options.mode, options.nodes, options.kills)
-            if options.kind == "detect"
-            else throttle(options.mode, options.nodes, options.minutes)
-        )
-        row = {
-            "kind": options.kind, "mode": options.mode, "nodes": options.nodes, **measured,
-            "load_before": round(load, 1), "machine": machine_line(), "commit": commit(),
-            "command": " ".join(["python -m bench.membership", *sys.argv[1:]]),
-            "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        }  # fmt: skip
-        RESULTS.parent.mkdir(exist_ok=True)
-        with RESULTS.open("a") as file:
-            file.write(json.dumps(row) + "\n")
-        print(json.dumps(row))
-        return
-    print(table())
+    load = os.getloadavg()[0]
+    measured = (
+        detect(options.mode, options.nodes, options.kills)
+        if options.kind == "detect"
+        else throttle(options.mode, options.nodes, options.minutes)
+    )
+    asked = {"kind": options.kind, "mode": options.mode, "nodes": options.nodes}
+    print(json.dumps({**asked, **measured, "load_before": round(load, 1), "machine": machine_line()}))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Runs the lifecycles of ``bench.lifecycle`` on ringraft, NATS JetStream and etcd, alternating on one machine.
+"""Runs item lifecycles (add, claim, complete) on ringraft, NATS JetStream and etcd, alternating on one machine.
 
     python -m bench.peers                                  ringraft's stream, nats-durable and etcd; about 2 minutes
     python -m bench.peers --peer nats --rounds 9 --json    NATS with its default of one sync every two minutes
@@ -31,7 +31,6 @@ import aiohttp
 import psutil
 
 from bench.cluster import Cluster
-from bench.lifecycle import CONFIG, batch_lifecycle, one_lifecycle
 from chaos.machine import machine_line
 from ringraft import __version__
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
@@ -41,12 +40,44 @@ REPLICAS = 3
 START_S = 30.0
 STOP_S = 5.0
 WARM_UP_S = 0.5
+CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
+"""A 200-byte config once encoded."""
 PAYLOAD = json.dumps(CONFIG).encode()
 SCENARIOS = ((1, 1), (16, 1), (64, 1), (8, 100))
 """(in flight, items per call)."""
 
+Call = Callable[[str, dict[str, object]], Awaitable[dict[str, object]]]
+"""Sends one request. Takes the verb and the request body, and returns the response body."""
+
 Lifecycle = Callable[[int, int], Awaitable[int]]
 """Takes the worker's number and the items per call, and returns the number of lifecycles done."""
+
+
+async def one_lifecycle(call: Call, node_id: str) -> int:
+    """Add, claim and complete one item; the claim may take any item of the queue."""
+    await call("add", {"work_type": "bench", "config": CONFIG})
+    claimed = await call("claim", {"node_id": node_id, "wait_s": 5})
+    item = claimed["work"]
+    assert isinstance(item, dict), f"nothing to claim although an add was acknowledged: {claimed}"
+    await call("complete", {"work_id": item["work_id"], "token": item["lease"]["token"], "result": {"ok": 1}})
+    return 1
+
+
+async def batch_lifecycle(call: Call, node_id: str, per_call: int) -> int:
+    """Add, claim and complete ``per_call`` items in batches. Claims repeat until that many were granted."""
+    await call("add_batch", {"items": [{"work_type": "bench", "config": CONFIG}] * per_call})
+    left = per_call
+    while left:
+        claimed = await call("claim", {"node_id": node_id, "max_items": min(left, 100), "wait_s": 5})
+        items = claimed["items"]
+        assert isinstance(items, list) and items, f"nothing to claim although an add was acknowledged: {claimed}"
+        done = [{"work_id": i["work_id"], "token": i["lease"]["token"], "result": {"ok": 1}} for i in items]
+        answer = await call("complete_batch", {"items": done})
+        outcomes = answer["items"]
+        assert isinstance(outcomes, list)
+        assert all(o["status"] == "completed" for o in outcomes), outcomes
+        left -= len(items)
+    return per_call
 
 
 @dataclass(frozen=True, slots=True)

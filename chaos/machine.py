@@ -18,7 +18,7 @@ def commit() -> str:
         return subprocess.run(["git", *words], cwd=root, capture_output=True, text=True, check=False).stdout.strip()
 
     name = git("describe", "--always")
-    changed = git("status", "--porcelain", "--untracked-files=no", "--", ":!bench/results", ":!chaos/results")
+    changed = git("status", "--porcelain", "--untracked-files=no", "--", ":!chaos/results")
     return f"{name}-dirty" if name and changed else name or "unknown"
 
 

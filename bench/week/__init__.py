@@ -1,1 +1,0 @@
-"""Simulates a week of a GPU cluster to compare schedulers."""
