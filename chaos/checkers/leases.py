@@ -1,9 +1,11 @@
-"""Checks that leases are exclusive: always in log time, and in real time while clock drift is within its bound."""
+"""Checks that leases are exclusive in real time, while clock drift is within its bound.
+
+The simulator checks the same in log time (``chaos.sim.queue_monitor``).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from math import inf
 
 from chaos.checkers.history import Ending, FinalState, History, Op, Violation, granted
@@ -14,45 +16,6 @@ LEASE_DEFAULT_S = 30.0
 
 RESOLUTION_S = 0.001
 """Log time has millisecond resolution."""
-
-
-@dataclass(frozen=True, slots=True)
-class LoggedGrant:
-    """A lease as recorded in the Raft log."""
-
-    work_id: str
-    token: int
-    node_id: str
-    granted_log_ms: int
-    expires_log_ms: int
-    """The expiry after the last renewal."""
-    ended_log_ms: int | None
-    """The time at which the lease ended for any reason; None while it is active."""
-    ending: str
-    """The reason that the lease ended, such as ``expired``."""
-
-
-def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
-    """Check that the leases of an item do not overlap, and that none expires early."""
-    violations = []
-    last: dict[str, LoggedGrant] = {}
-    for grant in sorted(grants, key=lambda one: one.token):
-        before = last.get(grant.work_id)
-        if before is not None and (before.ended_log_ms is None or before.ended_log_ms > grant.granted_log_ms):
-            message = (
-                f"two leases overlap: {grant.work_id} was granted to {grant.node_id} (token {grant.token}) at log time "
-                f"{grant.granted_log_ms} ms, while {before.node_id} held token {before.token} until "
-                f"{before.expires_log_ms} ms"
-            )
-            violations.append(Violation("two_leases", message))
-        if grant.ending == "expired" and grant.ended_log_ms is not None and grant.ended_log_ms < grant.expires_log_ms:
-            message = (
-                f"the lease on {grant.work_id} (token {grant.token}) expired at log time {grant.ended_log_ms} ms, "
-                f"but it was valid until {grant.expires_log_ms} ms"
-            )
-            violations.append(Violation("expired_early", message))
-        last[grant.work_id] = grant
-    return violations
 
 
 def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Violation]:

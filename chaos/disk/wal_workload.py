@@ -25,7 +25,6 @@ from ringraft.consensus.storage.wal import WriteAheadLog
 
 WAL, SNAPSHOTS = "log", "snapshot"
 PAYLOAD_BYTES_MAX = 2500
-FLUSH_SHARE = 0.3
 Emit = Callable[[list[Any]], None]
 
 

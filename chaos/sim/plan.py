@@ -400,7 +400,6 @@ NEEDS_PEERS = frozenset(
     {"isolate", "halves", "ring", "bridge", "one_link", "flap", "resets", "transfer", "bit_flip", "wipe", "hunt",
      "lagging_majority", REPLACE_VOTER, RESIZE, DAMAGED_TAIL}
 )  # fmt: skip
-POWER = frozenset({"power_cut", "power_cut_all"})
 
 
 def draw(

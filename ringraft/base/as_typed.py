@@ -5,6 +5,7 @@ Nothing here refuses a value. What cannot be converted is returned as it is, and
 
 from __future__ import annotations
 
+import codecs
 import math
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -24,6 +25,17 @@ from ringraft.base.schema import (
 )
 
 TRUTH_VALUES = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+
+
+def encoding_of(data: bytes) -> str:
+    """Detect UTF-16 and UTF-32, which Windows programs write. Anything else is taken for UTF-8."""
+    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        return "utf-32"
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "utf-16"
+    if b"\0" in data[:2]:
+        return "utf-16-be" if data[0] == 0 else "utf-16-le"
+    return "utf-8-sig"
 
 
 def coerce(schema: Schema, value: Any, is_null: Callable[[Any], bool] = lambda value: False) -> Any:

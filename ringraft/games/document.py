@@ -6,12 +6,12 @@ stays a string, and the field that contains it determines its type.
 
 from __future__ import annotations
 
-import codecs
 import re
 from typing import Final, TypeAlias
 
 import yaml
 
+from ringraft.base.as_typed import encoding_of
 from ringraft.games.command import PLACEHOLDER
 
 VALUES_MAX: Final = 50_000
@@ -67,16 +67,8 @@ class _Loader(yaml.SafeLoader):
 
 
 def _decode(data: bytes) -> str:
-    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        encoding = "utf-32"
-    elif data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        encoding = "utf-16"
-    elif b"\0" in data[:2]:
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
-    else:
-        encoding = "utf-8"
     # Invalid bytes are harmless in a comment. _Tree rejects them in a value.
-    text = data.decode(encoding, "replace").lstrip("\ufeff").rstrip("\x1a")
+    text = data.decode(encoding_of(data), "replace").lstrip("\ufeff").rstrip("\x1a")
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return "\n".join(_LINE_START.sub(lambda found: found[0].replace("\xa0", " "), line).rstrip("\t ") for line in lines)
 

@@ -59,12 +59,11 @@ class Send:
 
 @dataclass(slots=True)
 class StoredEntry:
-    """One node's gossip entry as stored here, with its timestamps and size."""
+    """One node's gossip entry as stored here, with its age and size."""
 
     entry: Entry
     published_s: float
     """Time at which the owner published the entry, on this node's clock."""
-    received_s: float
     bytes: int
 
 
@@ -303,7 +302,7 @@ class Gossip:
         self._store(entry, now_s, is_quick=is_quick)
 
     def _store(self, entry: Entry, now_s: float, *, is_quick: bool) -> None:
-        self._entries[entry.node_id] = StoredEntry(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
+        self._entries[entry.node_id] = StoredEntry(entry, now_s - entry.age_s, content_bytes(entry.content))
         self._summary = None
         if not self._rumours:
             self._rumours_sent_s = now_s  # The batching delay starts now.

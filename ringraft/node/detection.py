@@ -35,7 +35,6 @@ class Detection:
         self._grace_s = grace_s
         self._clock = clock
         self._lock = asyncio.Lock()
-        self._unreached: set[str] = set()
         self.mode: MembershipMode | None = None
         """None until the first mode is set. A worker learns the mode from the cluster."""
         self.swim: Swim | None = None

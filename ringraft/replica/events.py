@@ -40,11 +40,6 @@ class EventRing:
         """The sequence number of the newest event, or of the newest lost event if the buffer is empty."""
         return self._events[-1].seq if self._events else self._lost_through
 
-    @property
-    def lost_through(self) -> int:
-        """Events up to this sequence number are gone. 0 if none is."""
-        return self._lost_through
-
     def __len__(self) -> int:
         return min(len(self._events), self._size)
 

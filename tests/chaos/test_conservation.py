@@ -7,7 +7,6 @@ from typing import Any
 
 from chaos.checkers import conservation, convergence, leases, unique
 from chaos.checkers.history import Ending, FinalState, History, Op, Violation
-from chaos.checkers.leases import LoggedGrant
 from chaos.checkers.report import report
 from chaos.checkers.run_settings import RunSettings
 from tests.chaos.random_histories import RandomProgram
@@ -147,15 +146,6 @@ def test_a_renewed_lease_lasts_longer() -> None:
     history = [claim(0, "a", 1), claim(40, "a", 2)]
     assert leases.check(History(history), []) == []
     assert rules(leases.check(History([*history, renewed]), [])) == ["two_leases"]
-
-
-def test_overlap_and_early_expiry_in_log_time_are_reported() -> None:
-    first = LoggedGrant("a", 1, "w1", 0, 5000, 4000, "released")
-    second = LoggedGrant("a", 2, "w2", 4000, 9000, None, "")
-    assert leases.exclusive_in_log_time([second, first]) == []
-    early = replace(first, ending="expired")
-    assert rules(leases.exclusive_in_log_time([early, second])) == ["expired_early"]
-    assert rules(leases.exclusive_in_log_time([replace(first, ended_log_ms=None), second])) == ["two_leases"]
 
 
 def unique_rules(*ops: Op) -> list[str]:

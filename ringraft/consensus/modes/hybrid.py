@@ -12,11 +12,11 @@ import asyncio
 import logging
 from dataclasses import dataclass
 
-from ringraft.consensus.base import Leadership, ProposalError, Status
+from ringraft.consensus.base import ProposalError
 from ringraft.consensus.core.safety import quorum_size
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.messages import Heartbeat, Rank, decode, encode
-from ringraft.consensus.modes.policy import LogAccess
+from ringraft.consensus.modes.policy import LogAccess, RaftPolicy
 
 logger = logging.getLogger(__name__)
 
@@ -37,11 +37,15 @@ class Peer:
     """The number of consecutive times that this voter lost leadership quickly or a transfer to it failed."""
 
 
-class Hybrid:
-    """The ``hybrid`` policy, which moves Raft leadership to the voter of highest priority. Runs on the event loop."""
+class Hybrid(RaftPolicy):
+    """The ``hybrid`` policy, which moves Raft leadership to the voter of highest priority. Runs on the event loop.
+
+    After a manual transfer of leadership, a voter of higher priority gets it back once it has been eligible for
+    ``settle_ms``.
+    """
 
     def __init__(self, access: LogAccess, *, priority: int, times: Times) -> None:
-        self._access = access
+        super().__init__(access)
         self._times = times
         self._priority = priority
         self._peers: dict[str, Peer] = {}
@@ -51,21 +55,6 @@ class Hybrid:
         """The last known Raft leader and the time at which it was first seen."""
         self.transfers = 0
         """The number of successful leadership transfers to a voter of higher priority."""
-
-    def epoch_number(self, term: int) -> int | None:
-        return term
-
-    def may_read(self) -> bool:
-        return True
-
-    def refusal(self) -> ProposalError | None:
-        return None
-
-    def leadership(self) -> Leadership:
-        return self._access.log_leadership()
-
-    def adjust_status(self, status: Status) -> Status:
-        return status
 
     def on_message(self, peer_id: str, body: bytes) -> None:
         message = decode(body)
@@ -156,10 +145,3 @@ class Hybrid:
             return
         peer.failures = min(peer.failures + 1, DOUBLINGS_MAX)
         logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._access.node_id, error)
-
-    async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Transfer leadership. A voter of higher priority gets it back once it has been eligible for ``settle_ms``."""
-        return await self._access.transfer(to, deadline_s)
-
-    def end(self) -> None:
-        """Do nothing, because this policy holds no resources."""

@@ -31,6 +31,18 @@ if _fallocate is not None:
     _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
 
 
+class FileDamaged(Exception):
+    """A stored file is corrupt at ``offset``."""
+
+    def __init__(self, path: Path, offset: int, detail: str) -> None:
+        super().__init__(
+            f"{path}: damaged at offset {offset}: {detail}. Nothing was changed. Restore this node's data directory "
+            "whole from a backup, or resync it from its peers (ringraft node empty-log); never remove single files"
+        )
+        self.path = path
+        self.offset = offset
+
+
 class DiskFailed(Exception):
     """A disk operation failed, and the state of the file is unknown.
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
-from ringraft.consensus.storage.disk import TEMPORARY_SUFFIX, Disk, disk_failure, read_whole
+from ringraft.consensus.storage.disk import TEMPORARY_SUFFIX, Disk, FileDamaged, disk_failure, read_whole
 from ringraft.consensus.storage.hard_state import (
     COMMITTED_NAME,
     MARK_NAME,
@@ -49,16 +49,8 @@ LogEntry = tuple[bytes, int, int]
 """(command, index, term), PySyncObj's form of a log entry."""
 
 
-class WalDamaged(Exception):
+class WalDamaged(FileDamaged):
     """The write-ahead log or a file next to it is corrupt. The node must not vote or serve with it."""
-
-    def __init__(self, path: Path, offset: int, detail: str) -> None:
-        super().__init__(
-            f"{path}: damaged at offset {offset}: {detail}. Nothing was changed. Restore this node's data directory "
-            "whole from a backup, or resync it from its peers (ringraft node empty-log); never remove single files"
-        )
-        self.path = path
-        self.offset = offset
 
 
 class Alignment(Enum):

@@ -21,6 +21,7 @@ from ringraft.consensus.storage.disk import (
     TEMPORARY_SUFFIX,
     Disk,
     DiskFile,
+    FileDamaged,
     disk_failure,
 )
 
@@ -42,16 +43,8 @@ KIND_HEAD, KIND_CHUNK, KIND_END = 1, 2, 3
 FLAG_RECEIVED = 1
 
 
-class SnapshotDamaged(Exception):
+class SnapshotDamaged(FileDamaged):
     """A snapshot file is corrupt. The state must not be restored from it."""
-
-    def __init__(self, path: Path, offset: int, detail: str) -> None:
-        super().__init__(
-            f"{path}: damaged at offset {offset}: {detail}. Nothing was changed. Restore this node's data directory "
-            "whole from a backup, or resync it from its peers (ringraft node empty-log); never remove single files"
-        )
-        self.path = path
-        self.offset = offset
 
 
 @dataclass(frozen=True, slots=True)
