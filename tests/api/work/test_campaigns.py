@@ -44,16 +44,18 @@ async def test_a_campaign_reports_the_progress_of_its_sprt(cluster: FakeCluster)
     match = {"board_type": "hex8", "candidate": "mcts-64", "opponent": "mcts-16"}
     order = {"campaign_id": "better", "work_type": "evaluation", "config": match, "stop": {"sprt": {"elo1": 100}}}
     async with ApiClient(cluster.nodes["n1"]) as api:
-        assert (await api.post("/campaigns", {**order, "item_units": 10}))[0] == 200
+        assert (await api.post("/campaigns", {**order, "item_units": 20}))[0] == 200
         before = (await api.get("/campaigns/better"))[1]["stop"]["sprt"]
         work = (await api.post("/work/claim", {"node_id": "w1"}))[1]["work"]
         token = {"work_id": work["work_id"], "token": work["lease"]["token"]}
-        won = {"opponent": "mcts-16", "wins": 9, "draws": 0, "losses": 1, "errors": 0}
+        won = {"opponent": "mcts-16", "wins": 18, "draws": 0, "losses": 2, "errors": 0}
         assert (await api.post("/work/complete", {**token, "result": won}))[0] == 200
         after = (await api.get("/campaigns/better"))[1]["stop"]["sprt"]
     asked = {"elo0": 0, "elo1": 100, "alpha": 0.05, "beta": 0.05, "bounds": [-2.9444, 2.9444]}
     assert before == {**asked, "llr": 0.0, "decision": "undecided"} and str(before["llr"]) == "0.0"
-    assert after == {**asked, "llr": after["llr"], "decision": "better"} and after["llr"] > 2.9444
+    assert after == {**asked, "llr": after["llr"], "decision": "better"} and after["llr"] == pytest.approx(
+        3.788, abs=0.005
+    )
 
 
 async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: FakeCluster) -> None:
