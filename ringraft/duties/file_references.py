@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from ringraft.state.records import Item
+from ringraft.state import datasets
+from ringraft.state.model import WindowSize
+from ringraft.state.records import DatasetRecord, Item
 from ringraft.state.tables import Tables
 
 NAME_CHARS: Final = 64
@@ -21,20 +23,47 @@ PAGE_ITEMS: Final = 32
 
 
 async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
-    """Return every file that an item, campaign, schedule, game or pin refers to, and each config's newest files.
+    """Return every file that an item, campaign, schedule, game or pin refers to, and those of every window.
 
     The scan is time-sliced and includes items added while it runs. It skips items up to ``after_seq``.
     """
     found = set(_named_by_records(tables))
     until_s = time.perf_counter() + SLICE_S
+    firsts: dict[str, int] = {}
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
             found.update(_named_by(item))
+            if (span := item.spec.new.span) is not None:
+                key = datasets.key_of(item.spec.new)
+                firsts[key] = min(span[1][0], firsts.get(key, span[1][0]))
         after_seq = page[-1].spec.seq
         if time.perf_counter() >= until_s:
             await asyncio.sleep(0)
             until_s = time.perf_counter() + SLICE_S
-    return found | set(_named_by_records(tables))
+    for key in list(tables.datasets):
+        for one in _in_windows(tables, key, firsts):
+            found.update(sha256.hex() for sha256, _ in one.files)
+            if time.perf_counter() >= until_s:
+                await asyncio.sleep(0)
+                until_s = time.perf_counter() + SLICE_S
+    found.update(_named_by_records(tables))
+    return found
+
+
+def _in_windows(tables: Tables, key: str, firsts: Mapping[str, int]) -> Iterable[datasets.Played]:
+    """A dataset's items in the windows of its trainings, which start at ``firsts``, and in those of its next ones."""
+    dataset = tables.datasets.get(key)
+    if dataset is None:
+        return ()
+    first = min(datasets.window_start(tables, dataset, size).items for size in _sizes(tables, dataset))
+    return (one for _, one in datasets.listed(tables, dataset, min(first, firsts.get(key, first)), dataset.totals[0]))
+
+
+def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
+    names = tables.indexes.rules.get(dataset.key.partition(datasets.SEPARATOR)[0], ())
+    orders = (tables.campaigns[name].order for name in names)
+    sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) == dataset.key}
+    return sizes | {dataset.window or (0, 0, 0), datasets.default_size(tables)}
 
 
 def _named_by_records(tables: Tables) -> Iterable[str]:
@@ -44,6 +73,7 @@ def _named_by_records(tables: Tables) -> Iterable[str]:
     yield from (one.model.hex() for one in tables.configs.values() if one.model)
     yield from (model.hex() for one in tables.configs.values() for _, model in one.earlier)
     yield from (sha256.hex() for one in tables.configs.values() for sha256 in one.files)
+    yield from (sha256.hex() for one in tables.datasets.values() for sha256 in one.state)
     yield from (game.bundle.hex() for game in tables.games.values())
     for tally in tables.tallies.values():
         yield from (sha256.hex() for sha256 in tally.files)

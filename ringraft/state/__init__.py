@@ -7,7 +7,8 @@ Layers, each importing only those below it:
 
 - ``machine`` applies entries; ``invariants`` checks the result in tests.
 - ``decide`` has one function per command; ``snapshot`` and ``digest`` serialize and hash the state.
-- ``scheduling`` decides which item goes to which node; ``view`` renders items for the API.
+- ``scheduling`` decides which item goes to which node; ``view`` renders items for the API; ``datasets`` finds
+  the window of games that a training gets.
 - ``tables``, ``indexes``, ``groups`` and ``items`` hold the state.
 - ``encoding`` defines the stored form.
 - ``commands``, ``records``, ``model``, ``matching``, ``training`` and ``containers`` define values and structures.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringraft.state.model import Limits, NewItem, Since, record
+from ringraft.state.model import Limits, NewItem, Since, WindowSize, record
 from ringraft.state.records import CampaignOrder, ScheduleOrder, StageDefaults, VoterRecord
 
 GROUP_WEIGHT = 500
@@ -572,6 +572,40 @@ class PromoteModel:
 
 
 @record
+class ImportGames:
+    """Add games that were played elsewhere to a dataset, and optionally models and a trainer's state.
+
+    Result: ``{status: imported, dataset, added, offset}``. An import may take many commands. Items that it has already
+    added are skipped, so any of them can be repeated.
+    """
+
+    class_key: str
+    experiment: str
+    source: bytes
+    """A SHA-256 that identifies the whole import."""
+    offset: int = 0
+    """The number of the import's items before ``items``."""
+    items: tuple[tuple[int, int, int, tuple[tuple[bytes, int], ...]], ...] = ()
+    """Each is a ``datasets.Played``."""
+    window: WindowSize | None = None
+    models: tuple[bytes, ...] = ()
+    """Trained models, oldest first."""
+    best: bytes = b""
+    state: tuple[bytes, ...] = ()
+    state_bytes: int = 0
+
+
+@record
+class DeleteDataset:
+    """Forget a dataset's games and trainer's state, some pages at a time. Its models stay.
+
+    Result: ``{status: deleting|deleted, dataset}``.
+    """
+
+    key: str
+
+
+@record
 class AddGame:
     """Register a game, or a new version of it. Result: ``{status: added|exists, name, version}``."""
 
@@ -655,7 +689,7 @@ Op = (
     | FormVoters | AnnounceVoter | AdmitVoter | AddLearner | RemoveVoter
     | CreateCampaign | PauseCampaign | ResumeCampaign | SetTarget | EndCampaign | HoldCampaigns | SetFactors
     | SetCurriculum | PromoteModel | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
-    | RunSchedule | AddGame | RemoveGame | SaveCheckpoint
+    | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
 )  # fmt: skip
 
 
@@ -678,6 +712,8 @@ def weight(op: object) -> int:
             return OP_WEIGHT + len(leases)
         case Complete(spawn=spawn):
             return OP_WEIGHT + 1 + len(spawn)
+        case ImportGames() | DeleteDataset():
+            return GROUP_WEIGHT
         case EndCampaign() | ResetQueue() | Cancel(group=str()) | Retry(group=str()) | SetPriority(group=str()):
             return GROUP_WEIGHT
     return OP_WEIGHT + 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringraft.state.datasets import Totals, listed
 from ringraft.state.decide.audit import AUDIT_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.decide.credential import TOKENS_MAX
@@ -44,6 +45,7 @@ def check(machine: StateMachine) -> None:
     check_voters(tables)
     check_campaigns(tables)
     check_configs(tables)
+    check_datasets(tables)
     check_schedules(tables)
     check_indexes(tables)
 
@@ -205,6 +207,20 @@ def check_configs(tables: Tables) -> None:
     assert len(tables.configs) <= CONFIGS_MAX, "too many configs"
     for one in tables.configs.values():
         assert one.promotions > 0 or not one.model, f"{one.class_key} has a model that nobody promoted"
+
+
+def check_datasets(tables: Tables) -> None:
+    """Check each dataset's totals and times against its pages."""
+    numbers = {(key, number) for key, one in tables.datasets.items() for number in range(one.first_page, one.end_page)}
+    assert numbers == tables.game_pages.keys(), "datasets and their pages do not match"
+    for key, dataset in tables.datasets.items():
+        starts = [Totals(*tables.game_pages[key, n].before) for n in range(dataset.first_page, dataset.end_page)]
+        totals, next_ms, seen = starts[0] if starts else Totals(), 0, set()
+        for position, one in listed(tables, dataset, 0, dataset.totals[0]):
+            assert position == totals.items and one.wall_ms >= next_ms, f"item {position} of {key} is out of order"
+            seen.add(totals)
+            totals, next_ms = totals.plus(one), one.wall_ms + len(one.files)
+        assert totals == dataset.totals and seen.issuperset(starts), f"the totals of {key} do not match its items"
 
 
 def check_campaigns(tables: Tables) -> None:

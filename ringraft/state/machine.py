@@ -15,7 +15,8 @@ from weakref import WeakSet
 from ringraft.state import commands as ops
 from ringraft.state import snapshot, view
 from ringraft.state.containers.lazy_heap import LazyHeap
-from ringraft.state.decide import campaign, claim, finish, gang, idempotency, lock, node, preempt, time
+from ringraft.state.datasets import DATASETS_SINCE
+from ringraft.state.decide import campaign, claim, dataset, finish, gang, idempotency, lock, node, preempt, time
 from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
 from ringraft.state.digest import Digest
 from ringraft.state.encoding.codec import Record, pack_item, pack_spec
@@ -208,6 +209,8 @@ class StateMachine:
                 continue
             self._digest.touch_item(old, new)
             if new is not None:
+                if old is None and new.spec.new.span is not None:
+                    self._put_records(dataset.with_training(tables, new.spec.new))
                 if tables.campaigns and old is not None and (old.end is None) != (new.end is None):
                     ended_or_retried.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
@@ -292,6 +295,9 @@ class StateMachine:
             tables.formation_id = decision.formation_id
         version = agreed_version(tables.voters.values(), tables.version)
         if version != tables.version:
+            if tables.version < DATASETS_SINCE <= version:
+                carried = self._guarded(dataset.carry_over, at)
+                self._put_records({} if isinstance(carried, Rejected) else carried.records)
             tables.version = version
             # The matching rules depend on the version.
             tables.forget_matches()

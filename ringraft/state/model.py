@@ -137,6 +137,16 @@ class HistoryEntry(Compact, frozen=True):
     at_wall_ms: int
 
 
+WindowSize = tuple[int, int, int]
+"""The (games, items, files) that a window holds at least."""
+
+Sums = tuple[int, int, int, int, int]
+"""(items, games, rows, files, bytes), as ``datasets.Totals`` is stored."""
+
+Span = tuple[int, Sums, Sums]
+"""A fixed window: ``DatasetRecord.born``, and the dataset's totals before the window and at its end."""
+
+
 @record
 class NewItem:
     """A submitted work item in canonical form. The state machine generates ``work_id`` if it is None."""
@@ -172,6 +182,12 @@ class NewItem:
     """
     grace_ms: Annotated[int | None, Since(6)] = None
     """The time between SIGTERM and SIGKILL when its program is stopped. None leaves it to the executor."""
+    experiment: Annotated[str, Since(7)] = ""
+    """The experiment whose games and models the item uses and adds to; empty for those of its variant."""
+    window: Annotated[WindowSize | None, Since(7)] = None
+    """For a training: the size of its window."""
+    span: Annotated[Span | None, Since(7)] = None
+    """The window as it was when the item was added. Only the state machine sets it."""
 
 
 @dataclass(frozen=True, slots=True)

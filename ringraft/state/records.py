@@ -25,6 +25,8 @@ from ringraft.state.model import (
     HistoryEntry,
     NewItem,
     Since,
+    Sums,
+    WindowSize,
     WorkState,
     record,
 )
@@ -74,6 +76,10 @@ class CampaignOrder:
     """The most units per item that the executor accepts. ``campaign_units_max`` always applies."""
     takes_best: Annotated[bool, Since(5, is_hint=True)] = False
     """Whether the items' config includes the most recently promoted model, as ``model``."""
+    experiment: Annotated[str, Since(7)] = ""
+    """As in ``NewItem``."""
+    window_games: Annotated[int, Since(7)] = 0
+    """Training campaigns: the games in the window. If set, it replaces ``window``."""
 
 
 @record
@@ -121,7 +127,7 @@ class TallyRecord:
     fresh: int = 0
     """Training campaigns: the games that no completed training has used."""
     files: tuple[bytes, ...] = ()
-    """Training campaigns: SHA-256 of the newest game files, oldest first."""
+    """Training campaigns: SHA-256 of the newest game files, oldest first. Empty from version 7."""
     minted_log_ms: int | None = None
     """When the newest item was created."""
     newest_wall_ms: int | None = None
@@ -170,9 +176,10 @@ class FactorRecord:
 
 @record
 class ConfigRecord:
-    """A config's newest games and promoted model."""
+    """The promoted model of a variant or an experiment."""
 
     class_key: str
+    """The key of its dataset, such as ``hex8_2p`` or ``hex8_2p:baseline``. ``LineageRecord`` has the same."""
     games_wall_ms: int | None = None
     """When a self-play item last completed, to within ``GAMES_STEP_MS``."""
     model: bytes = b""
@@ -182,9 +189,47 @@ class ConfigRecord:
     promoted_wall_ms: int | None = None
     promotions: int = 0
     files: Annotated[tuple[bytes, ...], Since(6)] = ()
-    """SHA-256 of the newest game files, oldest first."""
+    """SHA-256 of the newest game files, oldest first. Empty from version 7, which has ``DatasetRecord``."""
     earlier: Annotated[tuple[tuple[int, bytes], ...], Since(7)] = ()
     """(number, SHA-256) of some former best models, oldest first. Rating games are played against them."""
+
+
+@record
+class DatasetRecord:
+    """The games and the trainer's state of a variant or an experiment. Its models are stored under the same key."""
+
+    key: str
+    born: int
+    """The index of the entry that created it, which distinguishes it from a deleted dataset with the same key."""
+    totals: Sums = (0, 0, 0, 0, 0)
+    """The sums over all items so far, including those that are no longer listed."""
+    first_page: int = 0
+    end_page: int = 0
+    """The pages numbered from ``first_page`` up to ``end_page`` exist."""
+    next_wall_ms: int = 0
+    """The earliest time of the next file."""
+    window: WindowSize | None = None
+    """The window size of the newest training."""
+    imports: tuple[tuple[bytes, int], ...] = ()
+    """(``ImportGames.source``, items added) of the newest imports."""
+    state: tuple[bytes, ...] = ()
+    """The trainer's state: SHA-256 of the files of a packed directory, as in ``Checkpoint``."""
+    state_bytes: int = 0
+    state_by: str = ""
+    """The training that left the state; empty if it was imported."""
+    state_wall_ms: int | None = None
+
+
+@record
+class GamesPageRecord:
+    """Consecutive items of a dataset."""
+
+    key: str
+    number: int
+    before: Sums
+    """The dataset's totals before the page's first item."""
+    items: bytes
+    """The concatenated encodings of each ``datasets.Played``, which take a tenth of the memory of objects."""
 
 
 StageDefaults = tuple[str, bytes, int | None, int]

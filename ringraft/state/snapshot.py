@@ -160,7 +160,8 @@ def slices(frozen: FrozenState) -> Iterator[bytes]:
         yield from _full_slices(buffer)
     for record in frozen.others:
         buffer += pack_record(record)
-    yield from _full_slices(buffer)
+        if len(buffer) >= SLICE_BYTES:
+            yield from _full_slices(buffer)
     for record in frozen.keys():
         buffer += pack_record(record)
         if len(buffer) >= SLICE_BYTES:

@@ -25,10 +25,12 @@ from ringraft.state.records import (
     ConfigKey,
     ConfigRecord,
     ConfiguredRecord,
+    DatasetRecord,
     DrainedRecord,
     FactorRecord,
     FaultRecord,
     GameRecord,
+    GamesPageRecord,
     GatheringRecord,
     HeldRecord,
     Item,
@@ -84,6 +86,8 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     LineageRecord: lambda one: ("lineage", one.class_key),
     ConfiguredRecord: lambda one: ("configured", ""),
     GameRecord: lambda one: ("game", one.name),
+    DatasetRecord: lambda one: ("dataset", one.key),
+    GamesPageRecord: lambda one: ("games_page", (one.key, one.number)),
 }
 """The id of each record type that is installed through ``Decision.records`` and stored in ``Tables.by_kind``."""
 
@@ -113,11 +117,13 @@ class Tables:
         "clock",
         "configs",
         "configured",
+        "datasets",
         "drained",
         "epoch",
         "factors",
         "faults",
         "formation_id",
+        "game_pages",
         "games",
         "gang_cooldowns",
         "gang_reservations",
@@ -218,6 +224,9 @@ class Tables:
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, from version 5 on."""
         self.games: dict[str, GameRecord] = {}
+        self.datasets: dict[str, DatasetRecord] = {}
+        self.game_pages: dict[tuple[str, int], GamesPageRecord] = {}
+        """By (dataset, page number)."""
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
         """The final items whose dependents have not been re-evaluated, oldest first."""
@@ -256,6 +265,8 @@ class Tables:
             "schedule": self.schedules,
             "configured": self.configured,
             "game": self.games,
+            "dataset": self.datasets,
+            "games_page": self.game_pages,
         }
 
     def dismantle(self) -> Iterator[None]:

@@ -60,6 +60,16 @@ def game_files(result: Any, artifacts: Any) -> list[bytes]:
     return [named] if named is not None else list(dict.fromkeys(digest for _, digest in _stored(artifacts)))
 
 
+def data_files(result: Any, artifacts: Any) -> list[tuple[bytes, int]]:
+    """(SHA-256, bytes) of the files that a self-play item adds to its dataset.
+
+    They are its ``game_files``, without artifacts that are marked ``"data": false``. An unknown size is 0.
+    """
+    data = [each for each, _ in _stored(artifacts) if each.get("data") is not False]
+    sizes = {digest: size for each, digest in _stored(data) if type(size := each.get("bytes")) is int and size > 0}
+    return [(digest, sizes.get(digest, 0)) for digest in game_files(result, data)]
+
+
 def games_played(result: Any, config: Any) -> int:
     """The number of games in a self-play item: the result's ``games``, or else the config's ``num_games``."""
     for given, name in ((result, "games"), (config, "num_games")):

@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.state.datasets import Totals, key_of
 from ringraft.state.encoding.codec import unpack_untouched
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
-from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
+from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, Span, WorkState
 from ringraft.state.records import Item, member_on, needs_code
 from ringraft.state.tables import Tables
 
@@ -98,6 +99,9 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
+    if new.experiment or new.span is not None:
+        window = None if new.span is None else window_view(new.span)
+        shown["game_dataset"] = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
     if (saved := one.checkpoint) is not None:
@@ -114,6 +118,17 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
     if spec.trace:
         shown["traceparent"] = f"00-{spec.trace}"
     return shown
+
+
+def totals_view(totals: Totals) -> dict[str, int]:
+    return dict(zip(("items", "games", "rows", "files", "bytes"), totals, strict=True))
+
+
+def window_view(span: Span) -> dict[str, Any]:
+    """A window: its size, its positions in the dataset, and the dataset's totals at its end."""
+    start, end = Totals(*span[1]), Totals(*span[2])
+    place = {"born": span[0], "first": start.items, "end": end.items}
+    return {**totals_view(end.since(start)), **place, "total_games": end.games, "total_rows": end.rows}
 
 
 def item_on(one: Item, node_id: str) -> dict[str, Any]:

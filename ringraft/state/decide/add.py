@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any
 
 from ringraft.state import commands as ops
+from ringraft.state.datasets import with_window
 from ringraft.state.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import (
@@ -135,6 +136,8 @@ class NewItems:
             if existing is not None:
                 self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
+            if new.window is not None:
+                new = with_window(tables, new)
             item = self._create(with_game(tables, new) if tables.games else new)
             fresh.append((item, number))
             self.answers.append({"status": "added", "work_id": item.spec.work_id})

@@ -12,6 +12,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
+from ringraft.state.datasets import DATASETS_SINCE, Totals, key_of
 from ringraft.state.decide.add import full
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.item import cancelled
@@ -43,7 +44,7 @@ MILLION = 1_000_000
 
 SHARE_MAX = 1000
 WINDOW_MAX = 256
-"""The most files in a training set. Each takes 64 characters in the item's config."""
+"""The largest window in items. Before version 7, also the most files in a window."""
 
 PACES_MAX = 16
 """The most classes whose speed is recorded per node. The least recently measured class is dropped."""
@@ -81,6 +82,8 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms)
     tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
+    if order.games is not None and (dataset := tables.datasets.get(key_of(order))) is not None:
+        tally = replace(tally, fresh=min(Totals(*dataset.totals).games, UNITS_MAX))
     records: dict[RecordId, Any] = {("campaign", name): record, ("tally", name): tally}
     if dropped is not None:
         records[("campaign", dropped)] = records[("tally", dropped)] = None
@@ -130,6 +133,7 @@ def _fault(tables: Tables, order: CampaignOrder) -> Rejected | None:
     within("/training/min_games", order.games, 1, UNITS_MAX)
     within("/training/cooldown_s", order.cooldown_ms, 0, UNITS_MAX)
     within("/training/window", order.window, 1 if order.games is not None else 0, WINDOW_MAX)
+    within("/training/window_games", order.window_games, 0, UNITS_MAX)
     if len(order.config) > payload_max:
         faults.append(("/config", f"{len(order.config)} bytes; at most {payload_max} (payload_bytes_max)"))
     elif not _is_map(order.config):
@@ -310,7 +314,9 @@ class _Counts:
         for name in names:
             tally, order = self._tally(name), self._tables.campaigns[name].order
             assert tally is not None
-            if new_files:
+            if order.experiment != item.spec.new.experiment:
+                continue
+            if new_files and self._tables.version < DATASETS_SINCE:
                 # The window counts items, not files. Otherwise an item with one file per game would evict its own
                 # games.
                 counts = (*(tally.file_counts or (1,) * len(tally.files)), len(new_files))[-order.window :]

@@ -15,6 +15,7 @@ from ringraft.state.decide import (
     claim,
     control,
     credential,
+    dataset,
     drain,
     factor,
     file,
@@ -88,6 +89,8 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.SetTarget: campaign.set_target,
     ops.EndCampaign: campaign.end,
     ops.PromoteModel: promotion.promote,
+    ops.ImportGames: dataset.import_games,
+    ops.DeleteDataset: dataset.delete,
     ops.AddGame: game.add,
     ops.RemoveGame: game.remove,
     ops.HoldCampaigns: factor.hold,
@@ -111,4 +114,4 @@ KEYED = frozenset({
     ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
     ops.AddGame, ops.RemoveGame,
 })  # fmt: skip
-"""The commands that store an idempotency key. The others are idempotent through their fencing token."""
+"""The commands that store an idempotency key. The others are idempotent by themselves, most through a fencing token."""

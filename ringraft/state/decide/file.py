@@ -6,6 +6,7 @@ A file that an item refers to is protected while the item exists, and needs no r
 from __future__ import annotations
 
 from ringraft.state import commands as ops
+from ringraft.state.datasets import key_of
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import Item, LineageRecord, PinRecord
@@ -60,16 +61,20 @@ def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> di
     """Append a training's model to its config's model history."""
     given = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
-    key = item.spec.new.class_key
+    return with_models(tables, key_of(item.spec.new), (model,), tuple(filter(None, files)), at)
+
+
+def with_models(
+    tables: Tables, key: str, newer: tuple[bytes, ...], files: tuple[bytes, ...], at: EntryContext
+) -> dict[RecordId, LineageRecord | None]:
+    """Append models to the history of a variant or an experiment. The last was trained on ``files``."""
     before = tables.lineages.get(key)
-    models = [one for one in before.models if one != model] if before is not None else []
+    models = [one for one in before.models if one not in newer] if before is not None else []
     records: dict[RecordId, LineageRecord | None] = {}
     if before is None and len(tables.lineages) >= LINEAGES_MAX:
         oldest = min(tables.lineages.values(), key=lambda one: (one.newest_wall_ms, one.class_key))
         records["lineage", oldest.class_key] = None
-    records["lineage", key] = LineageRecord(
-        key, (*models, model)[-MODEL_HISTORY_MAX:], tuple(file for file in files if file is not None), at.wall_ms
-    )
+    records["lineage", key] = LineageRecord(key, (*models, *newer)[-MODEL_HISTORY_MAX:], files, at.wall_ms)
     return records
 
 

@@ -9,7 +9,9 @@ import msgpack
 from msgspec import structs
 
 from ringraft.state import commands as ops
+from ringraft.state.datasets import DATASETS_SINCE
 from ringraft.state.decide.add import Fault, NewItems, refusal
+from ringraft.state.decide.dataset import with_played
 from ringraft.state.decide.file import TRAINING, model_of, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
@@ -81,6 +83,8 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     if planned is None and not feeds_training and not tables.faults:
         return Decision(_completed(end), items, events)
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
+    if tables.version >= DATASETS_SINCE:
+        records |= with_played(tables, item, end, at)
     if model is not None:
         records |= with_model(tables, item, model, at)
     if promotion is not None:
@@ -118,6 +122,7 @@ def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None
         on_dependency_failure="run",
         group=item.spec.work_id,
         class_key=class_key,
+        experiment=item.spec.new.experiment,
     )
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
+from ringraft.state.datasets import DATASETS_SINCE, SEPARATOR, key_of
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import ConfigRecord, End, Item
@@ -51,7 +52,8 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
     record = known or ConfigRecord(class_key)
     if known is None or end.wall_ms - (known.games_wall_ms or 0) >= GAMES_STEP_MS:
         record = replace(record, games_wall_ms=end.wall_ms)
-    files = game_files(unpacked(end.result), unpacked(end.artifacts)) if tables.version >= GAMES_SINCE else []
+    lists_files = GAMES_SINCE <= tables.version < DATASETS_SINCE
+    files = game_files(unpacked(end.result), unpacked(end.artifacts)) if lists_files else []
     if files:
         window = min(FILES_MAX, max(tables.limits.training_window, len(files)))
         record = replace(record, files=tuple(dict.fromkeys((*record.files, *files)))[-window:])
@@ -83,24 +85,26 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext)
     if given is None:
         return None
     model, over = given
+    class_key = key_of(item.spec.new)
     known = tables.configs.get(class_key)
     if over != (b"" if known is None else known.model):
         message = f"another model of {class_key} was promoted meanwhile: the next attempt evaluates against it"
         return Rejected("conflict", message)
-    return _promote(tables, class_key, model, item.spec.work_id, at)
+    return promote_in(tables, class_key, model, item.spec.work_id, at)
 
 
 def promote(tables: Tables, op: ops.PromoteModel, at: EntryContext) -> Decision | Rejected:
     if len(op.model) not in (0, MODEL_BYTES):
         return Rejected("invalid_field", f"a model's SHA-256 must have {MODEL_BYTES} bytes, not {len(op.model)}")
-    found = _promote(tables, op.class_key, op.model, "", at)
+    found = promote_in(tables, op.class_key, op.model, "", at)
     if isinstance(found, Rejected):
         return found
     found.key_lifetime = key_lifetime(tables, at)
     return found
 
 
-def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: EntryContext) -> Decision | Rejected:
+def promote_in(tables: Tables, class_key: str, model: bytes, work_id: str, at: EntryContext) -> Decision | Rejected:
+    """Make ``model`` the best one of a variant or an experiment."""
     known = tables.configs.get(class_key) or ConfigRecord(class_key)
     answer = Done({"status": "promoted", "config": class_key})
     if known.model == model:
@@ -115,7 +119,7 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
     if bool(known.model) != bool(model):
-        records |= _without_speeds(tables, class_key)
+        records |= _without_speeds(tables, class_key.partition(SEPARATOR)[0])
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
     return Decision(answer, events=events, records=records)

@@ -47,11 +47,13 @@ from ringraft.state.records import (
     ClassRecord,
     ConfigRecord,
     ConfiguredRecord,
+    DatasetRecord,
     DrainedRecord,
     End,
     FactorRecord,
     FaultRecord,
     GameRecord,
+    GamesPageRecord,
     GatheringRecord,
     Grant,
     HeldRecord,
@@ -185,6 +187,8 @@ KINDS: dict[str, type[Any]] = {
     "schedule": ScheduleRecord,
     "configured": ConfiguredRecord,
     "game": GameRecord,
+    "dataset": DatasetRecord,
+    "games_page": GamesPageRecord,
 }
 """Every record type except ``ItemSpec`` and ``Item``, by the tag that starts its encoding."""
 NESTED = frozenset({"campaign", "schedule"})
@@ -196,7 +200,7 @@ Record = (
     | DrainedRecord | NodeLimitRecord | FaultRecord | SubmitterRecord | ShareRecord | TokenRecord | AuditRecord
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
-    | PlaceRecord | GameRecord
+    | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5

@@ -21,7 +21,9 @@ from ringraft.state.model import COMMAND_VERSION, Command, Rejected, later_field
 from ringraft.state.records import (
     ConfigRecord,
     ConfiguredRecord,
+    DatasetRecord,
     GameRecord,
+    GamesPageRecord,
     LineageRecord,
     PinRecord,
     PlaceRecord,
@@ -96,12 +98,15 @@ OPS: dict[str, type[Any]] = {
     "run_schedule": ops.RunSchedule,
     "add_game": ops.AddGame,
     "remove_game": ops.RemoveGame,
+    "import_games": ops.ImportGames,
+    "delete_dataset": ops.DeleteDataset,
 }
 SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
     **dict.fromkeys((ops.SetShares, ShareRecord, SubmitterRecord, ConfigRecord, ops.PromoteModel, ConfiguredRecord), 5),
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
     **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
+    **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
 }
 """The version that introduced each command or record type newer than ``BASELINE``.
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state.commands import Claim
+from ringraft.state.datasets import DATASETS_SINCE, key_of, size_of, with_window
 from ringraft.state.model import NewItem, WorkState
 from ringraft.state.records import (
     ACTIVE,
@@ -146,7 +147,7 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
     if why is not None:
         return why
     if order.games is not None and not tally.open and tally.fresh < order.games:
-        return f"it waits for {order.games - tally.fresh} more games of {order.class_key}"
+        return f"it waits for {order.games - tally.fresh} more games of {key_of(order)}"
     return ""
 
 
@@ -257,7 +258,10 @@ class CampaignItemFactory:
             timeout_ms=order.timeout_ms,
             requirements=order.requirements,
             class_key=order.class_key,
+            experiment=order.experiment,
         )
+        if order.games is not None and self._tables.version >= DATASETS_SINCE:
+            new = with_window(self._tables, replace(new, window=size_of(order)))
         new = with_game(self._tables, new)
         seq = at.index * SEQS_PER_ENTRY + position
         work_id = self._name(campaign, tally.minted)
@@ -323,9 +327,9 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tabl
     config: dict[str, Any] = msgpack.unpackb(order.config, strict_map_key=False)
     if order.games is None:
         config |= {order.unit: units} if order.unit or tables.version < CAMPAIGN_FIXES_SINCE else {}
-    else:
+    elif tables.version < DATASETS_SINCE:
         config["files"] = [file.hex() for file in tally.files]
-    known = tables.configs.get(order.class_key)
+    known = tables.configs.get(key_of(order))
     if order.takes_best and known is not None and known.model:
         config["model"] = known.model.hex()
     packed: bytes = msgpack.packb(dict(sorted(config.items())))

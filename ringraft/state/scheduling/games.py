@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from ringraft.state.datasets import without_window
 from ringraft.state.matching import unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.records import GameRecord, Item, NodeRecord, ShapeKey, needs_code
@@ -199,7 +200,9 @@ def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
 
 
 def is_same_request(stored: NewItem, asked: NewItem) -> bool:
-    """Whether ``stored`` is the same request as ``asked``, apart from the version and defaults that its game added."""
+    """Whether ``stored`` is the same request as ``asked``, apart from its fixed window and what its game added."""
+    if stored.span is not None:
+        stored = without_window(stored, asked)
     if stored.game is None:
         return stored == asked
     return stored == replace(

@@ -137,6 +137,13 @@ EVERY_OP_SINCE_6 = (
 )
 """The commands that version 6 introduced or gave a new field."""
 
+EVERY_OP_SINCE_7 = (
+    ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
+    ops.DeleteDataset("nim_2p:a"),
+    ops.Add(NewItem("training", b"\x80", experiment="a", window=(8, 0, 0))),
+)
+"""The commands that version 7 introduced or gave a new field."""
+
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
     batch = tuple(Command(op, Key("p", "k", bytes(range(32)))) for op in kinds)
@@ -152,6 +159,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 
 def test_every_command_has_an_encoding() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
+    every += EVERY_OP_SINCE_7
     assert {type(op) for op in every} == set(OPS.values()) == set(ops.Op.__args__)
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
 
