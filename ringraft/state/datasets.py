@@ -74,6 +74,11 @@ def joined(variant: str, experiment: str) -> str:
     return f"{variant}{SEPARATOR}{experiment}" if experiment else variant
 
 
+def has_games(tables: Tables, key: str) -> bool:
+    """Whether a variant or an experiment has files of games, whatever the agreed version."""
+    return key in tables.datasets or (key in tables.configs and bool(tables.configs[key].files))
+
+
 def size_of(order: CampaignOrder) -> WindowSize:
     """The window of a training campaign."""
     return (order.window_games, 0, 0) if order.window_games else (0, order.window, 0)
@@ -127,10 +132,10 @@ def _items_of(page: GamesPageRecord) -> Iterator[Played]:
     return map(Played._make, unpacker)
 
 
-def first_listed(tables: Tables, dataset: DatasetRecord) -> int:
-    """The position of the oldest item that the dataset still lists."""
+def unlisted(tables: Tables, dataset: DatasetRecord) -> Totals:
+    """The totals of the items that are too old to be listed."""
     page = tables.game_pages.get((dataset.key, dataset.first_page))
-    return (dataset.totals if page is None else page.before)[0]
+    return Totals(*(dataset.totals if page is None else page.before))
 
 
 def listed(tables: Tables, dataset: DatasetRecord, first: int, end: int) -> Iterator[tuple[int, Played]]:

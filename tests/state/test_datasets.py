@@ -173,6 +173,7 @@ def test_the_oldest_pages_go_beyond_the_limit_and_all_go_with_their_dataset(monk
 def test_the_files_that_version_6_recorded_carry_over_when_the_last_voter_is_upgraded():
     queue = Queue()
     queue.machine, queue.entries = StateMachine(strict=True, version=6), []
+    queue.done(ops.Begin("v1"))
     queue.done(ops.FormVoters("f", (row("v1", 6),)))
     queue.done(ops.Configure(Limits(training_window=2)))
     queue.done(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from ringraft.api.server import rfc3339
 from ringraft.base import run_config
@@ -26,8 +27,9 @@ from ringraft.base.schema import (
     Object,
     String,
 )
+from ringraft.state.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.decide.checkpoint import CHECKPOINT_FILES_MAX
-from ringraft.state.model import GANG_SIZE_MAX, Limits
+from ringraft.state.model import GANG_SIZE_MAX, Limits, WindowSize
 
 WAIT_S_MAX = 60
 WORK_TYPES_MAX = 64
@@ -111,6 +113,21 @@ CHECKPOINT = Object(
 )
 
 
+WINDOW_FIELDS = {
+    "window": Field(Integer(1, WINDOW_FILES_MAX), "The window is the newest whole items that hold this many files."),
+    "window_games": Field(Integer(1, COUNT_MAX), "The window is the newest whole items that hold this many games."),
+}
+GAME_DATASET = Object(
+    {"name": Field(Nullable(ID), "The experiment. Default: none, which is the variant's own dataset."), **WINDOW_FIELDS}
+)
+
+
+def window_size(given: Mapping[str, Any]) -> WindowSize | None:
+    """The size that ``WINDOW_FIELDS`` ask for. With both fields, the window holds both amounts."""
+    size = (given.get("window_games", 0), 0, given.get("window", 0))
+    return size if any(size) else None
+
+
 def item_object(limits: Limits, *, is_open: bool) -> Object:
     """The schema of a submitted item. With ``is_open``, unknown fields are accepted and go into ``config``."""
     fields = {
@@ -132,6 +149,10 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "unique_key": Field(Nullable(NAME), "At most one unfinished item can have this key."),
         "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),
         "gang": Field(Nullable(GANG), "Run the item on several workers at once, all or none."),
+        "game_dataset": Field(
+            Nullable(GAME_DATASET),
+            "The dataset that the item uses and adds to. A training's window is fixed when the item is added.",
+        ),
         "strict": Field(
             Nullable(Boolean()), "Reject the item instead of warning, for example if no node could run it.", refers=True
         ),

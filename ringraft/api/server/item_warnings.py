@@ -14,6 +14,7 @@ from ringraft.api.server import game_catalog
 from ringraft.api.server.bodies import WORK_TYPE_ALIASES
 from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.games.arguments import STAGES
+from ringraft.state.datasets import has_games
 from ringraft.state.scheduling.games import OPEN_SPIEL, offered_types, offers_of, takes_any_game
 from ringraft.state.tables import Tables
 from ringraft.training import catalog
@@ -102,7 +103,7 @@ def _nearest_type(work_type: str, offered: frozenset[str]) -> str | None:
 def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
     """Warn if an item names no training files or players, and the cluster has no games or models to default to."""
     known = tables.configs.get(key)
-    if work_type == "training" and "files" not in config and not (known and known.files):
+    if work_type == "training" and "files" not in config and not has_games(tables, key):
         return [Fault("/config", NO_GAMES.format(key), "unsatisfiable")]
     has_model = key in tables.lineages or bool(known and known.model)
     if work_type in PLAYERS_FIELD and PLAYERS_FIELD[work_type] not in config and not has_model:

@@ -111,7 +111,7 @@ WORK_ITEM = shape(
         "artifacts": ANY,
         "history": array(HISTORY_ENTRY),
     },
-    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT},
+    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP},
 )
 PROBLEM = shape(
     {

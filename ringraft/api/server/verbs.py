@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from ringraft.api.server import game_catalog, item_warnings, run_items, strictjson
-from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
+from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies, window_size
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
@@ -266,6 +266,11 @@ class Submission:
         depends_on = find("depends_on")
         priority = find("priority")
         gang = find("gang")
+        dataset = find("game_dataset")
+        window = window_size(dataset) if dataset else None
+        if dataset and (not key or (window is not None and work_type != "training")):
+            message = "needs a board_type in the config, and only a training has a window; leave it out"
+            faults.append(Fault(f"{pointer}/game_dataset", message))
         packed_needs = b"" if needs is None else requirements(needs)
         if work_type == RUN_TYPE:
             packed_needs = run_items.admit(
@@ -291,6 +296,8 @@ class Submission:
             gang_timeout_ms=0 if gang is None else round((gang.get("timeout_s") or GANG_TIMEOUT_S) * 1000),
             strict=find("strict") or False,
             grace_ms=None if (grace_s := find("grace_s")) is None else round(grace_s * 1000),
+            experiment=(dataset.get("name") or "") if dataset else "",
+            window=window,
         )
 
     def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:

@@ -35,6 +35,7 @@ from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.commands import AddGame, Op, RemoveGame
+from ringraft.state.datasets import has_games
 from ringraft.state.decide.schedule import page as page_of
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.records import ItemSpec
@@ -151,7 +152,7 @@ def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
         f"{key} already has games or models, which the new game will inherit; "
         "if another program made them, rename the new game"
         for key in (f"{game.name}_{players}p" for players in game.players)
-        if key in tables.lineages or ((known := tables.configs.get(key)) is not None and (known.files or known.model))
+        if key in tables.lineages or has_games(tables, key) or (key in tables.configs and tables.configs[key].model)
     ]
 
 

@@ -12,10 +12,11 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
+from ringraft.games.arguments import CONTENT
 from ringraft.state.commands import Op, PromoteModel
+from ringraft.state.datasets import default_size, newest_files
 from ringraft.state.records import ConfigRecord
 from ringraft.state.view import rfc3339
-from ringraft.training.boards import CONTENT
 
 Body = dict[str, Any]
 
@@ -53,11 +54,13 @@ async def models(call: Call) -> Reply:
 async def model(call: Call) -> Reply:
     """Return the models of one config."""
     tables, name = call.node.replica.machine.tables, call.params["config"]
-    if name not in tables.configs and name not in tables.lineages:
+    if name not in tables.configs and name not in tables.lineages and name not in tables.datasets:
         raise Problem("not_found", f"{name} has no games or models")
     found = tables.configs.get(name) or ConfigRecord(name)
     earlier = [{"number": number, "model": each.hex()} for number, each in found.earlier]
-    return Reply(_row(call, found) | {"files": [file.hex() for file in found.files], "earlier": earlier})
+    dataset = tables.datasets.get(name)
+    files = newest_files(tables, dataset, default_size(tables)) if dataset else [file.hex() for file in found.files]
+    return Reply(_row(call, found) | {"files": files, "earlier": earlier})
 
 
 def _row(call: Call, record: ConfigRecord) -> Body:

@@ -19,6 +19,7 @@ from ringraft.api.server.responses import (
     MAP,
     MAP_OR_NULL,
     TEXT,
+    TEXT_OR_NULL,
     TIME,
     TIME_OR_NULL,
     array,
@@ -36,6 +37,7 @@ from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nulla
 from ringraft.games.arguments import STAGES
 from ringraft.games.description import Description, players_of
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
+from ringraft.state.datasets import key_of, size_of, span_of
 from ringraft.state.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.decide.schedule import page as page_of
 from ringraft.state.model import Limits
@@ -43,7 +45,7 @@ from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyR
 from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
-from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
+from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked, window_view
 from ringraft.training import catalog
 from ringraft.training.ratings.statistics import Sprt, Tally
 
@@ -89,6 +91,11 @@ def _body(limits: Limits) -> Object:
             "window": Field(
                 Nullable(Integer(1, WINDOW_MAX)), "Train on the files of this many of the newest self-play items."
             ),
+            "window_games": Field(
+                Nullable(Integer(1, UNITS_MAX)),
+                "Train on the newest self-play items that hold this many games. It replaces `window`.",
+                refers=True,
+            ),
         }
     )
     return Object(
@@ -110,6 +117,7 @@ def _body(limits: Limits) -> Object:
                                   "Attempts per item before it is replaced. Default: 3."),
             "timeout_s": Field(Nullable(TIMEOUT_S), "Maximum run time of one attempt."),
             "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
+            "experiment": Field(Nullable(ID), "The experiment whose games and models the items use and add to."),
             "stop": Field(Nullable(stop), "Rules that end the campaign before its target.", refers=True),
             "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: as configured.",
                               refers=True),
@@ -187,6 +195,7 @@ class Campaigns:
             None if sprt is None else _sprt_parameters(sprt),
             units_max=units_max,
             takes_best=takes_best,
+            experiment=find("experiment") or "",
         )
         if rule is not None:
             order = self._with_training_rule(order, rule)
@@ -199,6 +208,7 @@ class Campaigns:
             games=_or(rule.get("min_games"), limits.training_games_min),
             cooldown_ms=limits.training_cooldown_ms if cooldown_s is None else round(cooldown_s * 1000),
             window=_or(rule.get("window"), limits.training_window),
+            window_games=rule.get("window_games") or 0,
         )
 
 
@@ -310,14 +320,18 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
     order, tally = record.order, tables.tallies[record.campaign_id.lower()]
     rule = None
     if order.games is not None:
+        dataset = tables.datasets.get(key_of(order))
+        files = window_view(span_of(tables, dataset, size_of(order)))["files"] if dataset else len(tally.files)
         rule = {"min_games": order.games, "cooldown_s": seconds(order.cooldown_ms), "window": order.window,
-                "new_games": tally.fresh - (tally.taken if tally.open else 0), "files": len(tally.files)}  # fmt: skip
+                "new_games": tally.fresh - (tally.taken if tally.open else 0), "files": files,
+                **({"window_games": order.window_games} if order.window_games else {})}  # fmt: skip
     return {
         "campaign_id": record.campaign_id,
         "work_type": order.work_type,
         "config": unpacked(order.config),
         "takes_best": order.takes_best,
         "class": order.class_key,
+        "experiment": order.experiment or None,
         "state": record.state,
         "why": record.why or (idle_because(tables, record) if record.state == ACTIVE else ""),
         "error": tally.error,
@@ -372,6 +386,7 @@ def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
 CAMPAIGN = shape(
     {
         "campaign_id": TEXT, "work_type": TEXT, "config": MAP, "class": TEXT, "takes_best": FLAG,
+        "experiment": TEXT_OR_NULL,
         "state": enum("ACTIVE", "PAUSED", "DONE", "CANCELLED"), "why": TEXT, "error": TEXT,
         "held": FLAG, "target": COUNT_OR_NULL,
         "done": COUNT, "open": COUNT, "left": COUNT_OR_NULL, "unit": TEXT, "item_units": COUNT_OR_NULL,
@@ -388,7 +403,7 @@ EXAMPLE: Body = {
     "items": {"minted": 33, "live": 2, "completed": 31, "failed": 0}, "games": {"wins": 0, "draws": 0, "losses": 0},
     "priority": 50, "share": 10, "max_attempts": 3, "timeout_s": None, "requirements": {},
     "stop": {"elo": None, "sprt": None}, "training": None, "created_at": AT, "changed_at": AT,
-    "completed_at": AT,
+    "completed_at": AT, "experiment": None,
 }  # fmt: skip
 
 

@@ -56,6 +56,10 @@ def campaign() -> None:
 @click.option(
     "--window", type=click.IntRange(1, 256), help="Train on the games of this many of the newest self-play items."
 )
+@click.option(
+    "--window-games", type=click.IntRange(1), help="Train on the newest self-play items that hold this many games."
+)
+@click.option("--experiment", help="Use this experiment's games and models instead of those of the game itself.")
 @cluster_command
 async def create(target_: Target, **given: Any) -> int:
     """Create a campaign and print its id.
@@ -84,13 +88,15 @@ async def create(target_: Target, **given: Any) -> int:
 def _body(given: dict[str, Any]) -> dict[str, Any]:
     plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
     body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(given["config"]))}
-    body |= {name: given[name] for name in plain if given[name] is not None}
+    body |= {name: given[name] for name in (*plain, "experiment") if given[name] is not None}
     if given["requirements"]:
         body["requirements"] = given["requirements"]
     stop: dict[str, Any] = {"elo": given["until_elo"]} if given["until_elo"] is not None else {}
     if given["sprt"] is not None:
         stop["sprt"] = _sprt(given["sprt"])
-    rule = {name: given[name] for name in ("min_games", "cooldown_s", "window") if given[name] is not None}
+    rule = {
+        name: given[name] for name in ("min_games", "cooldown_s", "window", "window_games") if given[name] is not None
+    }
     return body | ({"stop": stop} if stop else {}) | ({"training": rule} if rule else {})
 
 

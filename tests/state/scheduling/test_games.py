@@ -9,6 +9,7 @@ import pytest
 
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
+from ringraft.state.datasets import newest_files, size_of
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.matching import gpu_count
@@ -160,7 +161,10 @@ def test_a_campaign_model_is_evaluated_however_the_result_names_it(result):
         "params": {"piles": 3}, "planner": "gauntlet", "played": 10, "promote": True, "source": "bundle",
     }  # fmt: skip
     assert queue.machine.tables.lineages["nim_2p"].models == (b"\xcd" * 32,)
-    assert queue.machine.tables.configs["nim_2p"].files == (b"\xaa" * 32, b"\xbb" * 32)
+    assert newest_files(queue.machine.tables, queue.machine.tables.datasets["nim_2p"], (0, 0, 9)) == [
+        "aa" * 32,
+        "bb" * 32,
+    ]
     assert "play, train" in queue.do(ops.RemoveGame("nim")).detail
     restored(queue)
 
@@ -313,7 +317,8 @@ def test_the_window_of_a_campaign_holds_all_files_of_its_newest_items():
         made += [f"{next(numbers):064x}" for _ in range(count)]
         queue.done(ops.Add(item("nim")))
         finish(queue, "selfplay", {"games": 10}, [{"sha256": name} for name in made[-count:]])
-        assert [name.hex() for name in queue.machine.tables.tallies["train"].files] == made[-in_window:]
+        tables = queue.machine.tables
+        assert newest_files(tables, tables.datasets["nim_2p"], size_of(order)) == made[-in_window:]
         restored(queue)
     assert finish(queue, "training", None)[0]["config"]["files"] == made[-256:]
 

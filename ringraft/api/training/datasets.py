@@ -1,0 +1,264 @@
+"""Routes of datasets: the games, models and trainer's state of a variant or an experiment."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from ringraft.api.server import game_catalog
+from ringraft.api.server.bodies import WINDOW_FIELDS, window_size
+from ringraft.api.server.forward import Forwarded
+from ringraft.api.server.leader import ensure_fresh, submit
+from ringraft.api.server.responses import (
+    AT,
+    COUNT,
+    COUNT_OR_NULL,
+    MAP,
+    MAP_OR_NULL,
+    TEXT,
+    TEXT_OR_NULL,
+    array,
+    enum,
+    shape,
+)
+from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Reply, Route
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import ID, ID_CHARS_MAX, INTEGER_MAX, Array, Checker, Field, Integer, Nullable, Object, String
+from ringraft.state import datasets
+from ringraft.state.commands import DeleteDataset, ImportGames
+from ringraft.state.datasets import COUNT_MAX, SEPARATOR, Totals
+from ringraft.state.decide.dataset import IMPORT_FILES_MAX, STATE_FILES_MAX
+from ringraft.state.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.model import Command, WindowSize
+from ringraft.state.records import DatasetRecord
+from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339, totals_view, window_view
+
+Body = dict[str, Any]
+
+PAGE_FILES = 2000
+"""A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
+NAMES_SHOWN = 10
+VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
+SHA256 = String(64, 64, "^[0-9a-f]{64}$", "a SHA-256")
+AMOUNT = Integer(0, COUNT_MAX)
+POSITION = Integer(0, INTEGER_MAX)
+FILE = Object({"sha256": Field(SHA256, required=True), "bytes": Field(AMOUNT, required=True)})
+PLAYED = Object(
+    {
+        "games": Field(AMOUNT, required=True),
+        "rows": Field(AMOUNT, "Default: 0."),
+        "time_ms": Field(POSITION, "When they were played, in milliseconds since 1970. Default: now."),
+        "files": Field(Array(FILE, IMPORT_FILES_MAX), required=True),
+    }
+)
+STATE = Object(
+    {"files": Field(Array(SHA256, STATE_FILES_MAX, 1), required=True), "bytes": Field(AMOUNT, required=True)}
+)
+IMPORT = Object(
+    {
+        "source": Field(SHA256, "Identifies the import, such as a hash of its list of files.", required=True),
+        "offset": Field(AMOUNT, "The number of the import's items before `items`. Default: 0.", refers=True),
+        "items": Field(Array(PLAYED, IMPORT_FILES_MAX), f"Oldest first, with at most {IMPORT_FILES_MAX} files in all."),
+        "window": Field(
+            Nullable(Object({name: Field(AMOUNT, required=True) for name in ("games", "items", "files")})),
+            "The dataset's window size until the next training.",
+        ),
+        "models": Field(Array(SHA256, MODEL_HISTORY_MAX), "Trained models, oldest first."),
+        "model": Field(Nullable(SHA256), "The new best model."),
+        "state": Field(Nullable(STATE), "The trainer's state, as a packed directory."),
+    }
+)
+_is_id = Checker(ID).accepts
+
+
+def _key(call: Call) -> str:
+    """The key of the dataset that the path names. A game's name stands for its default variant. Raises Problem."""
+    tables, given = call.node.replica.machine.tables, call.params["dataset"]
+    name, separator, experiment = given.partition(SEPARATOR)
+    if separator and not _is_id(experiment):
+        rule = f"use up to {ID_CHARS_MAX} letters, digits, dots, dashes and underscores"
+        raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of an experiment: {rule}")
+    if given in tables.datasets:
+        return given
+    is_variant = VARIANT.fullmatch(name) and name not in tables.games
+    variant = name if is_variant else game_catalog.with_players(tables, {"board_type": name})[1]
+    key, game = datasets.joined(variant, experiment), name.rpartition("_")[0] if is_variant else name
+    if key not in tables.datasets and variant not in tables.configs:
+        found = game_catalog.find(tables, game, ("selfplay", "training"))
+        if found is None or not variant:
+            raise Problem("not_found", game_catalog.why_unknown(tables, game))
+        if found.players and int(variant.rpartition("_")[2][:-1]) not in found.players:
+            raise Problem(
+                "not_found", f"{game} is for {' or '.join(map(str, found.players))} players, unlike {variant}"
+            )
+    return key
+
+
+def _dataset(call: Call) -> DatasetRecord:
+    """The dataset that the path names. That of a variant without games is empty. Raises Problem."""
+    tables, key = call.node.replica.machine.tables, _key(call)
+    if tables.version < datasets.DATASETS_SINCE:
+        raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
+    variant, _, experiment = key.partition(SEPARATOR)
+    if experiment and key not in tables.datasets:
+        known = sorted(name.partition(SEPARATOR)[2] for name in tables.datasets if name.startswith(variant + SEPARATOR))
+        hint = f"its experiments are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
+        raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
+    return tables.datasets.get(key) or DatasetRecord(key, 0)
+
+
+def _row(dataset: DatasetRecord) -> Body:
+    variant, _, experiment = dataset.key.partition(SEPARATOR)
+    return {
+        "dataset": dataset.key,
+        "config": variant,
+        "name": experiment or None,
+        **totals_view(Totals(*dataset.totals)),
+    }
+
+
+def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None) -> Body:
+    size = size or dataset.window or datasets.default_size(tables)
+    best, lineage = tables.configs.get(dataset.key), tables.lineages.get(dataset.key)
+    state = {
+        "files": [sha256.hex() for sha256 in dataset.state],
+        "bytes": dataset.state_bytes,
+        "work_id": dataset.state_by or None,
+        "saved_at": rfc3339(dataset.state_wall_ms),
+    }
+    return {
+        **_row(dataset),
+        "window": window_view(datasets.span_of(tables, dataset, size)),
+        "window_size": dict(zip(("games", "items", "files"), size, strict=True)),
+        "unlisted": totals_view(datasets.unlisted(tables, dataset)),
+        "model": best.model.hex() if best is not None and best.model else None,
+        "trained": [] if lineage is None else [each.hex() for each in lineage.models],
+        "state": state if dataset.state else None,
+    }
+
+
+async def list_datasets(call: Call) -> Reply:
+    tables = call.node.replica.machine.tables
+    return Reply({"items": [_row(tables.datasets[key]) for key in sorted(tables.datasets)]})
+
+
+async def show(call: Call) -> Reply:
+    return Reply(_view(call.node.replica.machine.tables, _dataset(call), window_size(call.query)))
+
+
+async def items(call: Call) -> Reply:
+    """Return a page of a dataset's items, oldest first."""
+    tables, dataset = call.node.replica.machine.tables, _dataset(call)
+    if call.query.get("born", dataset.born) != dataset.born:
+        raise Problem("not_found", f"the dataset {dataset.key} that had this window was deleted")
+    rows: list[Body] = []
+    files = 0
+    end = call.query.get("end", dataset.totals[0])
+    for position, one in datasets.listed(tables, dataset, call.query.get("first", 0), end):
+        if max(files, len(rows)) >= PAGE_FILES:
+            return Reply({"items": rows, "next": position})
+        own = [{"sha256": sha256.hex(), "bytes": size} for sha256, size in one.files]
+        rows.append({"games": one.games, "rows": one.rows, "time_ms": one.wall_ms, "files": own})
+        files += len(own)
+    return Reply({"items": rows, "next": None})
+
+
+def _import_op(key: str, body: Body) -> ImportGames:
+    variant, _, experiment = key.partition(SEPARATOR)
+    window, state = body.get("window"), body.get("state") or {}
+    played = tuple(
+        (
+            one.get("time_ms", INTEGER_MAX),
+            one["games"],
+            one.get("rows", 0),
+            tuple((bytes.fromhex(file["sha256"]), file["bytes"]) for file in one["files"]),
+        )
+        for one in body.get("items", ())
+    )
+    return ImportGames(
+        variant,
+        experiment,
+        bytes.fromhex(body["source"]),
+        body.get("offset", 0),
+        played,
+        (window["games"], window["items"], window["files"]) if window else None,
+        tuple(map(bytes.fromhex, dict.fromkeys(body.get("models", ())))),
+        bytes.fromhex(body.get("model") or ""),
+        tuple(map(bytes.fromhex, state.get("files", ()))),
+        state.get("bytes", 0),
+    )
+
+
+async def change(call: Call) -> Reply:
+    """Import into a dataset, or delete it. Both can be repeated, so they need no idempotency key."""
+    forwarded = Forwarded("POST", call.request.path, {}, call.body)
+    # Only the leader is sure to know the game.
+    elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
+    if elsewhere is not None:
+        return elsewhere
+    key = _key(call)
+    op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
+    outcome = await submit(call, Command(op), forwarded)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+SUMS = dict.fromkeys(("items", "games", "rows", "files", "bytes"), COUNT)
+ROW = {"dataset": TEXT, "config": TEXT, "name": TEXT_OR_NULL, **SUMS}
+WINDOW = shape(SUMS | dict.fromkeys(("born", "first", "end", "total_games", "total_rows"), COUNT))
+DATASET = shape(
+    ROW | {"window": WINDOW, "window_size": MAP, "unlisted": shape(SUMS), "model": TEXT_OR_NULL, "trained": array(TEXT),
+           "state": MAP_OR_NULL}
+)  # fmt: skip
+ROW_EXAMPLE: Body = {
+    "dataset": "hex8_2p:baseline", "config": "hex8_2p", "name": "baseline", "items": 30, "games": 600, "rows": 24000,
+    "files": 30, "bytes": 900000,
+}  # fmt: skip
+EXAMPLE: Body = {
+    **ROW_EXAMPLE,
+    "window": {"items": 10, "games": 200, "rows": 8000, "files": 10, "bytes": 300000, "born": 17, "first": 20,
+               "end": 30, "total_games": 600, "total_rows": 24000},
+    "window_size": {"games": 200, "items": 0, "files": 0}, "unlisted": dict.fromkeys(SUMS, 0), "model": "0f" * 32,
+    "trained": ["0f" * 32], "state": {"files": ["1e" * 32], "bytes": 4096, "work_id": None, "saved_at": AT},
+}  # fmt: skip
+ITEM_EXAMPLE: Body = {"games": 20, "rows": 800, "time_ms": 1769860800000, "files": [{"sha256": "2d" * 32, "bytes": 9}]}
+
+
+def routes() -> list[Route]:
+    what = "A game or a variant, and after a colon an experiment: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
+    named = {"dataset": Field(String(256, 1), what)}
+    item = shape({"games": COUNT, "rows": COUNT, "time_ms": COUNT,
+                  "files": array(shape({"sha256": TEXT, "bytes": COUNT}))})  # fmt: skip
+    return [
+        Route("GET", "/datasets", list_datasets, (Role.READER,), "List datasets", "training",
+              answers=[Answer(200, "Sorted by key.", shape({"items": array(shape(ROW))}), {"items": [ROW_EXAMPLE]})],
+              consistency=Consistency.STALE),
+        Route("GET", "/datasets/{dataset}", show, (Role.READER,), "Get a dataset", "training",
+              answers=[Answer(200, "Its totals, window, models and trainer's state.", DATASET, EXAMPLE)],
+              problems=("not_found",), path_fields=named, query=WINDOW_FIELDS, consistency=Consistency.LINEARIZABLE,
+              doc="By default the window has the size that the newest training asked for. `unlisted` sums the items "
+                  "that are too old to be listed."),
+        Route("GET", "/datasets/{dataset}/items", items, (Role.READER,), "List the games of a dataset", "training",
+              answers=[Answer(200, "A page, in order of play.", shape({"items": array(item), "next": COUNT_OR_NULL}),
+                              {"items": [ITEM_EXAMPLE], "next": None})],
+              query={"first": Field(POSITION, "The first position: a window's, or `next` of the previous page.",
+                                    refers=True),
+                     "end": Field(POSITION, "The position after the last item."),
+                     "born": Field(POSITION, "From the window. The request fails if that dataset was deleted.")},
+              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
+              doc="A training item has these three values under `game_dataset.window`."),
+        Route("POST", "/datasets/{dataset}/import", change, (Role.SUBMITTER,), "Import games", "training",
+              answers=[Answer(200, "`offset` is the number of this import's items that the dataset has.",
+                              shape({"status": enum("imported"), "dataset": TEXT, "added": COUNT, "offset": COUNT}),
+                              {"status": "imported", "dataset": "hex8_2p", "added": 1, "offset": 1})],
+              problems=("not_found", "conflict", "queue_full"), path_fields=named, writes=True, body=IMPORT,
+              body_limit=BodyLimit.BATCH, body_example={"source": "3c" * 32, "items": [ITEM_EXAMPLE]},
+              doc="Upload the files first. Items that the same `source` has already added are skipped."),
+        Route("POST", "/datasets/{dataset}/delete", change, (Role.ADMIN,), "Delete a dataset", "training",
+              answers=[Answer(200, "Repeat the request while the status is `deleting`.",
+                              shape({"status": enum("deleting", "deleted"), "dataset": TEXT}),
+                              {"status": "deleted", "dataset": "hex8_2p:baseline"})],
+              problems=("not_found", "conflict"), path_fields=named, writes=True,
+              doc="Its files of games and its trainer's state then expire. Its models and ratings stay."),
+    ]  # fmt: skip
