@@ -107,5 +107,5 @@ def with_replaced(earlier: Sequence[tuple[int, Model]], replaced: Model) -> tupl
     for ever. That leaves models about 1, 2, 4, 8 … promotions back: at most 11 after 1,000 promotions.
     """
     number = earlier[-1][0] + 1 if earlier else 0
-    kept = ((each, model) for each, model in earlier if each == 0 or number - each < 2 * (each & -each))
+    kept = [(each, model) for each, model in earlier if each == 0 or number - each < 2 * (each & -each)]
     return (*kept, (number, replaced))

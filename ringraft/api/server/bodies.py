@@ -152,6 +152,7 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "game_dataset": Field(
             Nullable(GAME_DATASET),
             "The dataset that the item uses and adds to. A training's window is fixed when the item is added.",
+            refers=True,
         ),
         "strict": Field(
             Nullable(Boolean()), "Reject the item instead of warning, for example if no node could run it.", refers=True
