@@ -10,6 +10,7 @@ from ringraft.base.schema import (
     INTEGER_MAX,
     Anything,
     Array,
+    Boolean,
     Field,
     Integer,
     Map,
@@ -57,6 +58,17 @@ SPRT_FIELDS: Final[Mapping[str, Field]] = {
 }
 """The parameters of a candidate's sequential probability ratio test."""
 
+JUDGING_FIELDS: Final[Mapping[str, Field]] = {
+    "gate": Field(
+        Boolean(), "With false, every model that can play a game becomes the best; the game's `gate` when left out."
+    ),
+    "rating_share": Field(
+        Number(0, 0.5),
+        "The share of all games in which the best model plays earlier ones, to measure the gain; 0.1 when left out.",
+    ),
+}
+"""The fields that loops and campaigns have in common for judging a model."""
+
 GAME_FIELDS: Final = {
     "board_type": Field(ID, "A built-in or a registered game; `GET /games` lists them.", required=True, refers=True),
     "num_players": PLAYERS,
@@ -73,7 +85,7 @@ _OWN_FIELDS: Final = {
         "model": Field(Nullable(CONTENT), "the model to continue from; without one, a new network"),
         "files": Field(Array(CONTENT, FILES_MAX, 1), "the self-play files to train on; the newest when left out"),
         "judge": Field(
-            Nullable(Object(SPRT_FIELDS)),
+            Nullable(Object({**SPRT_FIELDS, **JUDGING_FIELDS})),
             "test the new model against the best one, and promote it if it passes; "
             "null disables the test; when left out, only a campaign's models are tested",
         ),

@@ -8,6 +8,8 @@ from typing import Any, Final
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
 
 WORK_TYPE: Final = "plan"
+CLUSTER_FIELD: Final = "cluster"
+"""The config field in which a planner gets the cluster's current facts about its game. It is never stored."""
 
 
 def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
@@ -15,7 +17,7 @@ def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, 
     return {
         "work_id": work_id,
         "work_type": WORK_TYPE,
-        "config": dict(config),
+        "config": {name: value for name, value in config.items() if name != CLUSTER_FIELD},
         "group": group,
         "on_dependency_failure": "run",
         "priority": PLAN_PRIORITY,

@@ -10,7 +10,8 @@ from typing import Any
 
 import msgpack
 
-from ringraft.training.plan_item import WORK_TYPE
+from ringraft.state.training import with_replaced
+from ringraft.training.plan_item import CLUSTER_FIELD, WORK_TYPE
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.steps import STEPS_MAX, FinishedItem, Step
 
@@ -30,6 +31,9 @@ class PlanQueue:
     planned: int = 0
     best: str | None = None
     """The promoted model."""
+    earlier: tuple[tuple[int, str], ...] = ()
+    cluster: dict[str, Any] = field(default_factory=dict)
+    """What else the cluster tells a planner about the game."""
 
     def add(self, item: Mapping[str, Any], after: tuple[str, ...] = ()) -> None:
         assert item["work_id"] not in self.items, f"{item['work_id']} is added twice"
@@ -52,6 +56,7 @@ class PlanQueue:
                 if promotion is not None and promotion["over"] != self.best:
                     continue  # The completion is refused, and another attempt is made.
                 if promotion is not None:
+                    self.earlier = with_replaced(self.earlier, self.best) if self.best else ()
                     self.best = promotion["model"]
                 assert len(step.spawn) <= STEPS_MAX
                 assert len(json.dumps(step.result)) <= RESULT_CHARS_MAX
@@ -70,7 +75,8 @@ class PlanQueue:
     def _plan(self, name: str, item: Mapping[str, Any]) -> Step:
         planner = PLANNERS[item["config"]["planner"]]
         done = {other: self.ended[other] for other in item["after"]}
-        return planner(name, {**item["config"], "promoted": self.best}, done)
+        known = {"earlier": [{"number": number, "model": model} for number, model in self.earlier], **self.cluster}
+        return planner(name, {**item["config"], "promoted": self.best, CLUSTER_FIELD: known}, done)
 
     def last(self) -> Any:
         """Return the result of the newest plan."""

@@ -254,7 +254,10 @@ async def play_loop(
             run = LoopRun(plan, cluster, client)
             status, found = await run.run()
             by_type = {kind: [item for item in found if item["work_type"] == kind] for kind in KINDS}
-            judged = games_in(by_type["evaluation"])
+            # A model's games against itself only show that it can play, and are not rated.
+            judged = games_in(
+                item for item in by_type["evaluation"] if item["config"]["candidate"] != item["config"]["opponent"]
+            )
             ratings = await run.ratings(judged)
     finally:
         await cluster.stop()

@@ -3,7 +3,7 @@
 The next generation's games are played with the current best model while a model is trained, so workers stay busy.
 
 All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training item lists its
-files. A candidate replaces the current model only by beating it.
+files. A candidate replaces the current model only by passing the gate; see ``judging``.
 
 The loop promotes its best model to be the game's best model. If the game already has another best model, from a
 campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet.
@@ -16,13 +16,15 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
-from ringraft.games.arguments import CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
-from ringraft.state.training import game_files, games_played, trained_model
+from ringraft.games.arguments import CONTENT, GAMES_MAX, JUDGING_FIELDS, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.state.training import RATING_ID, game_files, games_played, trained_model, with_replaced
 from ringraft.training.catalog import BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import GAME_KEYS, Game
+from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step
-from ringraft.training.ratings.statistics import Tally, between_two, elo, wilson
+from ringraft.training.ratings.purpose import GATE_PART
+from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 
 GENERATIONS_MAX: Final = 200
@@ -65,6 +67,7 @@ BODY: Final = Object(
             "The score against the best model that a new model needs to replace it; 0.55 if left out. "
             "0.5 is an even score for any number of players.",
         ),
+        **JUDGING_FIELDS,
         "seed": Field(Integer(0, INTEGER_MAX), "Random seed of the games; derived from the loop's id when left out."),
     }
 )
@@ -85,25 +88,28 @@ class Loop:
     window: int | None
     judge_games: int
     final_games: int
-    threshold: float
+    judge: Judge
     seed: int
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
         """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
-        game = Game.of(config)
+        game, judge_games = Game.of(config), config.get("judge_games", 40)
+        games_per_item = config.get("games_per_item", 20)
+        simulations = game.description.option(config, "simulations", stage="selfplay")
+        gate = Gate.of(config, game, MinScore(config.get("threshold", 0.55), game.players), judge_games)
         loop = cls(
             game,
             config.get("generations", 3),
             config.get("num_games", 200),
-            config.get("games_per_item", 20),
-            game.description.option(config, "simulations", stage="selfplay"),
+            games_per_item,
+            simulations,
             game.description.option(config, "first_simulations", stage="selfplay"),
             game.description.option(config, "epochs", stage="train"),
             config.get("window"),
-            config.get("judge_games", 40),
+            judge_games,
             config.get("final_games", 200),
-            config.get("threshold", 0.55),
+            Judge.of(config, game, gate, games_per_item, simulations),
             config.get("seed", derived_seed(name, "loop")),
         )
         # A training is added in the same step as a generation's games.
@@ -121,7 +127,16 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         "promote": _promote,
         "end": _end,
     }
-    return steps[config.get("step", "play")](Loop.of(config, name), name, dict(config), done)
+    loop = Loop.of(config, name)
+    known = _with_rating_errors(config, done) | {"gate": not loop.judge.gate.is_open}
+    return steps[config.get("step", "play")](loop, name, known, done)
+
+
+def _with_rating_errors(config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
+    """Note the first failure among the newest rating games. The loop goes on without them."""
+    rating = {work_id: each for work_id, each in sorted(done.items()) if RATING_ID.search(work_id)}
+    failed = (f"rating games failed: {at}: {each.fault(TALLY)}" for at, each in rating.items() if each.tally is None)
+    return {**config, "first_error": next(failed, None)} if rating else dict(config)
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
@@ -139,6 +154,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
         "best": config.get("best"),
         "files": len(config.get("files", ())),
         "history": list(config.get("history", ())),
+        **({"first_error": config["first_error"]} if config.get("first_error") else {}),
         **({"files_left_out": config["files_left_out"]} if "files_left_out" in config else {}),
     }
 
@@ -158,7 +174,8 @@ def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fini
     """Create the self-play items for the first round of the training loop."""
     start = config.get("model", config.get("promoted") if loop.game.description.loops_take_best else None)
     if start is not None:
-        config |= {"best": start, "first": start}
+        standing = Standing.of(config)
+        config |= {"best": start, "first": start, "earlier": list(standing.earlier) if start == standing.best else []}
     return _next_step(loop, name, config, "train", _games(loop, name, 0, start))
 
 
@@ -233,7 +250,7 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
 
 
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Add a match of the new model against the best one. The first model becomes the best without a match."""
+    """Add the new model's gate games."""
     generation = config.get("generation", 0)
     window = _updated_window(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
     if isinstance(window, str):
@@ -250,11 +267,17 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
     losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
     known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.reported.get("positions"))}
     known["losses"] = None if losses == [None, None] else losses
-    best = config.get("best")
-    if best is None or best == model.hex():
+    if config.get("best") == model.hex():
         return _promote(loop, name, known, {})
-    items = _match(loop, name, f"g{generation}.judge", model.hex(), best, loop.judge_games)
+    gate = _gate(loop, config)
+    opponent = model.hex() if gate.is_open else config["best"]
+    items = _match(loop, name, f"g{generation}.{GATE_PART}", model.hex(), opponent, gate.games)
     return _next_step(loop, name, known, "promote", items)
+
+
+def _gate(loop: Loop, config: Mapping[str, Any]) -> Gate:
+    """The first model has no other to beat, so its gate is open."""
+    return loop.judge.gate if config.get("best") else Gate.open(loop.game)
 
 
 def _number(value: Any) -> float | None:
@@ -262,19 +285,21 @@ def _number(value: Any) -> float | None:
 
 
 def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Promote the candidate if its score is high enough. Then start the next generation or the final match."""
-    tally, errors = _count(done, loop.judge_games)
+    """Promote the candidate if it passed the gate. Then start the next generation or the final match."""
+    gate, standing = _gate(loop, config), Standing.of(config)
+    tally, errors = _count(done, gate.games)
     if done and not tally.games:
         return _failed(loop, config, _no_match(done))
     best, candidate = config.get("best"), config["candidate"]
-    is_better = best is None or (tally.games > 0 and between_two(tally.score, loop.game.players) >= loop.threshold)
+    is_better = gate.decide(tally) is Decision.BETTER
+    has_score = tally.games > 0 and not gate.is_open
     generation = config.get("generation", 0)
     entry = {
         "generation": generation,
         "model": candidate,
         "against": best,
-        "score": round(tally.score, 4) if tally.games else None,
-        "elo": _elo_interval(loop, tally) if tally.games else None,
+        "score": round(tally.score, 4) if has_score else None,
+        "elo": _elo_interval(loop, tally) if has_score else None,
         "errors": errors,
         "promoted": is_better,
         "games": config.get("played", 0),
@@ -285,12 +310,20 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
     known["best"] = candidate if is_better else best
     known["first"] = config.get("first") or candidate
-    # The first model plays the agent with the fixed rating. Later models are rated through the first.
-    rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games) if best is None else []
-    promotes = is_better and config.get("promoted") in (None, best)
+    if best is None:
+        # The first model plays the agent with the fixed rating. Later models are rated through the first.
+        rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games)
+    else:
+        # A loop that release 0.2 began knows only its first model.
+        earlier = config.get("earlier", [] if best == known["first"] else [(0, known["first"])])
+        earlier = known["earlier"] = list(with_replaced(earlier, best)) if is_better else earlier
+        games = entry["games"] + tally.games
+        rating = loop.judge.rating_matches(
+            name, f"g{generation}.", known["best"], earlier, games, generation, loop.seed
+        )
+    promotes = is_better and standing.best in (None, best)
     step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
-    promotion = {"promote": {"model": candidate, "over": config.get("promoted")}} if promotes else {}
-    return replace(step, result={**step.result, **promotion})
+    return replace(step, result={**step.result, **standing.promotion(candidate)}) if promotes else step
 
 
 def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[dict[str, Any]]) -> Step:
@@ -300,24 +333,26 @@ def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[
         loop, name, "final", config["best"], config["first"], loop.final_games
     )  # fmt: skip
     if final or extra:
-        return _next_step(loop, name, config, "end", (*final, *extra))
+        return _next_step(loop, name, config, "end", (*final, *extra)[:STEPS_MAX])
     return _end(loop, name, config, {})
 
 
 def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Report how much stronger the last model is than the first."""
-    # A loop of one generation has only the first model's rating match here.
-    if done and not _count(done, 0)[0].games:
-        return _failed(loop, config, _no_match(done))
+    # A loop of one generation has only the first model's match against the anchor here.
+    needed = _of_part(done, name, "final") | _of_part(done, name, "rate")
+    if needed and not _count(needed, 0)[0].games:
+        return _failed(loop, config, _no_match(needed))
     done = _of_part(done, name, "final")
     tally, errors = _count(done, loop.final_games)
     report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
-    if config.get("promoted") is None:
-        return Step(report | {"promote": {"model": config["best"], "over": None}})
-    if config["promoted"] == config["best"]:
+    standing = Standing.of(config)
+    if standing.best is None:
+        return Step(report | standing.promotion(config["best"]))
+    if standing.best == config["best"]:
         return Step(report)
-    about_game = {key: config[key] for key in GAME_KEYS if key in config}
-    fields = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
+    shared = {key: config[key] for key in (*GAME_KEYS, *JUDGING_FIELDS) if key in config}
+    fields = shared | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
     challenge = plan_item(f"{name}.promote", name, fields)
     return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 
@@ -339,17 +374,7 @@ def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> 
 
 def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
     """Create the evaluation items for a match of ``games`` games."""
-    fields = {
-        "candidate": candidate,
-        "opponent": opponent,
-        "simulations": loop.simulations,
-        "seed": derived_seed(loop.seed, part, bits=53),
-    }
-    sizes = {first: min(loop.games_per_item, games - first) for first in range(0, games, loop.games_per_item)}
-    return [
-        _item(loop, name, f"{part}.{first}", "evaluation", fields | {"num_games": size, "first_game": first})
-        for first, size in sizes.items()
-    ]
+    return loop.judge.match(name, part, (candidate, opponent), range(games), derived_seed(loop.seed, part, bits=53))
 
 
 def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:

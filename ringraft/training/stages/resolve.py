@@ -13,7 +13,7 @@ from typing import Any, Final
 from ringraft.client import ApiError
 from ringraft.games.description import Description, players_of
 from ringraft.training import catalog
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import ArgumentError
@@ -29,10 +29,11 @@ Item = Mapping[str, Any]
 
 
 async def plan(cluster: Cluster, item: Item) -> Resolved:
-    """Fetch the inputs of a planner's item: its finished dependencies and the game's best model."""
+    """Fetch the inputs of a planner's item: its finished dependencies, and the game's models and gate."""
     config = item.get("config") or {}
     game = catalog.of_plan(config)
-    if not await _agents(cluster, game, config):
+    described = await _described(cluster, game, config)
+    if not described:
         raise ArgumentError(f"game {config['board_type']} was removed: run 'ringraft game add DIR' and start again")
     found: dict[str, Any] = {}
     names = item.get("depends_on") or []
@@ -40,8 +41,9 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
         some = names[start : start + READS_AT_ONCE]
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
     variant = game.variant(config)
-    best = (await _get(cluster, f"/models/{variant}")).get("model") if variant else None
-    return Resolved(config, {"dependencies": found, "best": best})
+    models = await _get(cluster, f"/models/{variant}") if variant else {}
+    known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
+    return Resolved({**config, CLUSTER_FIELD: known}, {"dependencies": found, "best": models.get("model")})
 
 
 async def selfplay(cluster: Cluster, item: Item) -> Resolved:
@@ -130,12 +132,16 @@ async def _models(cluster: Cluster, item: Item) -> Mapping[str, Any]:
 
 
 async def _agents(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> list[str]:
-    """Return the game's agents, from the cluster if the description lacks them. A removed game has none."""
+    return list((await _described(cluster, game, config)).get("agents", ()))
+
+
+async def _described(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the game's agents and gate, from the cluster if the description lacks them. Empty for a removed game."""
     if game.agents:
-        return list(game.agents)
+        return {"agents": game.agents}
     found = await _get(cluster, f"/games/{_variant(game, config).rpartition('_')[0]}")
     # A built-in game of the same name can take the place of a removed one.
-    return list(found["agents"]) if found.get("source") == game.source else []
+    return found if found.get("source") == game.source else {}
 
 
 async def _get(cluster: Cluster, path: str) -> Mapping[str, Any]:

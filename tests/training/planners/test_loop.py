@@ -16,6 +16,7 @@ from ringraft.training.builtin.arguments import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import loop
 from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.purpose import is_gate
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 
@@ -124,7 +125,7 @@ def test_selfplay_runs_in_parallel_with_training() -> None:
         ahead = [item for name, item in queue.items.items() if f".g{generation + 1}.play." in name]
         assert len(ahead) == 10 and all(item["after"] == training["after"] == () for item in ahead)
         [after] = [item["after"] for item in queue.items.values() if training["work_id"] in item["after"]]
-        sent = [name for name in after if ".rate." not in name]
+        sent = [name for name in after if ".rate." not in name and ".rating." not in name]
         assert sent == [training["work_id"], *(item["work_id"] for item in ahead)], "they are added in one step"
 
 
@@ -222,7 +223,7 @@ def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
             "the training failed: loop-1.g0.train.2: out of memory",
         ),
         ("evaluation", FinishedItem("COMPLETED", {"wins": "many"}), "it completed without wins, draws and losses"),
-        ("evaluation", FinishedItem("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
+        ("evaluation", FinishedItem("FAILED", None, "no engine"), "loop-1.g0.judge.0: no engine"),
     ],
 )
 def test_loop_that_cannot_continue_fails_with_the_reason(work_type, ending, why):
@@ -256,3 +257,64 @@ def test_a_loop_of_one_generation_fails_when_its_only_match_does():
         lambda item: broken if item["work_type"] == "evaluation" else plain_programs(item), generations=1
     )
     assert report["state"] == "failed" and "no engine" in report["why"]
+
+
+def matches(queue, part):
+    return [item["config"] for name, item in queue.items.items() if f".{part}." in name]
+
+
+@pytest.mark.parametrize(("body", "share"), [({}, 0.1), ({"rating_share": 0.3}, 0.3), ({"rating_share": 0}, 0)])
+def test_rating_games_are_the_stated_share_of_all_games_and_use_no_seed_of_the_gate(body, share):
+    queue, report = run(Players(edge=0.9), generations=30, games_per_item=200, **body)
+    rating, gate, played = (matches(queue, part) for part in ("rating", "judge", "play"))
+    games = [sum(each["num_games"] for each in some) for some in (rating, gate, played)]
+    assert 0.9 * share <= games[0] / sum(games) <= share
+    assert all(each["num_games"] % 2 == 0 for each in rating), "each side moves first equally often"
+    assert len({each["seed"] for each in (*rating, *gate)}) == len(rating) + len(gate)
+    assert [name for name in queue.items if is_gate(name)] == [name for name in queue.items if ".judge." in name]
+    place = {entry["model"]: entry["generation"] for entry in report["history"]}
+    back = {place[each["candidate"]] - place[each["opponent"]] for each in rating if each["opponent"] != "random"}
+    opponents = {each["opponent"] for each in rating}
+    assert not share or (back >= {1, 2, 4, 8} and opponents >= {"random", report["history"][0]["model"]})
+
+
+def test_a_rejected_model_plays_no_rating_games():
+    queue, report = run(Players(edge=0.1), generations=4)
+    assert {(each["candidate"], each["opponent"]) for each in matches(queue, "rating")} == {(report["best"], "random")}
+
+
+def test_a_loop_that_continues_from_the_best_model_plays_the_models_before_it():
+    queue = PlanQueue(plain_programs, best="ee" * 32, earlier=((0, "dd" * 32),))
+    queue.add(plan_item("loop-1", "loop-1", OWN))
+    queue.run()
+    assert {each["opponent"] for each in matches(queue, "rating")} >= {"dd" * 32, "ee" * 32}
+
+
+def test_failed_rating_games_are_shown_and_do_not_stop_the_loop():
+    broken = FinishedItem("FAILED", None, "unknown format")
+    _, report = run_own(lambda item: broken if ".rating." in item["work_id"] else plain_programs(item))
+    assert report["state"] == "done" and report["first_error"].endswith(".g2.rating.0.0: unknown format")
+
+
+@pytest.mark.parametrize(
+    ("game_gate", "body", "is_open"), [(True, {"gate": False}, True), (False, {}, True), (False, {"gate": True}, False)]
+)
+def test_without_a_gate_every_model_becomes_the_best(game_gate, body, is_open):
+    queue = PlanQueue(Players(edge=0.1), cluster={"gate": game_gate})
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop", **body}))
+    queue.run(repeats=True)
+    history = queue.last()["history"]
+    assert [entry["promoted"] for entry in history] == [True, is_open, is_open]
+    assert [entry["score"] is None for entry in history] == [True, is_open, is_open]
+    assert queue.best == history[-1 if is_open else 0]["model"]
+
+
+@pytest.mark.parametrize("generation", [0, 1])
+def test_a_model_that_cannot_play_never_becomes_the_best(generation):
+    def play(item):
+        is_broken = item["config"].get("candidate") == content(f"loop-1.g{generation}.train.0")
+        return FinishedItem("FAILED", None, "cannot read the model") if is_broken else plain_programs(item)
+
+    queue, report = run_own(play, gate=False)
+    assert report["state"] == "failed" and report["why"].endswith("cannot read the model")
+    assert queue.best == (content("loop-1.g0.train.0") if generation else None)

@@ -1,0 +1,161 @@
+"""Judging and promotion, for loops, campaigns and gauntlets alike.
+
+A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
+after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
+first agent. Only those measure the gain.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import accumulate
+from typing import Any, Final
+
+from ringraft.state.training import RATING_PART
+from ringraft.training.plan_item import CLUSTER_FIELD
+from ringraft.training.planners.game import Game
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
+from ringraft.training.seeds import derived_seed
+
+RATING_SHARE: Final = 0.1
+RATING_GAMES_MAX: Final = 400
+"""The most rating games after one decision. They measure a model to about 35 Elo."""
+RATING_OPPONENTS_MAX: Final = 4
+RATING_MATCH_MIN: Final = 8
+"""Another opponent is added only for this many games, because each item has to fetch and load its models."""
+NEAR: Final = 8
+"""Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""
+GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
+"""Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
+
+Item = dict[str, Any]
+Earlier = Sequence[tuple[int, str]]
+"""Former best models with their numbers, oldest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class MinScore:
+    """The test that a candidate passes with at least ``score``, where 0.5 is even for any number of players."""
+
+    score: float
+    players: int
+
+    def decide(self, tally: Tally) -> Decision:
+        is_better = tally.games > 0 and between_two(tally.score, self.players) >= self.score
+        return Decision.BETTER if is_better else Decision.NOT_BETTER
+
+
+@dataclass(frozen=True, slots=True)
+class Gate:
+    """What a candidate must do to become the best: pass ``test`` within ``games`` games.
+
+    A gate without a test is open. The candidate then plays against itself, and one game without an error is enough.
+    """
+
+    test: Sprt | MinScore | None
+    games: int
+
+    @classmethod
+    def open(cls, game: Game) -> Gate:
+        # Match programs may expect one game for each seat.
+        return cls(None, game.players)
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any], game: Game, test: Sprt | MinScore, games: int) -> Gate:
+        """Return the gate with this test, or the open one if the plan or else its game says ``gate: false``."""
+        return cls(test, games) if config.get("gate", Standing.of(config).has_gate) else cls.open(game)
+
+    @property
+    def is_open(self) -> bool:
+        return self.test is None
+
+    def decide(self, tally: Tally) -> Decision:
+        if self.test is not None:
+            return self.test.decide(tally)
+        return Decision.BETTER if tally.games else Decision.UNDECIDED
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """What the cluster says about the game when a plan's step runs."""
+
+    best: str | None
+    earlier: Earlier
+    trained: Sequence[str]
+    """The newest models, oldest first."""
+    has_gate: bool
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any]) -> Standing:
+        known = config.get(CLUSTER_FIELD, {})
+        earlier = [(each["number"], each["model"]) for each in known.get("earlier", ())]
+        return cls(config.get("promoted"), earlier, known.get("trained", ()), known.get("gate", True))
+
+    def has_newer_best(self, candidate: str) -> bool:
+        return candidate in self.trained and self.best in self.trained[self.trained.index(candidate) + 1 :]
+
+    def promotion(self, model: str) -> dict[str, Any]:
+        """The part of a step's result that promotes ``model``. The cluster refuses it if the best has changed."""
+        return {"promote": {"model": model, "over": self.best}}
+
+
+@dataclass(frozen=True, slots=True)
+class Judge:
+    """Creates the matches of one plan."""
+
+    game: Game
+    gate: Gate
+    games_per_item: int
+    simulations: int | None
+    rating_share: float
+
+    @classmethod
+    def of(
+        cls, config: Mapping[str, Any], game: Game, gate: Gate, games_per_item: int, simulations: int | None
+    ) -> Judge:
+        return cls(game, gate, games_per_item, simulations, config.get("rating_share", RATING_SHARE))
+
+    def match(self, name: str, part: str, players: tuple[str, str], games: range, seed: int | None) -> list[Item]:
+        """Create the evaluation items that play the ``games`` of a match of plan ``name``, by their numbers."""
+        fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
+        sizes = {first: min(self.games_per_item, games.stop - first) for first in games[:: self.games_per_item]}
+        return [
+            self.game.item(f"{name}.{part}.{at}", name, "evaluation", fields | {"num_games": size, "first_game": at})
+            for at, size in sizes.items()
+        ]
+
+    def rating_matches(
+        self, name: str, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int
+    ) -> list[Item]:
+        """Create the rating games that follow one decision, for which ``other_games`` were played.
+
+        ``turn`` differs from one decision to the next. It varies the opponents, and carries fractions of a game over.
+        """
+        seats = self.game.players
+        wanted = min(RATING_GAMES_MAX, other_games * self.rating_share / (1 - self.rating_share)) / seats
+        rounds = int((turn + 1) * wanted) - int(turn * wanted)
+        count = max(1, min(RATING_OPPONENTS_MAX, rounds * seats // RATING_MATCH_MIN))
+        shares: Counter[str] = Counter()
+        for place, opponent in enumerate(_opponents(best, earlier, self.game.baselines[0], count, turn)):
+            shares[opponent] += seats * len(range(place, rounds, count))
+        items = []
+        for place, (opponent, games) in enumerate(shares.items()):
+            part = f"{prefix}{RATING_PART}.{place}"
+            items += self.match(name, part, (best, opponent), range(games), derived_seed(seed, part, bits=53))
+        return items
+
+
+def _opponents(best: str, earlier: Earlier, anchor: str, count: int, turn: int) -> list[str]:
+    """Choose ``count`` opponents: the previous best model, and in turns the other earlier ones and the anchor."""
+    weights = {model: 2 if earlier[-1][0] - number < NEAR else 1 for number, model in reversed(earlier)}
+    weights.pop(best, None)
+    previous, *others = weights | {anchor: 1}
+    if not others:
+        return [previous] * count
+    bounds = list(accumulate(weights.get(each, 1) for each in others))
+    offset = turn * GOLDEN_RATIO % 1
+    return [previous, *(others[bisect(bounds, (at + offset) / (count - 1) * bounds[-1])] for at in range(count - 1))]
