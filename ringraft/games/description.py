@@ -67,6 +67,8 @@ class Description:
     """Whether a loop without ``model`` starts from the best model."""
     pairs_openings: bool = False
     """Whether an opening follows from the seed and the game's number alone, so that items can share it."""
+    gate: bool = True
+    """Whether a new model must beat the best one. Without a gate, every model that can play becomes the best."""
     item_fields: Params = field(default_factory=dict)
     """The fields that an item's config gets if it omits them."""
     plan_fields: Params = field(default_factory=dict)

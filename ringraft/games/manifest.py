@@ -100,6 +100,7 @@ _GAME: Final = Object(
             Array(_AGENT, AGENTS_MAX, 1, unique=True),
             fix="list different names of letters, digits, _, . and -; 64 hex digits would mean a model's SHA-256",
         ),
+        "gate": Field(Boolean()),
         **{
             stage: Field(
                 Object({**_STAGE_FIELDS, **_OWN_FIELDS.get(stage, {})}),
@@ -159,6 +160,8 @@ class Manifest:
     agents: tuple[str, ...]
     """Named opponents that are not models. Never empty. The first has the fixed rating that anchors the scale."""
     stages: Mapping[str, Stage]
+    gate: bool = True
+    """Whether a new model must beat the best one to replace it."""
 
 
 def load(directory: Path) -> Manifest:
@@ -196,6 +199,7 @@ def parse(data: bytes) -> Manifest:
         params={name: _parameter(value) for name, value in fields.get("params", {}).items()},
         agents=tuple(fields.get("agents", ["random"])),
         stages={name: _stage(name, fields[name], players) for name in PLACEHOLDERS if name in fields},
+        gate=fields.get("gate", True),
     )
 
 

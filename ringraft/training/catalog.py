@@ -53,7 +53,7 @@ def named(name: object, source: object = None) -> Description:
 
 def registered(
     name: str, agents: tuple[str, ...] = (), players: tuple[int, ...] = (), stages: tuple[str, ...] = (),
-    params: Params | None = None, weights: tuple[float, ...] = (),
+    params: Params | None = None, weights: tuple[float, ...] = (), *, gate: bool = True,
 ) -> Description:  # fmt: skip
     """A game from a game.yaml. An item or a plan gives only the name; the cluster knows the rest."""
     known = params or {}
@@ -75,6 +75,7 @@ def registered(
         params_faults=params_faults,
         options=(),
         items_take_best=True,
+        gate=gate,
         item_fields={"num_players": players[0]} if players and players[0] != PLAYERS_DEFAULT else {},
         plan_fields={"source": BUNDLE, **({"num_players": players[0], "baselines": list(agents)} if players else {})},
         tuning=Tuning(weights),

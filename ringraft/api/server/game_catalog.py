@@ -22,7 +22,8 @@ def description(manifest: Manifest) -> bytes:
     """The part of a game.yaml that is stored in the log. ``registered`` decodes it."""
     tune = manifest.stages.get("tune")
     value = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
-    packed: bytes = msgpack.packb(value | {"weights": None if tune is None else tune.weights})
+    gate = {} if manifest.gate else {"gate": False}
+    packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
     return packed
 
 
@@ -31,7 +32,8 @@ def registered(record: GameRecord) -> Description:
     """Decode a registered game."""
     value = msgpack.unpackb(record.description)
     players, stages, weights = (tuple(value[name] or ()) for name in ("players", "stages", "weights"))
-    return catalog.registered(record.name, record.agents, players, stages, value["params"], weights)
+    gate = value.get("gate", True)
+    return catalog.registered(record.name, record.agents, players, stages, value["params"], weights, gate=gate)
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Description | None:

@@ -7,23 +7,26 @@ evidence, so the gauntlet ends undecided when further rounds would only repeat g
 
 With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
 must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
-once.
+once. Rating games follow the decision; see ``judging``.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.games import repeats
-from ringraft.games.arguments import ANY_AGENT, PARAMS, PLAYERS, SPRT_FIELDS
+from ringraft.games.arguments import ANY_AGENT, JUDGING_FIELDS, PARAMS, PLAYERS, SPRT_FIELDS
+from ringraft.state.training import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.judging import Gate, Judge, Standing
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
+from ringraft.training.ratings.purpose import TEST_PART
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError
@@ -35,6 +38,8 @@ DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
 """The range of the default limit of games against one opponent. A longer test needs an explicit ``num_games``."""
 EXHAUSTED_WEIGHT: Final = 0.2
 """When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
+TURNS: Final = 1000
+"""A gauntlet does not know how many came before it, so it takes one of this many turns of opponents at random."""
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
 EMPTY_ROUNDS_MAX: Final = 3
@@ -66,6 +71,7 @@ BODY: Final = Object(
         "promote": Field(
             Boolean(), "Promote the candidate to best model if it passes; false when left out.", refers=True
         ),
+        "rating_share": JUDGING_FIELDS["rating_share"],
         "seed": Field(
             Integer(0, INTEGER_MAX), "Random seed of the games; derived from the gauntlet's id when left out."
         ),
@@ -81,10 +87,8 @@ class Gauntlet:
     game: Game
     candidate: str
     opponents: tuple[str, ...]
-    games_max: int
+    judge: Judge
     games_per_round: int
-    games_per_item: int
-    simulations: int | None
     test: Sprt
     seed: int | None
 
@@ -92,9 +96,6 @@ class Gauntlet:
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
         """Parse a validated request body. Raises ArgumentError if the fields contradict each other."""
         game = Game.of(config)
-        opponents = _opponents(config, game)
-        if config["candidate"] in opponents:
-            raise ArgumentError(f"opponents: the candidate {config['candidate']} cannot play against itself")
         if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
             raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
         try:
@@ -107,19 +108,18 @@ class Gauntlet:
             )
         except ValueError as fault:
             raise ArgumentError(str(fault)) from fault
-        gauntlet = cls(
-            game,
-            config["candidate"],
-            opponents,
-            config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)),
-            config.get("games_per_round", GAMES_PER_ROUND),
-            config.get("games_per_item", GAMES_PER_ITEM),
-            game.description.option(config, "simulations", stage="match"),
-            test,
-            config.get("seed"),
-        )
-        check_step(len(opponents), min(gauntlet.games_per_round, gauntlet.games_max), gauntlet.games_per_item)
-        return gauntlet
+        games = config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX))
+        # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
+        gate = Gate.of(config if config.get("opponents") == [] else {"gate": True, **config}, game, test, games)
+        candidate = config["candidate"]
+        opponents = (candidate,) if gate.is_open else _opponents(config, game)
+        if candidate in opponents and not gate.is_open:
+            raise ArgumentError(f"opponents: the candidate {candidate} cannot play against itself")
+        per_round = config.get("games_per_round", GAMES_PER_ROUND)
+        per_item = config.get("games_per_item", GAMES_PER_ITEM)
+        check_step(len(opponents), min(per_round, gate.games), per_item)
+        judge = Judge.of(config, game, gate, per_item, game.description.option(config, "simulations", stage="match"))
+        return cls(game, candidate, opponents, judge, per_round, test, config.get("seed"))
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -128,29 +128,32 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     name = str(config.get("gauntlet", work_id))
     found = count_results(gauntlet, config, done)
     report = verdict(gauntlet, found)
-    best = config.get("promoted")
+    gate, best = gauntlet.judge.gate, config.get("promoted")
     if config.get("promote") and best == model_name(gauntlet.candidate):
         return Step(
             report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
         )
     asked = int(config.get("asked", 0))
-    rest = min(gauntlet.games_per_round, gauntlet.games_max - asked)
+    rest = min(gauntlet.games_per_round, gate.games - asked)
     if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
         why = f"no game finished: {found.first_error}"
         return Step(report | {"rounds": round_number, "state": "failed", "why": why})
-    undecided = [name for name, tally in found.tallies.items() if gauntlet.test.decide(tally) is Decision.UNDECIDED]
+    undecided = [name for name, tally in found.tallies.items() if gate.decide(tally) is Decision.UNDECIDED]
     is_exhausted = all(found.tallies[opponent].weight < EXHAUSTED_WEIGHT for opponent in undecided)
     if report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted:
         report |= {"rounds": round_number, "state": "done"}
-        return _promote(gauntlet, name, config, report) if report["passed"] and config.get("promote") else Step(report)
+        return _conclude(gauntlet, name, config, report) if config.get("promote") else Step(report)
     if best not in (None, former := config.get("over")) and [former] == [*map(model_name, gauntlet.opponents)]:
         return _restart_against(best, name, config, report)
     spawn: list[dict[str, Any]] = []
     for index, opponent in enumerate(gauntlet.opponents):
         if opponent in undecided:
-            spawn += _games(gauntlet, name, index, asked, rest)
+            part = f"o{index}" if config.get("promote") else f"{TEST_PART}.o{index}"
+            seed = _seed(gauntlet, name, index)
+            spawn += gauntlet.judge.match(name, part, (gauntlet.candidate, opponent), range(asked, asked + rest), seed)
     following = dict(config) | {
         "gauntlet": name,
+        "gate": not gate.is_open,
         "opponents": list(gauntlet.opponents),
         "round": round_number + 1,
         "asked": asked + rest,
@@ -179,12 +182,32 @@ def model_name(agent: str) -> str:
     return agent.partition("@")[0]
 
 
-def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """Promote a passing candidate to best model, or test it again if it has not played the current best."""
-    best = config.get("promoted")
-    if best is None or best in map(model_name, gauntlet.opponents):
-        return Step({**report, "promote": {"model": model_name(gauntlet.candidate), "over": best}})
-    return _restart_against(best, name, config, report)
+def _conclude(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+    """Promote a passing candidate, and add the best model's rating games.
+
+    A candidate that has not played the current best model is tested again.
+    """
+    standing, candidate, judge = Standing.of(config), model_name(gauntlet.candidate), gauntlet.judge
+    best, earlier, step = standing.best, standing.earlier, Step(report)
+    if judge.gate.is_open and standing.has_newer_best(candidate):
+        return Step({**report, "why": "a newer model is already the best"})
+    if report["passed"]:
+        if not (best is None or judge.gate.is_open or best in map(model_name, gauntlet.opponents)):
+            return _restart_against(best, name, config, report)
+        step = Step({**report, **standing.promotion(candidate)})
+        best, earlier = candidate, with_replaced(earlier, best) if best else earlier
+    if best is None:
+        return step
+    games, turn = config.get("played", 0) + report["games"], derived_seed(candidate) % TURNS
+    seed = None if (base := _seed(gauntlet, name, 0)) is None else derived_seed(base, candidate)
+    return replace(step, spawn=tuple(judge.rating_matches(name, "", best, earlier, games, turn, seed)))
+
+
+def _seed(gauntlet: Gauntlet, name: str, index: int) -> int | None:
+    """The seed that the items against one opponent share. With None, each item derives its own from its id."""
+    if gauntlet.seed is None and gauntlet.game.description.pairs_openings:
+        return derived_seed(name, index)
+    return gauntlet.seed
 
 
 def _restart_against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
@@ -203,23 +226,6 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedI
         "rounds": int(config.get("round", 0)),
         "state": "running",
     }
-
-
-def _games(gauntlet: Gauntlet, name: str, index: int, first: int, count: int) -> Iterable[dict[str, Any]]:
-    """Yield evaluation items for ``count`` games against one opponent, starting at game number ``first``."""
-    seed = gauntlet.seed
-    if seed is None and gauntlet.game.description.pairs_openings:
-        seed = derived_seed(name, index)
-    for start in range(first, first + count, gauntlet.games_per_item):
-        config = {
-            "candidate": gauntlet.candidate,
-            "opponent": gauntlet.opponents[index],
-            "num_games": min(gauntlet.games_per_item, first + count - start),
-            "first_game": start,
-            "simulations": gauntlet.simulations,
-            "seed": seed,
-        }
-        yield gauntlet.game.item(f"{name}.o{index}.{start}", name, "evaluation", config)
 
 
 @dataclass(slots=True)
@@ -250,7 +256,7 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
             )
             errors = errors if type(errors) is int else 0
         else:
-            errors, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
+            errors, error = min(gauntlet.judge.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
         count.errors += errors
         if errors and count.first_error is None:
             count.first_error = error[:ERROR_CHARS_MAX]
@@ -260,7 +266,7 @@ def count_results(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[s
 def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
     tallies = count.tallies
-    decisions = {opponent: gauntlet.test.decide(tally) for opponent, tally in tallies.items()}
+    decisions = {opponent: gauntlet.judge.gate.decide(tally) for opponent, tally in tallies.items()}
     if Decision.NOT_BETTER in decisions.values():
         overall = Decision.NOT_BETTER
     elif set(decisions.values()) == {Decision.BETTER}:

@@ -45,7 +45,7 @@ class MinScore:
     players: int
 
     def decide(self, tally: Tally) -> Decision:
-        is_better = tally.games > 0 and between_two(tally.score, self.players) >= self.score
+        is_better = tally.games > 0 and between_two(tally.score_among(self.players), self.players) >= self.score
         return Decision.BETTER if is_better else Decision.NOT_BETTER
 
 
@@ -129,7 +129,7 @@ class Judge:
         ]
 
     def rating_matches(
-        self, name: str, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int
+        self, name: str, prefix: str, best: str, earlier: Earlier, other_games: int, turn: int, seed: int | None
     ) -> list[Item]:
         """Create the rating games that follow one decision, for which ``other_games`` were played.
 
@@ -145,7 +145,8 @@ class Judge:
         items = []
         for place, (opponent, games) in enumerate(shares.items()):
             part = f"{prefix}{RATING_PART}.{place}"
-            items += self.match(name, part, (best, opponent), range(games), derived_seed(seed, part, bits=53))
+            own_seed = None if seed is None else derived_seed(seed, part, bits=53)
+            items += self.match(name, part, (best, opponent), range(games), own_seed)
         return items
 
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.games import repeats
 from ringraft.games.arguments import CONTENT, GAMES_MAX, JUDGING_FIELDS, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.state.training import RATING_ID, game_files, games_played, trained_model, with_replaced
 from ringraft.training.catalog import BOARD
@@ -154,7 +155,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
         "best": config.get("best"),
         "files": len(config.get("files", ())),
         "history": list(config.get("history", ())),
-        **({"first_error": config["first_error"]} if config.get("first_error") else {}),
+        **{key: config[key] for key in ("first_error", "warning") if config.get(key)},
         **({"files_left_out": config["files_left_out"]} if "files_left_out" in config else {}),
     }
 
@@ -298,7 +299,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
         "generation": generation,
         "model": candidate,
         "against": best,
-        "score": round(tally.score, 4) if has_score else None,
+        "score": round(tally.score_among(loop.game.players), 4) if has_score else None,
         "elo": _elo_interval(loop, tally) if has_score else None,
         "errors": errors,
         "promoted": is_better,
@@ -310,6 +311,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
     known["best"] = candidate if is_better else best
     known["first"] = config.get("first") or candidate
+    known["warning"] = repeats.warning(tally.games, tally.distinct) if has_score else None
     if best is None:
         # The first model plays the agent with the fixed rating. Later models are rated through the first.
         rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games)
@@ -345,6 +347,7 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Finis
         return _failed(loop, config, _no_match(needed))
     done = _of_part(done, name, "final")
     tally, errors = _count(done, loop.final_games)
+    config["warning"] = repeats.warning(tally.games, tally.distinct) or config.get("warning")
     report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
     standing = Standing.of(config)
     if standing.best is None:
@@ -358,7 +361,7 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Finis
 
 
 def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> dict[str, Any]:
-    score = wilson(tally)
+    score = wilson(tally, players=loop.game.players)
     return {
         "model": config["best"],
         "against": config["first"],

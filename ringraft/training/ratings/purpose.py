@@ -12,17 +12,15 @@ import re
 from typing import Final
 
 GATE_PART: Final = "judge"
-"""The part of an id that marks gate games, as in ``loop-3f9c.g4.judge.20``."""
-_GATE_ID: Final = re.compile(rf"\.{GATE_PART}\.(o\d+\.)?\d+\Z")
-_GAUNTLET_ID: Final = re.compile(r"\.o\d+\.\d+\Z")
-_REQUESTED_GAUNTLET_ID: Final = re.compile(r"gauntlet-[0-9a-f]+\.o\d+\.\d+\Z")
+"""The part of an id that marks a loop's gate games, as in ``loop-3f9c.g4.judge.20``."""
+TEST_PART: Final = "test"
+"""The part of an id that marks the games of a gauntlet that promotes no model, as in ``gauntlet-3f9c.test.o1.20``."""
+_GATE_ID: Final = re.compile(rf"(\.{GATE_PART}|(?<!\.{TEST_PART})\.o\d+)\.\d+\Z")
 
 
 def is_gate(work_id: str) -> bool:
-    """Return True if the evaluation item with this id played games that decide a promotion.
+    """Return True if the evaluation item with this id played games that may have decided a promotion.
 
-    Releases up to 0.2 did not mark a gauntlet's gate games. There, a gauntlet that no user started was a gate.
+    Releases up to 0.2 marked no gauntlet, so the games of all their gauntlets count as gate games.
     """
-    if _GATE_ID.search(work_id):
-        return True
-    return bool(_GAUNTLET_ID.search(work_id)) and not _REQUESTED_GAUNTLET_ID.match(work_id)
+    return _GATE_ID.search(work_id) is not None

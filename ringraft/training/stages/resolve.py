@@ -138,7 +138,7 @@ async def _agents(cluster: Cluster, game: Description, config: Mapping[str, Any]
 async def _described(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the game's agents and gate, from the cluster if the description lacks them. Empty for a removed game."""
     if game.agents:
-        return {"agents": game.agents}
+        return {"agents": game.agents, "gate": game.gate}
     found = await _get(cluster, f"/games/{_variant(game, config).rpartition('_')[0]}")
     # A built-in game of the same name can take the place of a removed one.
     return found if found.get("source") == game.source else {}

@@ -17,6 +17,7 @@ from ringraft.training.builtin.games import BASELINES
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import gauntlet, tournament
 from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.purpose import is_gate
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 
@@ -76,6 +77,57 @@ def test_candidate_is_promoted_only_if_it_beats_the_best_model() -> None:
     assert queue.best == best, "a gauntlet without promote=true promotes no model"
 
 
+BEST, OLDEST = "cd" * 32, "ef" * 32
+OF_A_TRAINING = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
+
+
+def judged(odds: float, cluster: Any = None, **config: Any) -> PlanQueue:
+    play = evaluator({BEST: odds, OLDEST: 0.5, MODEL: 0.5, "random": 1.0}, random.Random(1))
+    queue = PlanQueue(play, best=BEST, earlier=((0, OLDEST),), cluster=cluster or {})
+    queue.add(plan_item("g", "g", OF_A_TRAINING | config))
+    queue.run(repeats=True)
+    return queue
+
+
+@pytest.mark.parametrize(("odds", "best", "earlier"), [(0.9, MODEL, {BEST, OLDEST}), (0.1, BEST, {OLDEST})])
+def test_after_a_gate_the_best_model_plays_its_share_of_rating_games(odds: float, best: str, earlier: set) -> None:
+    queue = judged(odds, played=1000, rating_share=0.2)
+    rating = [
+        item["config"] for name, item in queue.items.items() if "opponent" in item["config"] and not is_gate(name)
+    ]
+    assert {each["candidate"] for each in rating} == {best} == {queue.best}
+    assert {each["opponent"] for each in rating} == earlier | {"random"}
+    assert sum(each["num_games"] for each in rating) == (1000 + queue.last()["games"]) / 4
+
+
+def test_a_gauntlet_that_promotes_no_model_plays_only_its_own_games_and_they_count_for_ratings() -> None:
+    queue = judged(0.9, promote=False, opponents=[BEST])
+    games = {name: item["config"]["num_games"] for name, item in queue.items.items() if "opponent" in item["config"]}
+    assert sum(games.values()) == queue.last()["games"] and not any(map(is_gate, games))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "config", "best"),
+    [
+        ({}, {"gate": False}, MODEL),
+        ({"gate": False}, {}, MODEL),
+        ({"gate": False}, {"gate": True}, BEST),
+        ({"gate": False}, {"opponents": [BEST]}, BEST),
+        ({"trained": [BEST, MODEL]}, {"gate": False}, MODEL),
+        ({"trained": [MODEL, BEST]}, {"gate": False}, BEST),
+    ],
+)
+def test_without_a_gate_a_trained_model_replaces_any_older_one(cluster: Any, config: Any, best: str) -> None:
+    assert judged(0.1, cluster, **config).best == best
+
+
+def test_without_a_gate_a_model_still_has_to_play_a_game() -> None:
+    queue = PlanQueue(lambda item: FinishedItem("FAILED", None, "cannot read the model"))
+    queue.add(plan_item("g", "g", OF_A_TRAINING | {"gate": False}))
+    queue.run()
+    assert (queue.best, queue.last()["why"]) == (None, "no game finished: cannot read the model")
+
+
 def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
     first, second = "cd" * 32, "ef" * 32
     good = evaluator({first: 0.8, second: 0.75}, random.Random(2))
@@ -89,17 +141,17 @@ def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
     config = {"board_type": "hex5", "candidate": MODEL, "promote": True, "opponents": [], "planner": "gauntlet"}
     queue.add(plan_item("g", "g", config))
     queue.run(repeats=True)
-    played = [item["config"]["opponent"] for item in queue.items.values() if item["work_type"] == "evaluation"]
+    played = [item["config"]["opponent"] for name, item in queue.items.items() if is_gate(name)]
     assert set(played) == {first, second} and queue.best == MODEL
 
 
 def test_gauntlet_stops_playing_a_replaced_best_model() -> None:
     models = [f"{number:064x}" for number in range(30)]
-    equal = evaluator(dict.fromkeys(models, 0.5), random.Random(2))
+    equal = evaluator(dict.fromkeys([*models, "random"], 0.5), random.Random(2))
     met: list[str] = []
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
-        if item["config"]["opponent"] not in met:
+        if is_gate(item["work_id"]) and item["config"]["opponent"] not in met:
             met.append(item["config"]["opponent"])
             queue.best = models[min(len(met), 29)]
         return equal(item)
@@ -110,7 +162,7 @@ def test_gauntlet_stops_playing_a_replaced_best_model() -> None:
     queue.add(plan_item(long, long, config | {"elo1": 10, "num_games": 400}))
     queue.run(repeats=True)
     assert met == models and queue.best == models[29]
-    games = Counter(item["config"]["opponent"] for item in queue.items.values() if item["work_type"] == "evaluation")
+    games = Counter(item["config"]["opponent"] for name, item in queue.items.items() if is_gate(name))
     assert {games[model] for model in models[:29]} == {2} and games[models[29]] == 20, "a round, and a whole match"
 
 
@@ -174,7 +226,7 @@ def test_a_gauntlet_of_repeated_games_ends_undecided_with_a_warning() -> None:
 
 @pytest.mark.parametrize(("body", "limit"), [({}, 1300), ({"elo0": -150, "elo1": 200}, 400), ({"elo1": 1e-9}, 10_000)])
 def test_the_default_limit_of_games_follows_from_the_test(body: dict[str, Any], limit: int) -> None:
-    assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).games_max == limit
+    assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).judge.gate.games == limit
 
 
 def test_no_game_is_played_twice() -> None:
