@@ -248,7 +248,9 @@ def begin(search: Search) -> dict[str, Any]:
     most = search.tuning.weight_max
     bounds = None if most is None else np.asarray([(-most, most)] * len(search.mean))
     optimiser = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
-    return _to_json(optimiser.__getstate__())
+    state = _to_json(optimiser.__getstate__())
+    # The library leaves this buffer uninitialised, so its bytes would differ between two runs of the step.
+    return state | {"_funhist_values": [0.0] * len(state["_funhist_values"])}
 
 
 def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[float]]:

@@ -53,6 +53,12 @@ def test_search_converges_to_the_best_weights() -> None:
     assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 40 * 12
 
 
+def test_a_new_optimiser_holds_no_uninitialised_memory(monkeypatch) -> None:
+    expected = cmaes.begin(cmaes.Search.of({}, "x"))
+    monkeypatch.setattr("numpy.empty", lambda size: pytest.importorskip("numpy").full(size, float("nan")))
+    assert cmaes.begin(cmaes.Search.of({}, "x")) == expected
+
+
 def test_optimiser_state_survives_json_and_msgpack() -> None:
     state = cmaes.begin(cmaes.Search.of({}, "x"))
     state = cmaes.tell(state, cmaes.ask(state, cmaes.Search.of({}, "x"), 0), [0.1 * n for n in range(10)])
