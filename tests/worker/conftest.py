@@ -10,7 +10,7 @@ import pytest
 from ringraft.base.clock import Clock
 from ringraft.data.files import Files
 from ringraft.data.store import Store
-from ringraft.training.executors import built_in_executors
+from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.executors import Executors
 from ringraft.worker.files.staging import Staging, Transfer
 from ringraft.worker.runtime import Worker

@@ -16,7 +16,7 @@ from ringraft.client import Client
 from ringraft.config import load_settings
 from ringraft.node.app import Node
 from ringraft.state.decide import preempt
-from ringraft.training.executors import built_in_executors
+from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.runtime import Worker
 from tests.worker.kit import ENVIRONMENT, RENEW_S, WORKLOADS, Config, alive, until
 

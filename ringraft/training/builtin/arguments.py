@@ -4,16 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ringraft.base.schema import (
-    INTEGER_MAX,
-    Array,
-    Choice,
-    Field,
-    Integer,
-    Number,
-    Object,
-    String,
-)
+from ringraft.base.schema import INTEGER_MAX, Array, Choice, Field, Integer, Number, Object, String
 from ringraft.games.arguments import PLAYERS_MAX, SIMULATIONS_MAX, STAGES
 
 TUNED_GAME: Final = "connect_four"

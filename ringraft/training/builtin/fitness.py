@@ -7,8 +7,9 @@ import random
 import pyspiel
 
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.training.builtin.arguments import TUNED_GAME
 from ringraft.training.builtin.evaluation import finish
-from ringraft.training.builtin.linear import BASELINE, BOARD, LinearPlayer
+from ringraft.training.builtin.linear import BASELINE, LinearPlayer
 from ringraft.training.ratings.statistics import Tally, wilson
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError, Outcome, Task
@@ -19,7 +20,7 @@ def run(task: Task) -> Outcome:
     if not all(abs(value) < float("inf") for value in task.config["weights"]):
         raise ArgumentError("/config/weights: a weight is not finite")
     seed = task.config.get("seed", derived_seed(task.work_id, "cmaes", bits=53))
-    game, tally = pyspiel.load_game(BOARD), Tally()
+    game, tally = pyspiel.load_game(TUNED_GAME), Tally()
     games = task.config.get("num_games", DEFAULT_GAMES["cmaes"])
     for number in range(games):
         game_seed = derived_seed(seed, number // 2)

@@ -11,7 +11,6 @@ import numpy.typing as npt
 
 from ringraft.training.builtin.arguments import FEATURES
 
-BOARD: Final = "connect_four"
 ROWS: Final = 6
 COLUMNS: Final = 7
 CENTRE: Final = 3

@@ -11,7 +11,7 @@ import json
 import zipfile
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,7 +31,6 @@ BETA1: Final = 0.9
 BETA2: Final = 0.999
 EPSILON: Final = 1e-8
 WEIGHT_DECAY: Final = 1e-4
-HIDDEN_MAX: Final = 4096
 ARRAYS_BYTES_MAX: Final = 4 << 30
 """Maximum unpacked size of one file's arrays, as a protection against zip bombs."""
 FORMAT: Final = 1
@@ -77,6 +76,11 @@ class Loss:
     policy: float
     value: float
 
+    @classmethod
+    def of(cls, probabilities: Array, policies: Array, found: Array, values: Array) -> Loss:
+        policy = -np.sum(policies * np.log(probabilities + 1e-9), axis=1).mean()
+        return cls(float(policy), float(np.mean((found - values) ** 2)))
+
 
 class Network:
     """The weights, with the forward and backward pass."""
@@ -107,9 +111,7 @@ class Network:
     def loss(self, observations: Array, policies: Array, legal: npt.NDArray[np.bool_], values: Array) -> Loss:
         """Return the loss on a batch."""
         logits, found = self.predict(observations)
-        probabilities = softmax(logits, legal)
-        policy = -np.sum(policies * np.log(probabilities + 1e-9), axis=1).mean()
-        return Loss(float(policy), float(np.mean((found - values) ** 2)))
+        return Loss.of(softmax(logits, legal), policies, found, values)
 
     def gradients(
         self, observations: Array, policies: Array, legal: npt.NDArray[np.bool_], values: Array
@@ -122,15 +124,11 @@ class Network:
         second = np.maximum(hidden2, 0)
         probabilities = softmax(second @ w["wp"] + w["bp"], legal)
         found = np.tanh(second @ w["wv"] + w["bv"])
-        loss = Loss(
-            float(-np.sum(policies * np.log(probabilities + 1e-9), axis=1).mean()),
-            float(np.mean((found - values) ** 2)),
-        )
         grad_policy = (probabilities - policies) / rows
         grad_value = 2 * (found - values) * (1 - found**2) / found.size
         grad_second = (grad_policy @ w["wp"].T + grad_value @ w["wv"].T) * (hidden2 > 0)
         grad_first = (grad_second @ w["w2"].T) * (hidden1 > 0)
-        return loss, {
+        return Loss.of(probabilities, policies, found, values), {
             "w1": observations.T @ grad_first,
             "b1": grad_first.sum(axis=0),
             "w2": first.T @ grad_second,
@@ -143,28 +141,20 @@ class Network:
 
     def to_bytes(self) -> bytes:
         """Return the content of the model file."""
-        metadata = {
-            "format": FORMAT,
-            "board": self.shape.board,
-            "players": self.shape.players,
-            "inputs": self.shape.inputs,
-            "actions": self.shape.actions,
-            "hidden": list(self.shape.hidden),
-        }
-        return pack(metadata, self.weights)
+        return pack({"format": FORMAT, **asdict(self.shape)}, self.weights)
 
     @classmethod
     def load(cls, path: Path) -> Network:
         """Read a model file. Raises FileDamaged."""
-        metadata, arrays = unpack(path)
+        return cls.of(path, *unpack(path))
+
+    @classmethod
+    def of(cls, path: Path, metadata: Mapping[str, Any], arrays: Mapping[str, Array]) -> Network:
+        """Return the network in the content of a model file or a checkpoint. Raises FileDamaged."""
         try:
-            shape = Shape(
-                str(metadata["board"]),
-                int(metadata["players"]),
-                int(metadata["inputs"]),
-                int(metadata["actions"]),
-                (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
-            )
+            players, inputs, actions = (int(metadata[name]) for name in ("players", "inputs", "actions"))
+            hidden = (int(metadata["hidden"][0]), int(metadata["hidden"][1]))
+            shape = Shape(str(metadata["board"]), players, inputs, actions, hidden)
             weights = {name: arrays[name] for name in shape.layers()}
         except (KeyError, TypeError, ValueError, IndexError) as fault:
             raise FileDamaged(f"{path.name} is not a model of format {FORMAT}: {fault!r}") from fault

@@ -25,12 +25,7 @@ from ringraft.training.builtin.network import Network, load_for
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import Outcome, Task, artifact
 
-GAMES: Final = DEFAULT_GAMES["selfplay"]
-"""Default number of games."""
-SIMULATIONS: Final = 32
 UCT_C: Final = 1.4
-TEMPERATURE_MOVES: Final = 8
-"""Opening moves are sampled by visit count, so that games differ. Later moves take the most visited action."""
 PROGRESS_EVERY_S: Final = 0.5
 RESULT_MOVES_MAX: Final = 6000
 """Maximum moves listed in the result. Beyond that, the moves are only in the NPZ file (``action``, ``game``)."""
@@ -41,26 +36,19 @@ class Plan:
     """A self-play item's parameters, with defaults filled in."""
 
     board: Board
-    games: int
     seed: int
-    simulations: int
-    uct_c: float
-    temperature_moves: int
-    model: str | None
+    num_games: int = DEFAULT_GAMES["selfplay"]
+    simulations: int = 32
+    uct_c: float = UCT_C
+    temperature_moves: int = 8
+    """Opening moves are sampled by visit count, so that games differ. Later moves take the most visited action."""
+    model: str | None = None
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
         """Parse an item's validated config. Raises ArgumentError."""
-        found = board_of(config)
-        return cls(
-            found,
-            config.get("num_games", GAMES),
-            config.get("seed", derived_seed(work_id, "item", bits=53)),
-            config.get("simulations", SIMULATIONS),
-            float(config.get("uct_c", UCT_C)),
-            config.get("temperature_moves", TEMPERATURE_MOVES),
-            config.get("model"),
-        )
+        given = {name: value for name, value in config.items() if name in cls.__dataclass_fields__}
+        return cls(board_of(config), **{"seed": derived_seed(work_id, "item", bits=53), **given})
 
 
 @dataclass(slots=True)
@@ -108,12 +96,12 @@ def run(task: Task) -> Outcome:
     network = load_for(plan.board, task.file(plan.model)) if plan.model is not None else None
     record = Record()
     reported_s = time.monotonic()
-    for i in range(plan.games):
+    for i in range(plan.num_games):
         play(game, plan, i, record, network)
         won, moves = winner(record.returns[-1]), len(record.history[-1])
-        print(f"game {i + 1} of {plan.games}: {'a draw' if won < 0 else f'player {won} won'} after {moves} moves")
+        print(f"game {i + 1} of {plan.num_games}: {'a draw' if won < 0 else f'player {won} won'} after {moves} moves")
         if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
-            task.progress({"games": i + 1, "of": plan.games, "positions": len(record.action)})
+            task.progress({"games": i + 1, "of": plan.num_games, "positions": len(record.action)})
             reported_s = time.monotonic()
     directory = task.output_dir / plan.board.variant
     directory.mkdir(parents=True, exist_ok=True)
@@ -133,8 +121,7 @@ def play(game: Any, plan: Plan, number: int, record: Record, network: Network | 
     history: list[int] = []
     while not state.is_terminal():
         if state.is_chance_node():
-            outcomes = state.chance_outcomes()
-            action = sample_action(rng, [a for a, _ in outcomes], [p for _, p in outcomes])
+            action = chance_action(state, rng)
         else:
             action = decide(state, players, plan, rng, record, shape, number)
         history.append(action)
@@ -181,6 +168,12 @@ def player(game: Any, plan: Plan, seed: int, network: Network | None) -> Any:
     return search_by_network(game, network, plan.simulations, plan.uct_c, seed, explores=True)
 
 
+def chance_action(state: Any, rng: random.Random) -> int:
+    """Sample the outcome of a chance node."""
+    outcomes = state.chance_outcomes()
+    return sample_action(rng, [a for a, _ in outcomes], [p for _, p in outcomes])
+
+
 def sample_action(rng: random.Random, actions: list[int], weights: list[float]) -> int:
     """Sample one of ``actions`` by ``weights``, using exactly one random number."""
     at = rng.random() * sum(weights)
@@ -204,7 +197,7 @@ def result(plan: Plan, record: Record, stored: Mapping[str, Any]) -> dict[str, A
     return {
         "board_type": plan.board.name,
         "num_players": plan.board.players,
-        "games": plan.games,
+        "games": plan.num_games,
         "positions": len(record.action),
         "model": plan.model,
         "simulations": plan.simulations,

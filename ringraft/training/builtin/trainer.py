@@ -7,10 +7,9 @@ progress.
 
 from __future__ import annotations
 
-import re
 import time
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +17,8 @@ import numpy as np
 import numpy.typing as npt
 
 from ringraft.base.atomic_file import write_durably
+from ringraft.base.schema import Checker
+from ringraft.games.arguments import CONTENT
 from ringraft.state.training import evaluation_config
 from ringraft.training.builtin.agents import load_game, return_scale
 from ringraft.training.builtin.boards import Board, board_of
@@ -41,9 +42,6 @@ from ringraft.training.plan_item import plan_item
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task, artifact
 
-EPOCHS: Final = 10
-BATCH: Final = 64
-POSITIONS_MAX: Final = 200_000
 HELD_OUT: Final = 20
 """One position in this many is held out for validation."""
 LOSSES_SHOWN: Final = 200
@@ -54,7 +52,6 @@ CHECKPOINT_S: Final = 60.0
 """Minimum lifetime of a checkpoint. The cluster may take two lease renewals to learn of a newer one."""
 CHECKPOINTS_MAX: Final = 64
 """Maximum checkpoints kept, regardless of age. Epochs short enough to reach this limit are cheap to repeat."""
-CONTENT: Final = re.compile(r"[0-9a-f]{64}\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,33 +59,21 @@ class Plan:
     """A training's parameters, with defaults filled in."""
 
     board: Board
-    files: tuple[str, ...]
-    model: str | None
-    epochs: int
-    batch: int
-    learning_rate: float
-    hidden: tuple[int, int]
-    positions_max: int
+    files: Sequence[str]
     seed: int
-    engine: str
+    model: str | None = None
+    epochs: int = 10
+    batch: int = 64
+    learning_rate: float = LEARNING_RATE
+    hidden: Sequence[int] = HIDDEN
+    positions_max: int = 200_000
+    engine: str = "auto"
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
         """Parse an item's validated config. Raises ArgumentError."""
-        found = board_of(config)
-        first, second = config.get("hidden", HIDDEN)
-        return cls(
-            found,
-            tuple(config["files"]),
-            config.get("model"),
-            config.get("epochs", EPOCHS),
-            config.get("batch", BATCH),
-            float(config.get("learning_rate", LEARNING_RATE)),
-            (first, second),
-            config.get("positions_max", POSITIONS_MAX),
-            config.get("seed", derived_seed(work_id, "training", bits=53)),
-            config.get("engine", "auto"),
-        )
+        given = {name: value for name, value in config.items() if name in cls.__dataclass_fields__}
+        return cls(board_of(config), **{"seed": derived_seed(work_id, "training", bits=53), **given})
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,9 +165,10 @@ def batches(plan: Plan, positions: Positions, rows: npt.NDArray[Any], epoch: int
 def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, list[Loss]]:
     """Return the starting point: the last checkpoint if it is available, else the given model, else a new network."""
     size, players = positions.observation.shape[1], plan.board.players
-    shape = Shape(plan.board.rules, players, size * players, positions.policy.shape[1], plan.hidden)
+    first, second = plan.hidden
+    shape = Shape(plan.board.rules, players, size * players, positions.policy.shape[1], (first, second))
     sha256 = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
-    if isinstance(sha256, str) and CONTENT.match(sha256):
+    if sha256 is not None and Checker(CONTENT).accepts(sha256):
         try:
             return resume(task.file(sha256), plan)
         except (FileMissing, FileDamaged) as fault:
@@ -195,17 +181,8 @@ def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, 
 
 def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], seed: int) -> Path:
     """Write a checkpoint durably."""
-    shape = network.shape
-    metadata = {
-        "board": shape.board,
-        "players": shape.players,
-        "inputs": shape.inputs,
-        "actions": shape.actions,
-        "hidden": list(shape.hidden),
-        "steps": adam.steps,
-        "seed": seed,
-        "losses": [[loss.policy, loss.value] for loss in losses],
-    }
+    history = [[loss.policy, loss.value] for loss in losses]
+    metadata = {**asdict(network.shape), "steps": adam.steps, "seed": seed, "losses": history}
     arrays = dict(network.weights)
     arrays |= {f"mean_{name}": array for name, array in adam.mean.items()}
     arrays |= {f"square_{name}": array for name, array in adam.square.items()}
@@ -216,18 +193,14 @@ def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], see
 def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
     """Load a checkpoint of this training run. Raises FileDamaged."""
     metadata, arrays = unpack(path)
+    network = Network.of(path, metadata, arrays)
     try:
-        shape = Shape(
-            str(metadata["board"]), int(metadata["players"]), int(metadata["inputs"]), int(metadata["actions"]),
-            (int(metadata["hidden"][0]), int(metadata["hidden"][1])),
-        )  # fmt: skip
-        if (metadata["seed"], shape.board) != (plan.seed, plan.board.rules):
+        if (metadata["seed"], network.shape.board) != (plan.seed, plan.board.rules):
             raise FileDamaged(f"checkpoint {path.name} is from a training run with another seed or game")
-        network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)
         adam.steps = int(metadata["steps"])
-        adam.mean = {name: arrays[f"mean_{name}"] for name in shape.layers()}
-        adam.square = {name: arrays[f"square_{name}"] for name in shape.layers()}
+        adam.mean = {name: arrays[f"mean_{name}"] for name in network.weights}
+        adam.square = {name: arrays[f"square_{name}"] for name in network.weights}
         losses = [Loss(float(policy), float(value)) for policy, value in metadata["losses"]]
     except (KeyError, TypeError, ValueError, IndexError) as fault:
         raise FileDamaged(f"{path.name} is not a checkpoint: {fault!r}") from fault

@@ -16,7 +16,6 @@ from ringraft.training.planners.steps import (
     STEPS_MAX,
     FinishedItem,
     Planner,
-    Reporter,
 )
 from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
@@ -26,14 +25,6 @@ PLANNERS: Final[Mapping[str, Planner]] = {
     "loop": loop.plan,
     "tournament": tournament.plan,
 }
-
-REPORTERS: Final[Mapping[str, Reporter]] = {
-    "cmaes": cmaes.report,
-    "gauntlet": gauntlet.report,
-    "loop": loop.report,
-    "tournament": tournament.report,
-}
-"""For each planner, the function that reports a waiting plan's progress."""
 
 
 def run(task: Task) -> Outcome:
