@@ -73,10 +73,11 @@ async def forward_to_node(call: Call, node_id: str, url: str, forwarded: Forward
     return await _send(call, url, forwarded, raw, headers, node_id)
 
 
-async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) -> Reply:
+async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) -> tuple[Reply, bool]:
     """Send the request to any node of the cluster, with the caller's own credential.
 
-    The first of ``urls`` is tried first, unless it recently failed. Addresses that failed are tried last.
+    The first of ``urls`` is tried first, unless it recently failed. Addresses that failed are tried last. Returns
+    the response, and whether an earlier address gave no answer. Raises NotSent, NoAnswer.
     """
     raw = forwarded.raw
     headers = _headers(call, forwarded) | trace_headers(call.request_id)
@@ -91,7 +92,7 @@ async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) 
     for address in call.node.book.order(by_address, first=leader):
         url = by_address[address]
         try:
-            return _as_answer_to(call, await _send(call, url, forwarded, raw, headers))
+            return _as_answer_to(call, await _send(call, url, forwarded, raw, headers)), isinstance(failure, NoAnswer)
         except (NotSent, NoAnswer) as error:
             failure = failure if isinstance(failure, NoAnswer) else error
     raise failure
@@ -163,7 +164,9 @@ def _as_answer_to(call: Call, reply: Reply) -> Reply:
     """Replace the request id in another node's problem document with the caller's."""
     if reply.content_type != PROBLEM_TYPE:
         return reply
-    return replace(reply, body={**strictjson.parse(reply.body, depth_max=64), "instance": call.request_id})
+    return replace(
+        reply, body=strictjson.dump({**strictjson.parse(reply.body, depth_max=64), "instance": call.request_id})
+    )
 
 
 def _texts(query: Mapping[str, Any]) -> dict[str, str]:

@@ -132,7 +132,7 @@ async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
     is_unknown = False
     while True:
         try:
-            reply = await forward_to_any(call, call.node.cluster_addresses, forwarded)
+            reply, was_unanswered = await forward_to_any(call, call.node.cluster_addresses, forwarded)
         except NoAnswer:
             is_unknown = forwarded.method != "GET"
         except NotSent:
@@ -140,6 +140,8 @@ async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
         else:
             if call.route is not None and call.route.writes:
                 call.service.acknowledged.note(reply.headers.get(INDEX_HEADER))
+                if is_unknown or was_unanswered:
+                    return _after_unanswered_try(reply, is_keyed="idempotency_mismatch" in call.route.problems)
             return reply
         if call.left_s() <= 0:
             if is_unknown:

@@ -462,6 +462,22 @@ async def test_health_reports_gpus_that_differ_from_the_settings(worker: FakeNod
     assert body["status"] == "degraded" and {"name": "gpus", "ok": False, "detail": problem} in body["checks"]
 
 
+async def test_a_rejected_retry_through_a_worker_has_an_unknown_outcome(cluster: FakeCluster, worker: FakeNode) -> None:
+    async def die(request: web.Request) -> web.Response:
+        assert request.transport is not None
+        request.transport.abort()
+        return web.Response()
+
+    app = web.Application()
+    app.router.add_post("/work/release", die)
+    async with TestServer(app) as server, ApiClient(worker) as api:
+        await api.post("/work/add", {**SELFPLAY, "work_id": "x1"})
+        await api.post("/work/cancel", {"work_id": "x1"})
+        worker.cluster_addresses.insert(0, f"http://127.0.0.1:{server.port}")
+        status, body, _ = await api.post("/work/release", {"work_id": "x1", "token": 1})
+    assert (status, body["outcome"]) == (409, "unknown")
+
+
 async def test_a_worker_forwards_requests_to_the_cluster(cluster: FakeCluster, worker: FakeNode) -> None:
     async with ApiClient(worker) as api:
         status, added, headers = await api.post("/work/add", {**SELFPLAY, "a": 1})
