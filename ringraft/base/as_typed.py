@@ -6,7 +6,7 @@ Nothing here refuses a value. What cannot be converted is returned as it is, and
 from __future__ import annotations
 
 import codecs
-import math
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -88,8 +88,8 @@ def number(value: Any) -> Any:
             found = int(digits, base) if base == 0 or digits.lstrip("+-").isdecimal() else float(digits)
         except ValueError:
             return str(value)
-    if not isinstance(found, float):
+    if not isinstance(found, int | float):
         return found
-    if not math.isfinite(found):
+    if not abs(found) <= sys.float_info.max:  # Also true of NaN.
         return str(value)
-    return int(found) if found.is_integer() and abs(found) <= INTEGER_MAX else found
+    return int(found) if isinstance(found, float) and found.is_integer() and abs(found) <= INTEGER_MAX else found

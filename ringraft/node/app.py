@@ -90,7 +90,6 @@ class Node:
         self._membership_mode: MembershipModeSelector
         self.metrics: Metrics
         self.worker: Worker | None = None
-        self.is_stopping = False
         self.url = ""
         self.channel: Channel = CLEAR
         self._address = ""
@@ -280,7 +279,6 @@ class Node:
 
     async def stop(self, *, graceful: bool) -> None:
         """Stop the node. A graceful stop first drains the worker, transfers leadership and announces the departure."""
-        self.is_stopping = True
         log.info("stopping action=stop graceful=%s", graceful)
         if self.worker is not None:
             await self.worker.stop(drain_s=None if graceful else 0.0, owns_id=self._refusal is None)

@@ -113,6 +113,7 @@ def test_placeholder_values_are_inserted_literally():
         ("  timeout_s: 60", "  timeout: 60", ["selfplay.timeout", "'timeout_s'"]),
         ("timeout_s: 60", "timeout_s: 5m", ["selfplay.timeout_s: must be a number", "'5m'", "without a unit"]),
         ("players:", "timeout_s: 5\nplayers:", ["timeout_s: belongs to a stage"]),
+        ("timeout_s: 60", "timeout_s: 0x" + "f" * 5000, ["selfplay.timeout_s: must be a number"]),
         ("players:", "PLAYERS:", ["did you mean 'players'"]),
         ("timeout_s: 60", "timeout_s: 0", ["selfplay.timeout_s: is 0", "above 0 to 31622400"]),
         ("  timeout_s", "\ttimeout_s", ["line 10", "tabs"]),

@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ringraft.api.server import game_catalog
-from ringraft.api.server.bodies import REQUIREMENTS
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
@@ -25,6 +24,7 @@ from ringraft.api.work.routes import find_item
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.games.description import OPTIONS, Description
 from ringraft.games.work_types import STAGE_NAMES
