@@ -29,6 +29,7 @@ from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
+from ringraft.state.datasets import SEPARATOR
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
@@ -52,7 +53,8 @@ async def configs(call: Call) -> Reply:
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     trained = set(times)
-    for name, record in call.node.replica.machine.tables.configs.items():
+    for key, record in call.node.replica.machine.tables.configs.items():
+        name = key.partition(SEPARATOR)[0]
         times[name] = max(times.get(name, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
     names = sorted((name for name in times if name), key=lambda name: (name not in trained, -times[name], name))
     return Reply({"items": [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]})
