@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import re
@@ -13,21 +14,23 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from ringraft.base import bundle
-from ringraft.base.endings import ProgramFailed
+from ringraft.base.endings import AttemptFailure
 from ringraft.data.store import StoreError
-from ringraft.games import child, manifest, stage
-from ringraft.games.child import Host
+from ringraft.games import manifest, stage
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.results import COUNTS
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.worker.executors import Executor
+from ringraft.worker.bundles.cache import run_setup
+from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.artifacts import Found, find_artifacts
-from ringraft.worker.inherited import find_program, for_installers
-from ringraft.worker.machine.gpu_detection import given_gpus
-from ringraft.worker.process.environment import environment
-from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, ArgumentError, Task, artifact
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
+from ringraft.worker.process.run_files import Finished
+from ringraft.worker.process.supervisor import Program
+from ringraft.worker.process.warm import WarmPool
+from ringraft.worker.reporting.logs import ItemLog
+from ringraft.worker.task import artifact
 
 GAMES: Final = 4
 """Games per stage run, so that each of two players moves first twice."""
@@ -151,7 +154,7 @@ class _Trial:
     def __init__(self, source: Path, root: Path, game: Manifest, options: Options, report: Report) -> None:
         self._source, self._root, self._game, self._options, self._report = source, root, game, options, report
         self._bundle = root / "bundle"
-        self._shared: tuple[str, ...] = ()
+        self._prepared = workdir.Prepared(self._bundle, (), 0)
         self._inputs: dict[str, Path] = {}
         self._latest: list[str] = []
         """The SHA-256 of each output file of the last run."""
@@ -164,20 +167,13 @@ class _Trial:
         if setup is None:
             return True
         unpacked = set(workdir.list_tree(self._bundle))
-        host = self._host(replace(self._context(), workdir=self._bundle), None)
-        program, *arguments = setup.command
-        if find_program(program, setup.environment) is None and (self._bundle / program).is_file():
-            program = str(self._bundle / program)
         self._options.on_step("setup")
         started = time.monotonic()
-        try:
-            variables = {**for_installers(), **setup.environment}
-            child.run("setup", [program, *arguments], self._bundle, variables, host)
-        except ProgramFailed as error:
-            step = Step("setup", "failed", self._explained(error, setup.command))
+        if fault := asyncio.run(self._set_up(setup)):
+            step = Step("setup", "failed", self._explained(f"setup failed: {fault}", setup.command))
         else:
             step = Step("setup", "ok", " ".join(setup.command))
-            self._shared = workdir.choose_shared(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS).shared
+            self._prepared = workdir.choose_shared(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS)
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
 
@@ -259,30 +255,31 @@ class _Trial:
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run one item and add a step to the report. Return the item's result, or None if it failed."""
         name, context, stage_name = self._named(name), self._context(), STAGE_NAMES[work_type]
-        declared, work, out = self._game.stages[stage_name], context.scratch, context.output
-        workdir.populate(work, self._bundle, self._shared)
+        declared = self._game.stages[stage_name]
         common = {
             "num_players": self._players,
             "num_games": self._options.num_games,
             "params": dict(self._options.params),
         }
-        task = Task(name, work_type, 1, {**common, **config}, context.run, out, bundle=work, inputs=self._inputs)
+        item = {"work_id": name, "work_type": work_type, "config": {**common, **config}}
         self._options.on_step(name)
         started = time.monotonic()
+        ending = asyncio.run(self._attempt(item, declared, context))
         try:
-            result = stage.run(task, self._host(context, declared)).result
-            stored = find_artifacts([], context.sources)
-        except (ArgumentError, ProgramFailed, StoreError) as error:
-            step = Step(name, "failed", self._explained(error, declared.command))
-            if stage_name == "tune" and declared.weights is None and isinstance(error, ProgramFailed):
-                guess = (
-                    f"the check passed {len(GUESSED_WEIGHTS)} zeros as weights; "
-                    "set tune.weights to a vector of the right length"
-                )
-                step = Step(name, "skipped", f"{step.detail}; {guess}")
+            if isinstance(ending, Finished):
+                self._keep(name, find_artifacts([], context.sources))
+        except StoreError as error:
+            ending = AttemptFailure(str(error), False)
+        if isinstance(ending, Finished):
+            step = Step(name, "ok", _summary(work_type, ending.result), result=ending.result)
+        elif stage_name == "tune" and declared.weights is None and ending.retryable:
+            guess = (
+                f"the check passed {len(GUESSED_WEIGHTS)} zeros as weights; "
+                "set tune.weights to a vector of the right length"
+            )
+            step = Step(name, "skipped", f"{self._explained(ending.error, declared.command)}; {guess}")
         else:
-            step = Step(name, "ok", _summary(work_type, result), result=result)
-            self._keep(name, stored)
+            step = Step(name, "failed", self._explained(ending.error, declared.command))
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.result
 
@@ -302,32 +299,34 @@ class _Trial:
                 workdir.copy_file(each.path, path, 0o444)
 
     def _context(self) -> RunContext:
-        """Create the directories for the next step."""
+        """Return the directories of the next step."""
         run = self._root / str(next(self._runs))
-        context = RunContext(run, run / COLLECTED_DIRECTORY, self._root)
-        for directory in (
-            context.scratch,
-            context.output,
-            context.home,
-            run / TEMPORARY_DIRECTORY,
-            run / CHECKPOINT_DIRECTORY,
-        ):
-            directory.mkdir(parents=True, exist_ok=True)
-        return context
+        return RunContext(run, run / COLLECTED_DIRECTORY, self._root, inputs=self._inputs, bundle=self._prepared)
 
-    def _host(self, context: RunContext, declared: manifest.Stage | None) -> Host:
-        """Return a ``Host`` with the environment that a worker would give the stage, or the setup if ``declared`` is
-        None.
-        """
-        needs = (declared.requirements if declared else None) or {}
-        gpus = given_gpus() if declared is None or "gpu" in needs else ()
-        variables = environment(Executor("check"), context, gpus, cpus=needs.get("cpus"))
-        write = self._options.on_output
-        return Host(variables, write, write, is_supervised=False, timeout_s=declared.timeout_s if declared else None)
+    def _log(self) -> ItemLog:
+        log = ItemLog(self._root / "output.log")
+        log.copy = self._options.on_output
+        return log
 
-    def _explained(self, error: Exception, command: tuple[str, ...]) -> str:
-        """Return the error's message, with a hint if it or the command names files that the bundle lacks."""
-        text = re.sub(rf"{re.escape(str(self._root))}/(bundle|\d+/work)/", "", str(error))
+    async def _set_up(self, setup: Setup) -> str | None:
+        """Run the setup. Returns its error, or None."""
+        context = replace(self._context(), workdir=self._bundle, bundle=None)
+        with self._log() as log:
+            try:
+                fault = await run_setup(setup, context, log, None)
+            finally:
+                await context.launcher.close()
+            return fault and ": ".join(filter(None, (fault, log.last_line(1000))))
+
+    async def _attempt(
+        self, item: dict[str, Any], declared: manifest.Stage, context: RunContext
+    ) -> Finished | AttemptFailure:
+        with self._log() as log:
+            return await attempt(item | {"requirements": declared.requirements}, context, log, declared.timeout_s)
+
+    def _explained(self, error: str, command: tuple[str, ...]) -> str:
+        """Return the error, with a hint if it or the command names files that the bundle lacks."""
+        text = re.sub(rf"{re.escape(str(self._root))}/(bundle|[^/]+/work)/", "", error)
         words = {word.rstrip(".") for word in _PATH_LIKE.findall(" ".join((text, *command)))}
         names = {name for word in words for name in (word, f"{word}.py") if ".." not in name}
         left_out = [
@@ -339,6 +338,25 @@ class _Trial:
             f"{text}. The bundle leaves out {', '.join(left_out)}: "
             "add a line !NAME to .ringraftignore to include an ignored file, or create the file in setup"
         )
+
+
+async def attempt(
+    item: Mapping[str, Any], context: RunContext, log: ItemLog, timeout_s: float | None = None
+) -> Finished | AttemptFailure:
+    """Run one item's stage under the worker's supervisor, with all GPUs if it requires any. Nothing stays running."""
+    executor, pool = stage.with_stage(Executor(item["work_type"])), WarmPool(Gpus((), ()), slots=1, idle_s=0)
+    gpus = None if "gpu" in (item.get("requirements") or {}) else ()
+    program = Program(executor, {**item, "lease": {"token": 0}}, context, log, gpus)
+    try:
+        await program.start(pool)
+        if await program.wait_for(timeout_s) is None:
+            name = STAGE_NAMES[item["work_type"]]
+            return AttemptFailure(f"{name} ran longer than its timeout_s of {timeout_s:g}", True)
+        return program.ending()
+    finally:
+        program.release()
+        await pool.close()
+        await context.launcher.close()
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:

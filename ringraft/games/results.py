@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import io
 import itertools
 import json
 import os
@@ -10,15 +12,17 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgpack
 
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.games import repeats
-from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
-from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult, artifact
+from ringraft.worker.machine.user import open_own
+from ringraft.worker.plan import Note, Output
+from ringraft.worker.process.answers import ANSWER_BYTES_MAX
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult
 
 GAMES_MAX: Final = 1_000_000_000
 """Maximum games in one result. The ratings have the same limit."""
@@ -45,7 +49,7 @@ class Run:
     def optional(self) -> dict[str, Any]:
         """Return the result of a command whose result is optional, or an empty dict."""
         from_file = self._from_file() if self.result_file.is_file() else None
-        return (self.output.stdout.json_object if from_file is None else from_file) or {}
+        return (self.output.json_object if from_file is None else from_file) or {}
 
     def selfplay(self, num_games: int) -> dict[str, Any]:
         """Validate a selfplay run, and return its result with the ``games`` count."""
@@ -72,7 +76,11 @@ class Run:
         name = files[0] if named is None else self._name_in_out(named)
         if name is None:
             raise self._wrong(f"named the model {shown(named)}, but {{out}} holds {listed}", expected)
-        return result | {"model": artifact(self.out / name)["sha256"], "model_name": name}
+        with open_own(self.out / name) as file:
+            return result | {
+                "model": hashlib.file_digest(cast(io.BufferedReader, file), "sha256").hexdigest(),
+                "model_name": name,
+            }
 
     def counts(self, num_games: int | None) -> dict[str, Any]:
         """Validate a match run, and return its result with ``wins``, ``draws``, ``losses`` and ``games``.
@@ -134,17 +142,18 @@ class Run:
         """Return the result from the result file, or else the last JSON object on standard output."""
         if self.result_file.is_file() and (result := self._from_file()) is not None:
             return result
-        if self.output.stdout.is_object_too_long:
-            raise self._wrong(f"printed a JSON line of more than {LINE_BYTES_MAX} bytes", expected)
-        return self.output.stdout.json_object
+        if self.output.is_too_long:
+            raise self._wrong(f"printed a JSON line of more than {ANSWER_BYTES_MAX} bytes", expected)
+        return self.output.json_object
 
     def _from_file(self) -> dict[str, Any] | None:
-        expected = f'{{"result": {{…}}}} of at most {LINE_BYTES_MAX} bytes'
-        with self.result_file.open("rb") as file:
-            data = file.read(LINE_BYTES_MAX)
+        expected = f'{{"result": {{…}}}} of at most {ANSWER_BYTES_MAX} bytes'
+        with open_own(self.result_file) as file:
+            data = file.read(ANSWER_BYTES_MAX)
         try:
-            content = parse_json(data)
-        except ValueError as error:
+            # NaN and Infinity, which Python prints, become strings.
+            content = json.loads(data.decode(errors="replace").removeprefix("\ufeff"), parse_constant=str)
+        except (ValueError, RecursionError) as error:
             raise self._wrong(f"wrote no JSON to RINGRAFT_RESULT_FILE ({error})", expected) from None
         is_known = isinstance(content, dict) and content.keys() <= {"result", "artifacts"}
         if not is_known or not isinstance(result := content.get("result"), dict | None):
@@ -177,7 +186,7 @@ class Run:
         return None
 
 
-def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
+def stored(result: Mapping[str, Any], note: Note) -> dict[str, Any]:
     """Return the part of ``result`` that the cluster can store: the known keys, then the smallest others that fit.
 
     A program's last line may contain a whole game record or a 64-bit seed. That must not fail finished work.
@@ -192,6 +201,11 @@ def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
     order = sorted(sizes, key=lambda key: (key not in CONTRACT_KEYS, sizes[key]))[:MEMBERS_MAX]
     totals = itertools.accumulate(sizes[key] for key in order)
     kept = {key for key, total in zip(order, totals, strict=True) if total <= PAYLOAD_BYTES_MAX}
+    if dropped := sorted(result.keys() - kept):
+        note(
+            f"warning: the result is stored without {shown(dropped)}, which the cluster cannot store; "
+            "write such data to a file in {out}"
+        )
     return {key: value for key, value in values.items() if key in kept}
 
 

@@ -1,8 +1,7 @@
-"""The entry point for a work item of a registered game: runs the matching stage of its game.yaml."""
+"""The plan of a registered game's work item: the commands of its stage in game.yaml, and their result."""
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import functools
 import hashlib
@@ -12,21 +11,25 @@ import re
 import shutil
 import tarfile
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import schema
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
-from ringraft.games import child, command, manifest
-from ringraft.games.child import Host
+from ringraft.data.store import NoSuchFile
+from ringraft.games import command, manifest
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
-from ringraft.games.results import COUNTS, Run, storable_keys, winners_share
-from ringraft.games.warm import WarmCommand
+from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
-from ringraft.worker.executors import Setup
-from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Outcome, Task
+from ringraft.worker.executors import Executor, Setup
+from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.machine.user import open_own
+from ringraft.worker.plan import Command, Note, Steps
+from ringraft.worker.process.fork_server import RESULT_FILE
+from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Task
 
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
@@ -34,20 +37,27 @@ NUMERIC: Final = ("num_games", "seed", "weights")
 """Placeholders that a warm command receives as numbers."""
 MISSING_SHOWN: Final = 100
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
+MODELS_MAX: Final = 16
+"""Maximum number of models that keep their path for a warm command. A game of eight players needs eight at once."""
 
-_warm_command = WarmCommand()
-"""The running command of a warm stage.
+Result = Steps[dict[str, Any]]
+_parse: Final = functools.lru_cache(maxsize=64)(manifest.parse)
 
-On a worker, this process is then a warm process too, and runs only that stage.
-"""
-atexit.register(_warm_command.close)
+
+def _load(directory: Path) -> Manifest:
+    """Read the game.yaml of a bundle, which its setup or its programs may have replaced. Raises ManifestError."""
+    try:
+        with open_own(directory / FILE_NAME) as file:
+            return _parse(file.read(manifest.BYTES_MAX + 1))
+    except NoSuchFile as error:
+        raise ManifestError([f"the bundle has no {FILE_NAME}: {error}"]) from None
 
 
 @functools.lru_cache(maxsize=256)
 def is_warm(work_type: str, directory: Path) -> bool:
     """Return True if the game unpacked in ``directory`` has a warm stage for ``work_type``."""
     try:
-        stage = manifest.load(directory).stages.get(STAGE_NAMES[work_type])
+        stage = _load(directory).stages.get(STAGE_NAMES[work_type])
     except ManifestError:
         return False
     return stage is not None and stage.warm
@@ -59,15 +69,18 @@ def setup_of(directory: Path) -> Setup | None:
     return None if game.setup is None else Setup(game.setup, game.env)
 
 
-def run(task: Task, host: Host | None = None) -> Outcome:
-    """Run the item's stage. The config was already validated and completed; see ``training/executors.py``.
+def with_stage(executor: Executor) -> Executor:
+    """Return an executor that runs its work type as a stage of the item's bundle."""
+    warm = functools.partial(is_warm, executor.work_type)
+    return replace(executor, entry_point=None, plan=plan, collect=True, setup=setup_of, warm=warm)
 
-    Raises ArgumentError if no attempt can succeed, otherwise FileMissing or ProgramFailed.
-    """
+
+def plan(task: Task, note: Note) -> Result:
+    """Run the item's stage. Its config has been validated and completed. Raises ArgumentError, FileMissing."""
     if task.bundle is None:
         raise ArgumentError("the item has no bundle; register its game with 'ringraft game add DIR'")
     try:
-        game = manifest.load(task.bundle)
+        game = _load(task.bundle)
     except ManifestError as error:
         raise ArgumentError("; ".join(error.faults)) from None
     name = STAGE_NAMES.get(task.work_type)
@@ -79,22 +92,11 @@ def run(task: Task, host: Host | None = None) -> Outcome:
     players = config.get("num_players", game.players[0])
     if players not in game.players:
         raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
-    with (
-        tempfile.TemporaryDirectory(dir=task.run_dir or task.directory, ignore_cleanup_errors=True) as scratch,
-        contextlib.nullcontext(_warm_command) if host is None else contextlib.closing(WarmCommand()) as warm_command,
-    ):
-        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host(), warm_command)
-        for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
-            item.host.stderr(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored\n".encode())
-        result = _RUNNERS[task.work_type](item)
-    kept = storable_keys(result | {"board_type": game.name, "num_players": players, "seed": item.seed})
-    if dropped := sorted(result.keys() - kept.keys()):
-        warning = (
-            f"warning: the result is stored without {schema.shown(dropped)}, which the cluster cannot store; "
-            "write such data to a file in {out}\n"
-        )
-        item.host.stderr(warning.encode())
-    return Outcome(kept)
+    item = _Item(task, config, game, name, players)
+    for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
+        note(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored")
+    result = yield from _RUNNERS[task.work_type](item)
+    return stored(result | {"board_type": game.name, "num_players": players, "seed": item.seed}, note)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,14 +104,14 @@ class _Item:
     """One attempt at a work item, with its validated config."""
 
     task: Task
-    directory: Path
     config: Mapping[str, Any]
     game: Manifest
     name: str
     players: int
-    scratch: Path
-    host: Host
-    warm_command: WarmCommand
+
+    @property
+    def run_dir(self) -> Path:
+        return self.task.run_dir or self.task.directory
 
     @property
     def stage(self) -> Stage:
@@ -135,7 +137,7 @@ class _Item:
         """The path of an input file. Raises FileMissing."""
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
-        return str(self.warm_command.model(sha256.lower(), path) if self.stage.warm else path)
+        return str(_kept(path, self.task.directory.parent / "models" / sha256.lower()) if self.stage.warm else path)
 
     def model(self) -> str:
         return self.file(self.config["model"]) if "model" in self.config else ""
@@ -150,71 +152,74 @@ class _Item:
             raise ArgumentError(f"{name!r} is neither a model's SHA-256 nor an agent of {self.game.name}; {fix}")
         return name
 
-    def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Run:
+    def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Steps[Run]:
         """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
         params = {**self.game.params, **self.config.get("params", {})}
         common = {"num_games": self.num_games, "num_players": self.players, "seed": self.seed, "out": str(out)}
-        common["metrics"] = str(((self.task.run_dir or self.task.directory) / METRICS_FILE).absolute())
+        common["metrics"] = str((self.run_dir / METRICS_FILE).absolute())
         common |= {f"params.{name}": value for name, value in params.items()}
         arguments = command.fill(self.stage.command, {**{key: _text(each) for key, each in common.items()}, **values})
         if any("\0" in argument for argument in arguments):
             raise ArgumentError(
                 "/config/params: a value has a NUL character, which a command-line argument cannot contain"
             )
-        result_file = self.scratch / "result.json"
+        result_file = self.run_dir / RESULT_FILE
         result_file.unlink(missing_ok=True)
-        variables = {**self.game.env, **self.stage.env}
+        variables, request = {**self.game.env, **self.stage.env}, None
         if self.stage.warm:
             request = {key: value for key, value in common.items() if "." not in key}
             request |= {key: json.loads(str(each)) if key in NUMERIC else each for key, each in values.items()}
-            request |= {"work_id": self.task.work_id, "params": params}
-            output = self.warm_command.call(self.name, arguments, self.directory, variables, self.host, request)
-            return Run(self.name, self.directory, out, result_file, output)
-        variables |= {"RINGRAFT_RESULT_FILE": str(result_file), "RINGRAFT_OUTPUT_DIR": str(out)}
-        output = child.run(self.name, arguments, self.directory, variables, self.host)
-        return Run(self.name, self.directory, out, result_file, output)
+            request |= {"params": params, "output_dir": str(out)}
+        else:
+            variables["RINGRAFT_OUTPUT_DIR"] = str(out)
+        output = yield Command(self.name, arguments, variables, request)
+        return Run(self.name, self.task.directory, out, result_file, output)
 
-    def match(self, candidate: str, opponent: str, games: int) -> dict[str, Any]:
+    def match(self, candidate: str, opponent: str, games: int) -> Result:
         """Run a match command that takes a candidate and an opponent, and assigns their seats itself."""
-        run = self.call({"candidate": candidate, "opponent": opponent, "num_games": str(games)})
+        run = yield from self.call({"candidate": candidate, "opponent": opponent, "num_games": str(games)})
         return run.counts(games if "num_games" in self.stage.placeholders else None)
 
-    def game_of(self, seats: Sequence[str], own_seat: int, seed: int, out: Path | None = None) -> dict[str, Any]:
+    def game_of(self, seats: Sequence[str], own_seat: int, seed: int, out: Path | None = None) -> Result:
         """Play one game with a match command that takes the agents of all seats as ``{agents}``."""
         pair = {"candidate": seats[own_seat], "opponent": seats[own_seat - 1]}
-        return self.call({"agents": seats, "num_games": "1", "seed": str(seed), **pair}, out).points(len(seats))
+        run = yield from self.call({"agents": seats, "num_games": "1", "seed": str(seed), **pair}, out)
+        return run.points(len(seats))
 
 
-def _selfplay(item: _Item) -> dict[str, Any]:
-    return item.call({"model": item.model()}).selfplay(item.num_games)
+def _selfplay(item: _Item) -> Result:
+    run = yield from item.call({"model": item.model()})
+    return run.selfplay(item.num_games)
 
 
-def _training(item: _Item) -> dict[str, Any]:
+def _training(item: _Item) -> Result:
     wanted = dict.fromkeys(sha256.lower() for sha256 in item.config["files"])
     files = [item.task.inputs[sha256] for sha256 in wanted if sha256 in item.task.inputs]
     if not files:
         raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
-    files = [path for stored in files for path in _unpacked(stored, item.scratch)]
-    files_dir = item.scratch / "files"
+    files = [path for staged in files for path in _unpacked(staged, item.run_dir)]
+    files_dir = item.run_dir / "files"
     if "files_dir" in item.stage.placeholders:
         _link_all(files, files_dir)
-    run = item.call({"model": item.model(), "files": [str(path) for path in files], "files_dir": str(files_dir)})
+    run = yield from item.call(
+        {"model": item.model(), "files": [str(path) for path in files], "files_dir": str(files_dir)}
+    )
     missing = [sha256 for sha256 in wanted if sha256 not in item.task.inputs]
     return run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
 
 
-def _evaluation(item: _Item) -> dict[str, Any]:
+def _evaluation(item: _Item) -> Result:
     names = {key: item.config[key] for key in ("candidate", "opponent")}
     candidate, opponent = map(item.player, names.values())
     if "agents" in item.stage.placeholders:
-        result = _rotate_seats(item, candidate, opponent)
+        result = yield from _rotate_seats(item, candidate, opponent)
     else:
-        result = item.match(candidate, opponent, item.num_games)
+        result = yield from item.match(candidate, opponent, item.num_games)
     return result | names | {"errors": 0}
 
 
-def _rotate_seats(item: _Item, candidate: str, opponent: str) -> dict[str, Any]:
+def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
     """Play one game at a time, with the opponent in all other seats. A shared first place is a draw."""
     counts, first = dict.fromkeys(COUNTS, 0), item.config.get("first_game", 0)
     result: dict[str, Any] = {}
@@ -223,7 +228,7 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> dict[str, Any]:
         seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
         out = item.task.output_dir / f"game-{number}"  # So that games do not overwrite each other's files.
         out.mkdir()
-        result = item.game_of(seats, own_seat, (item.seed + number - first) % SEED_LIMIT, out)
+        result = yield from item.game_of(seats, own_seat, (item.seed + number - first) % SEED_LIMIT, out)
         share = result.pop("points")[own_seat]
         counts["wins" if share == 1 else "draws" if share else "losses"] += 1
         with contextlib.suppress(OSError):
@@ -232,27 +237,27 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> dict[str, Any]:
     return result | counts | {"games": item.num_games}
 
 
-def _tournament(item: _Item) -> dict[str, Any]:
+def _tournament(item: _Item) -> Result:
     names = list(item.config["seats"])
     if len(names) != item.players:
         raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
     seats = [item.player(name) for name in names]
     if "agents" in item.stage.placeholders:
-        result = item.game_of(seats, 0, item.seed)
+        result = yield from item.game_of(seats, 0, item.seed)
     elif len(seats) == 2:
-        result = item.match(seats[0], seats[1], 1)
+        result = yield from item.match(seats[0], seats[1], 1)
         result["points"] = winners_share([result["wins"], result["losses"]])
     else:
         raise ArgumentError(f"a tournament of {len(seats)} players needs {{agents}} in match.command of {FILE_NAME}")
     return result | {"seats": names, "match": item.config.get("match", 0)}
 
 
-def _cmaes(item: _Item) -> dict[str, Any]:
-    result = item.call({"weights": _text(item.config["weights"])}).fitness()
-    return result | {"candidate": item.config.get("candidate", 0)}
+def _cmaes(item: _Item) -> Result:
+    run = yield from item.call({"weights": _text(item.config["weights"])})
+    return run.fitness() | {"candidate": item.config.get("candidate", 0)}
 
 
-_RUNNERS: Final[Mapping[str, Callable[[_Item], dict[str, Any]]]] = {
+_RUNNERS: Final[Mapping[str, Callable[[_Item], Result]]] = {
     "selfplay": _selfplay,
     "training": _training,
     "evaluation": _evaluation,
@@ -270,6 +275,17 @@ def _text(value: Any) -> str:
 
 def _derived(*parts: object) -> int:
     return int(hashlib.sha256(json.dumps(parts).encode()).hexdigest(), 16) % SEED_LIMIT
+
+
+def _kept(staged: Path, directory: Path) -> Path:
+    """Return a model's copy in ``directory``, which outlasts the item, so that a warm command can cache it by path."""
+    if not (path := directory / staged.name).exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        copy_file(staged, path, 0o444)
+    os.utime(directory, ns=(time.time_ns(), time.time_ns()))
+    for unused in sorted(directory.parent.iterdir(), key=lambda each: each.stat().st_mtime_ns)[:-MODELS_MAX]:
+        shutil.rmtree(unused, ignore_errors=True)
+    return path
 
 
 def _unpacked(path: Path, scratch: Path) -> Iterator[Path]:

@@ -12,7 +12,7 @@ from typing import Any
 
 from ringraft.base import approval, run_config
 from ringraft.base.run_config import RUN_TYPE
-from ringraft.run import secrets
+from ringraft.run import program, secrets
 from ringraft.worker.executors import Executor, Executors, SecretMissing, Setup
 
 
@@ -24,7 +24,7 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
     files = secrets.usable({name: Path(file).expanduser() for name, file in secret_files.items()})
     executor = Executor(
         RUN_TYPE,
-        entry_point="ringraft.run.program:run",
+        plan=program.plan,
         arguments=run_config.CHECKER,
         inputs=("inputs",),
         collect=True,

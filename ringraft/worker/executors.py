@@ -16,6 +16,7 @@ from typing import Any, Final
 from ringraft.base import schema
 from ringraft.data import sync
 from ringraft.worker.inherited import find_program
+from ringraft.worker.plan import Plan
 from ringraft.worker.reporting.reports import Cluster
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
@@ -90,11 +91,12 @@ class Setup:
 
 @dataclass(frozen=True, slots=True)
 class Executor:
-    """The definition of a work type's program: a command with fixed arguments, or a Python function."""
+    """The definition of a work type's program: a command with fixed arguments, a Python function, or a plan."""
 
     work_type: str
     command: tuple[str, ...] | None = None
     entry_point: str | None = None
+    plan: Plan | None = None
     arguments: schema.Checker | None = None
     """The schema of ``config``. None accepts any object."""
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -134,10 +136,7 @@ class Executor:
     secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
     """Reads the secret variables that a config asks for. Blocks on the disk. Raises SecretMissing."""
     warm: bool | Callable[[Path], bool] = False
-    """Whether the process is kept between items. A function decides that from the directory of the item's bundle."""
-
-    def is_warm(self, bundle: Path | None) -> bool:
-        return self.warm if isinstance(self.warm, bool) else bundle is not None and self.warm(bundle)
+    """Whether the process is kept between items. A function reads that from the directory of the item's bundle."""
 
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""

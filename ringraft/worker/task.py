@@ -153,6 +153,25 @@ class Task:
         _warn_once(errors)
 
 
+def task_of(item: dict[str, Any], directory: Path) -> Task:
+    """Build a ``Task`` from the contents of the item file."""
+    return Task(
+        work_id=item["work_id"],
+        work_type=item["work_type"],
+        attempt=item["attempt"],
+        config=item["config"],
+        directory=Path(item["scratch"]),
+        run_dir=directory,
+        output_dir=Path(item["output_dir"]),
+        files=Path(item["files"]),
+        reported=item["reported"],
+        gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
+        campaign=item.get("campaign"),
+        bundle=Path(item.get("workdir") or item["scratch"]) if "bundle" in item else None,
+        inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
+    )
+
+
 def _warn_once(errors: list[str]) -> None:
     if errors and not has_warned.is_set():
         has_warned.set()

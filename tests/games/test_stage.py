@@ -1,23 +1,20 @@
-"""The stage runner, with real child processes."""
+"""Stages under the supervisor, with real processes."""
 
-import contextlib
+import asyncio
 import hashlib
 import json
-import os
-import signal
-import subprocess
-import sys
-import time
-from pathlib import Path
+from types import SimpleNamespace
 
-import psutil
 import pytest
 
-from ringraft.base import endings
-from ringraft.base.endings import ProgramFailed
-from ringraft.games import stage
-from ringraft.games.child import LINE_BYTES_MAX, Lines
-from ringraft.worker.task import ArgumentError, FileMissing, Task
+from ringraft.games import check, stage
+from ringraft.worker.executors import Executor
+from ringraft.worker.files.workdir import Prepared
+from ringraft.worker.process.answers import ANSWER_BYTES_MAX
+from ringraft.worker.process.run_context import RunContext
+from ringraft.worker.process.supervisor import Program
+from ringraft.worker.reporting.logs import ItemLog
+from tests.worker.kit import alive, until
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
 PAIR = {"candidate": "greedy", "opponent": "random"}
@@ -26,11 +23,11 @@ CONFIGS = {"training": {"files": [A]}, "evaluation": PAIR | {"num_games": 4}, "c
 
 @pytest.fixture
 def task(tmp_path_factory):
-    """Return a factory for tasks whose stage is a shell script. A and B are input files with the same file name."""
+    """Return a factory for items whose stage is a shell script. A and B are input files with the same file name."""
 
     def make(work_type, script, *arguments, config=None, work_id="w1", **fields):
         root = tmp_path_factory.mktemp("item")
-        for name in ("bundle", "out", A, B):
+        for name in ("bundle", A, B):
             (root / name).mkdir()
         inputs = {sha256: root / sha256 / "games.bin.gz" for sha256 in (A, B)}
         for sha256, path in inputs.items():
@@ -40,9 +37,19 @@ def task(tmp_path_factory):
         (root / "bundle" / "game.yaml").write_text(json.dumps(game))
         (root / "bundle" / "run.sh").write_text(f'out="$RINGRAFT_OUTPUT_DIR"\n{script}\n')
         config = {"board_type": "g", **(CONFIGS.get(work_type, {}) if config is None else config)}
-        return Task(work_id, work_type, 1, config, root, root / "out", bundle=root / "bundle", inputs=inputs)
+        item = {"work_id": work_id, "work_type": work_type, "config": config, "lease": {"token": 1}}
+        bundle, out = root / "bundle", root / "run" / "out"
+        context = RunContext(out.parent, out, root, inputs=inputs, bundle=Prepared(bundle, (), 0))
+        return SimpleNamespace(
+            item=item, context=context, log=root / "log", bundle=bundle, output_dir=out, inputs=inputs
+        )
 
     return make
+
+
+def run(made):
+    with ItemLog(made.log) as log:
+        return asyncio.run(check.attempt(made.item, made.context, log))
 
 
 def lines(made, name="args"):
@@ -56,19 +63,16 @@ def test_placeholders_fill_one_argument_each_and_pass_through_no_shell(task):
     arguments = ("{model}", "{num_games}", "{num_players}", "{seed}", "{out}/x", "{params.a}", "-b={params.b}", "{{}}")
     config = {"seed": 7, "params": {"a": "$(id) {seed}; x"}, "simulations": 3}
     made = task("selfplay", RECORD, *arguments, config=config, players=[3, 2], params={"a": 1, "b": [1, 2]})
-    outcome = stage.run(made)
+    outcome = run(made)
     assert lines(made) == ["", "100", "3", "7", f"{made.output_dir}/x", "$(id) {seed}; x", "-b=[1,2]", "{}"]
-    assert (outcome.result["games"], outcome.artifacts) == (100, ())
+    assert (outcome.result["games"], outcome.artifacts) == (100, [])
 
 
-def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(task, capfd, monkeypatch):
-    monkeypatch.setenv("OWN", "own")
-    monkeypatch.setenv("RINGRAFT_RESULT_FILE", "the-item's")
-    script = 'echo "$OWN $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; touch "$out/a"'
+def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(task):
+    script = 'echo "$LANG $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; touch "$out/a"'
     made = task("selfplay", script, env={"X": "game", "Y": "game"}, selfplay={"env": {"Y": "stage"}}, setup=["make"])
-    stage.run(made)
-    out, err = capfd.readouterr()
-    assert out == "own game stage .\n" and err.endswith("/result.json\n")
+    run(made)
+    assert made.log.read_text() == f"C.UTF-8 game stage .\n{made.context.run}/result.json\n"
     setup = stage.setup_of(made.bundle)
     assert (setup.command, setup.environment) == (("make",), {"X": "game", "Y": "game"})
     assert stage.setup_of(task("selfplay", "").bundle) is None
@@ -77,31 +81,35 @@ def test_command_gets_its_variables_and_empty_stdin_and_its_output_is_forwarded(
 def test_the_result_is_the_file_or_else_the_last_json_object_on_stdout(task):
     printed = """touch "$out/a"; echo '{"games": 1}'; printf '50%%\\r{"games": 2, "loss": NaN}\\r\\n[3]\\n{done'
     echo '{"games": 4}' >&2"""
-    result = stage.run(task("selfplay", printed)).result
+    result = run(task("selfplay", printed)).result
     assert (result["games"], result["loss"]) == (2, "NaN")
     written = printed + """; echo '{"result": {"games": 5}}' > "$RINGRAFT_RESULT_FILE" """
-    assert stage.run(task("selfplay", written)).result["games"] == 5
+    assert run(task("selfplay", written)).result["games"] == 5
 
 
-def test_keys_that_cannot_be_stored_do_not_fail_the_item(task, capfd):
+def test_keys_that_cannot_be_stored_do_not_fail_the_item(task):
     printed = json.dumps({"moves": [0.5] * 10_000, "rng": 2**64, "plies": 9})
-    result = stage.run(task("selfplay", f"touch $out/a; echo '{printed}'")).result
+    made = task("selfplay", f"touch $out/a; echo '{printed}'")
+    result = run(made).result
     assert (result["games"], result["plies"]) == (100, 9) and not result.keys() & {"moves", "rng"}
-    assert "stored without ['moves', 'rng']" in capfd.readouterr().err
+    assert "stored without ['moves', 'rng']" in made.log.read_text()
 
 
-def test_an_overlong_line_is_not_replaced_by_an_earlier_result():
-    kept = Lines()
-    for data in (b'{"wins"', b': 1}\n{"a": "', b"x" * LINE_BYTES_MAX, b'"}', b""):
-        kept.feed(data)
-    assert (kept.json_object, kept.is_object_too_long) == (None, True)
+def test_an_overlong_line_is_not_replaced_by_an_earlier_result(task):
+    script = f"""echo '{{"fitness": 1}}'; printf '{{"a": "%0{ANSWER_BYTES_MAX}d"}}' 0"""
+    assert "printed a JSON line of more than" in run(task("cmaes", script)).error
+
+
+def test_a_result_that_a_child_prints_after_the_exit_counts(task):
+    script = """(while kill -0 $$; do :; done 2> /dev/null; echo '{"fitness": 1}') &"""
+    assert run(task("cmaes", script)).result["fitness"] == 1
 
 
 def test_training_gets_the_available_files_under_their_original_names(task):
     script = f'{RECORD}; (cd "$1"; grep . *) > "$out/dir"; mkdir "$out/m"; printf net > "$out/m/net.pt"\n'
     script += """echo '{"model": "m/net.pt", "loss": 0.5}'"""
     made = task("training", script, "{files_dir}", "{model}", "{files}", config={"files": [A, C, B, A], "model": B})
-    result = stage.run(made).result
+    result = run(made).result
     assert lines(made)[1:] == [str(made.inputs[sha256]) for sha256 in (B, A, B)]
     assert sorted(lines(made, "dir")) == ["games-2.bin.gz:b", "games.bin.gz:a"]
     assert result["model"] == hashlib.sha256(b"net").hexdigest()
@@ -118,20 +126,20 @@ def test_training_gets_the_available_files_under_their_original_names(task):
     ],
 )
 def test_the_model_is_the_only_file_or_is_named_by_its_path(task, more):
-    assert stage.run(task("training", f'echo 1 > "$out/net"; {more}')).result["model_name"] == "net"
+    assert run(task("training", f'echo 1 > "$out/net"; {more}')).result["model_name"] == "net"
 
 
 @pytest.mark.parametrize(("work_type", "config"), [("training", {"files": [C]}), ("selfplay", {"model": C})])
 def test_missing_input_file_is_a_retryable_error(task, work_type, config):
-    with pytest.raises(FileMissing):
-        stage.run(task(work_type, "", config=config))
+    failure = run(task(work_type, "", config=config))
+    assert failure.retryable and "on this node" in failure.error
 
 
 def test_an_evaluation_passes_paths_and_names(task):
     script = f"""{RECORD}; echo '{{"wins": 12, "draws": 3.0, "losses": 5, "plies": 9}}'"""
     config = {"candidate": f"{A}@50", "opponent": "random"}
     made = task("evaluation", script, "{candidate}", "{opponent}", "{num_games}", config=config)
-    result = stage.run(made).result
+    result = run(made).result
     assert lines(made) == [str(made.inputs[A]), "random", "20"]
     assert (
         result.items() >= (config | {"games": 20, "wins": 12, "draws": 3, "losses": 5, "errors": 0, "plies": 9}).items()
@@ -141,7 +149,7 @@ def test_an_evaluation_passes_paths_and_names(task):
 def test_with_agents_the_candidate_rotates_through_the_seats(task):
     script = f"""{RECORD}; if [ "$2" = greedy ]; then p=9,2,1; else p=5,5,1; fi; echo "{{\\"points\\": [$p]}}" """
     made = task("evaluation", script, "{seed}", "{agents}", config=PAIR | {"num_games": 4, "first_game": 5}, players=3)
-    result = stage.run(made).result
+    result = run(made).result
     games = [lines(made, f"game-{number}/args") for number in range(5, 9)]
     assert [each[1:].index("greedy") for each in games] == [2, 0, 1, 2]
     assert len({each[0] for each in games}) == 4
@@ -160,14 +168,14 @@ def test_a_tournament_game_gives_one_point(task, arguments, printed, points):
     seats = ["greedy", "random", "random"][: len(points)]
     script = f"{RECORD}; echo '{json.dumps(printed)}'"
     made = task("tournament", script, *arguments, config={"seats": seats}, players=len(seats))
-    result = stage.run(made).result
+    result = run(made).result
     assert (lines(made), result["seats"], result["points"]) == (seats, seats, points)
 
 
 def test_weights_are_one_json_array(task):
     script = f"""{RECORD}; echo '{{"fitness": -3}}'"""
     made = task("cmaes", script, "{weights}", "{num_games}", config={"weights": [-0.5, 2, 1e-9]})
-    assert stage.run(made).result["fitness"] == -3
+    assert run(made).result["fitness"] == -3
     assert lines(made) == ["[-0.5,2,1e-09]", "40"]
 
 
@@ -175,7 +183,7 @@ def test_seeds_fit_31_bits_differ_between_items_and_repeat_between_attempts(task
     def seed(work_type, config, work_id="w1"):
         script = f"""{RECORD}; echo '{{"wins": 1, "draws": 0, "losses": 0}}'"""
         made = task(work_type, script, "{seed}", config=config, work_id=work_id)
-        stage.run(made)
+        run(made)
         return int(lines(made)[0])
 
     assert seed("evaluation", PAIR | {"seed": 5}) == 5
@@ -220,10 +228,8 @@ def test_seeds_fit_31_bits_differ_between_items_and_repeat_between_attempts(task
     ],
 )
 def test_wrong_result_fails_permanently_and_says_what_was_expected(task, work_type, argument, script, words):
-    with pytest.raises(ArgumentError, match="; expected ") as caught:
-        stage.run(task(work_type, script, argument))
-    assert words in str(caught.value)
-    assert endings.raised(caught.value) == endings.AttemptFailure(str(caught.value), retryable=False)
+    failure = run(task(work_type, script, argument))
+    assert words in failure.error and "; expected " in failure.error and not failure.retryable
 
 
 @pytest.mark.parametrize(
@@ -237,15 +243,15 @@ def test_wrong_result_fails_permanently_and_says_what_was_expected(task, work_ty
     ],
 )
 def test_wrong_config_fails_permanently(task, work_type, config, words):
-    with pytest.raises(ArgumentError) as caught:
-        stage.run(task(work_type, "", "{params.a}", config=config, players=3, params={"a": 1}))
-    assert words in str(caught.value)
+    failure = run(task(work_type, "", "{params.a}", config=config, players=3, params={"a": 1}))
+    assert words in failure.error and not failure.retryable
 
 
 @pytest.mark.parametrize(
     ("command", "words"),
     [
         (["sh", "-c", "echo start; echo out of memory >&2; exit 3"], "selfplay failed with exit code 3: out of memory"),
+        (["sh", "-c", "exit 64"], "selfplay failed with exit code 64, without output"),
         (["sh", "-c", "kill -9 $$"], "signal 9"),
         (["no-such-program"], "cannot start 'no-such-program': there is no such program"),
         (["run.sh"], "write ./run.sh"),
@@ -253,45 +259,31 @@ def test_wrong_config_fails_permanently(task, work_type, config, words):
     ],
 )
 def test_failing_command_is_retryable(task, command, words):
-    with pytest.raises(ProgramFailed) as caught:
-        stage.run(task("selfplay", "", selfplay={"command": command}))
-    assert words in str(caught.value)
+    failure = run(task("selfplay", "", selfplay={"command": command}))
+    assert words in failure.error and failure.retryable
 
 
-def test_background_process_that_holds_the_pipes_does_not_block_the_item(task):
+async def test_background_process_that_holds_the_pipes_is_killed_and_does_not_block_the_item(task):
     made = task("selfplay", 'sleep 300 & echo $! > "$out/pid"')
-    stage.run(made)
-    os.kill(int(lines(made, "pid")[0]), signal.SIGKILL)  # Raises if the item waited for the process to exit.
+    with ItemLog(made.log) as log:
+        assert (await check.attempt(made.item, made.context, log)).result["games"] == 100
+    await until(lambda: not alive(int(lines(made, "pid")[0])))
 
 
-def start(made):
-    """Start the stage runner in its own process group, as a worker does."""
-    code = (
-        "import sys; from pathlib import Path; from ringraft.games import stage; root = Path(sys.argv[1]);"
-        "stage.run(stage.Task('w', 'selfplay', 1, {}, root, root / 'out', bundle=root / 'bundle'))"
-    )
-    return subprocess.Popen(
-        [sys.executable, "-c", code, made.directory], cwd=Path(__file__).parents[2],
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True,
-    )  # fmt: skip
-
-
-def test_sigterm_lets_the_command_save_but_does_not_complete_the_item(task):
+async def test_sigterm_lets_the_command_save_but_does_not_complete_the_item(task):
     script = """trap 'sleep 0.3; echo saved; touch "$out/a"; exit 0' TERM; echo ready; while :; do sleep 0.1; done"""
-    with start(task("selfplay", script)) as runner:
-        assert runner.stdout.readline() == "ready\n"
-        os.killpg(runner.pid, signal.SIGTERM)
-        rest = runner.stdout.read().splitlines()
-    assert rest.count("saved") == 1 and "selfplay was stopped by SIGTERM" in rest[-1]
+    made = task("selfplay", script)
+    with ItemLog(made.log) as log:
+        program = await Program(stage.with_stage(Executor("selfplay")), made.item, made.context, log).start()
+        await until(made.log.exists)
+        program.terminate()
+        await program.wait()
+    await made.context.launcher.close()
+    assert program.ending().error == "selfplay was stopped by SIGTERM: saved"
+    assert made.log.read_text().splitlines().count("saved") == 1
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
-def test_the_command_dies_with_the_runner(task):
-    with start(task("selfplay", "echo $$; exec sleep 300")) as runner:
-        command = psutil.Process(int(runner.stdout.readline()))
-        runner.kill()
-    deadline = time.monotonic() + 60
-    with contextlib.suppress(psutil.NoSuchProcess):
-        while command.status() != psutil.STATUS_ZOMBIE:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+def test_no_interpreter_stands_between_the_launcher_and_the_command(task):
+    made = task("selfplay", 'tr "\\0" " " < /proc/$PPID/cmdline > "$out/args"')
+    run(made)
+    assert "fork_server.py" in lines(made)[0]

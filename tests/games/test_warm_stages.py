@@ -1,15 +1,23 @@
 """Warm stages, with real child processes."""
 
+import itertools
 import json
 import os
 import sys
 
 import pytest
 
-from ringraft.base.endings import ProgramFailed, WrongResult
+from ringraft.base.endings import AttemptFailure
 from ringraft.games import check, manifest, stage
-from ringraft.games.warm import WarmCommand
-from ringraft.worker.task import Task
+from ringraft.worker.executors import Executor
+from ringraft.worker.files.workdir import Prepared
+from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.process.run_context import RunContext
+from ringraft.worker.process.supervisor import Program
+from ringraft.worker.process.warm import WarmPool
+from ringraft.worker.reporting.logs import ItemLog
+from tests.worker.kit import alive
 
 PROGRAM = """
 import json, os, sys
@@ -21,6 +29,7 @@ for line in sys.stdin:
         sys.exit("no memory")
     open(item["out"] + "/games", "w").write(item["model"] and open(item["model"]).read() or "none")
     answer = {"error": "no", "retryable": False} if how == "refuse" else {"pid": os.getpid(), "line": item}
+    assert not [name for name in os.environ if name.startswith("RINGRAFT_")]
     print(json.dumps(answer), flush=True)
     if how == "leave":
         break
@@ -37,47 +46,67 @@ def write_game(directory, *arguments):
 
 
 @pytest.fixture
-def play(tmp_path, tmp_path_factory, monkeypatch):
-    warm_command = WarmCommand()
-    monkeypatch.setattr(stage, "_warm_command", warm_command)
+async def play(tmp_path):
+    pool, launcher, numbers = WarmPool(Gpus((), ()), slots=1, idle_s=60), Launcher(), itertools.count()
+    executor, bundle = stage.with_stage(Executor("selfplay")), Prepared(tmp_path / "game", (), 0)
 
-    def run(model=A, how="play", arguments=()):
-        root = tmp_path_factory.mktemp("item")
-        (root / "out").mkdir()
-        (root / "model.pt").write_text(model[0])
+    async def run(model=A, how="play", arguments=()):
+        """Return the item's result with its output, or its failure."""
+        name = f"i{next(numbers)}"
+        staged, out = tmp_path / f"{name}-inputs" / "model.pt", tmp_path / name / "out"
+        staged.parent.mkdir()
+        staged.write_text(model[0])
+        write_game(bundle.directory, *arguments)
         config = {"board_type": "g", "model": model, "seed": 7, "num_games": 3, "params": {"how": how}}
-        bundle, inputs = write_game(tmp_path / "game", *arguments), {model: root / "model.pt"}
-        result = stage.run(
-            Task(root.name, "selfplay", 1, config, root, root / "out", bundle=bundle, inputs=inputs)
-        ).result
-        assert (root / "out" / "games").read_text() == model[0]
-        return result
+        item = {"work_id": name, "work_type": "selfplay", "config": config, "lease": {"token": 1}}
+        context = RunContext(out.parent, out, tmp_path, inputs={model: staged}, bundle=bundle, launcher=launcher)
+        with ItemLog(tmp_path / f"{name}.log") as log:
+            program = await Program(executor, item, context, log).start(pool)
+            await program.wait()
+            ending = program.ending()
+            program.release()
+        if not hasattr(ending, "result"):
+            return ending
+        assert (out / "games").read_text() == model[0]
+        return ending.result | {"output": log.path.read_text()}
 
     yield run
-    warm_command.close()
+    await pool.close()
+    await launcher.close()
 
 
-def test_items_share_the_command_and_a_model_keeps_its_path(play, capfd):
-    results = [play(A), play(B), play(A)]
+async def test_items_share_the_command_and_a_model_keeps_its_path(play):
+    results = [await play(model) for model in (A, B, A)]
     lines = [result["line"] for result in results]
     assert len({result["pid"] for result in results}) == 1 and results[0]["games"] == 3
     assert lines[0]["model"] == lines[2]["model"] != lines[1]["model"]
     assert os.path.basename(lines[0]["model"]) == "model.pt"
     assert (lines[0]["seed"], lines[0]["num_games"], lines[0]["num_players"]) == (7, 3, 2)
-    assert capfd.readouterr().out.splitlines() == [f"playing {line['work_id']}" for line in lines]
+    assert [result["output"] for result in results] == [f"playing {line['work_id']}\n" for line in lines]
 
 
-def test_a_command_is_restarted_when_a_placeholder_changes(play):
-    first, second, third = (play(model, arguments=["{model}"])["pid"] for model in (A, A, B))
-    assert first == second != third
+async def test_the_line_has_the_fields_of_a_stage_and_of_a_warm_executor(play):
+    line = (await play())["line"]
+    assert {"out", "metrics", "params", "progress_file", "metrics_file", "checkpoint_dir"} <= line.keys()
+    assert {"work_id", "work_type", "attempt", "config", "campaign", "inputs", "reported", "scratch"} <= line.keys()
+    assert line["output_dir"] == line["out"] and "files" not in line
 
 
-def test_a_failure_or_an_exit_affects_only_its_item(play):
-    with pytest.raises(ProgramFailed, match="selfplay failed with exit code 1: no memory"):
-        play(how="crash")
-    with pytest.raises(WrongResult, match="selfplay: no"):
-        play(how="refuse")
-    assert play(how="leave")["pid"] != play()["pid"]
+async def test_only_the_latest_models_are_kept(play, monkeypatch):
+    monkeypatch.setattr(stage, "MODELS_MAX", 2)
+    paths = [(await play(model))["line"]["model"] for model in (A, B, A, "c" * 64)]
+    assert list(map(os.path.exists, paths)) == [True, False, True, True]
+
+
+async def test_a_command_is_restarted_when_a_placeholder_changes(play):
+    first, second, third = [(await play(model, arguments=["{model}"]))["pid"] for model in (A, A, B)]
+    assert first == second != third and not alive(first)
+
+
+async def test_a_failure_or_an_exit_affects_only_its_item(play):
+    assert await play(how="crash") == AttemptFailure("selfplay failed with exit code 1: no memory", True)
+    assert await play(how="refuse") == AttemptFailure("selfplay: no", False)
+    assert (await play(how="leave"))["pid"] != (await play())["pid"]
 
 
 def test_a_placeholder_that_differs_for_each_item_is_refused(tmp_path):

@@ -13,7 +13,7 @@ from ringraft.base import approval
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import INPUTS
-from ringraft.games.stage import is_warm, setup_of
+from ringraft.games.stage import with_stage
 from ringraft.training import catalog
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.steps import OPTIMISER_FIELD
@@ -60,15 +60,11 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
         else:
             missing[work_type] = f"the built-in games need {absent}"
         bundled[work_type] = replace(
-            built_in,
-            entry_point="ringraft.games.stage:run",
+            with_stage(built_in),
             arguments=catalog.ARGUMENTS[work_type],
             refusal=None if approved_dir is None else partial(_unapproved, approved_dir),
             borrows_gpu=False,
             games=None,
-            collect=True,
-            setup=setup_of,
-            warm=partial(is_warm, work_type),
         )
     return Executors(offered, missing, bundled)
 

@@ -43,16 +43,16 @@ from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_t
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
-from ringraft.worker.process.session import (
+from ringraft.worker.process.run_files import (
     Finished,
-    ItemProcess,
     attempt_of,
     fatal_signal,
     note_finished,
     read_progress,
 )
 from ringraft.worker.process.stopping import GRACE_S, Stopper
-from ringraft.worker.process.warm import WarmAttempt, WarmPool
+from ringraft.worker.process.supervisor import Program
+from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.batches import Batches
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import Logs
@@ -124,7 +124,7 @@ class Attempt:
         self._progress = Progress(self.work_id, services.staging)
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
-        self._process: ItemProcess | WarmAttempt | None = None
+        self._process: Program | None = None
         self._until_report = contextlib.ExitStack()
         """The files, timers and tasks that end when the outcome is known."""
         self._until_report.callback(self._progress.close)
@@ -337,9 +337,8 @@ class Attempt:
         )
 
     async def _spawn(self) -> None:
-        self._process = await self._services.processes.spawn(
-            self._executor, self._item, self._context, self._log, self._resolved.surroundings, self._gpus
-        )
+        program = Program(self._executor, self._item, self._context, self._log, self._gpus)
+        self._process = await program.start(self._services.processes, self._resolved.surroundings)
 
     async def _wait_for_exit(self) -> Exited:
         process, checkpoints, context = self._process, self._checkpoints, self._context
@@ -363,7 +362,7 @@ class Attempt:
         level = logging.DEBUG if self._is_short and not code else logging.INFO
         message = "the program ended action=run_ended work_id=%s token=%d code=%d"
         logger.log(level, message, self.work_id, self.token, code)
-        ending, was_signalled = process.ending(code), self._stopper.has_signalled
+        ending, was_signalled = process.ending(), self._stopper.has_signalled
         if not isinstance(ending, Finished):
             return Exited(_failure(ending.error, retryable=ending.retryable))
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
@@ -390,7 +389,7 @@ class Attempt:
             return Outcome("fail", storage_failure(error))
 
     async def _save(self) -> None:
-        fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self.directory, self._code)
+        fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self._code)
         progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
         await self._checkpoints.finish(progress, fatal)
 

@@ -13,7 +13,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.staging import storage_failure
-from ringraft.worker.process.session import Leftover, clear_leftovers
+from ringraft.worker.process.run_files import Leftover, clear_leftovers
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)

@@ -18,18 +18,19 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ringraft.base.bundle import ENVIRONMENT_MARKERS, unpack
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.executors import Executor, Setup
-from ringraft.worker.files.scratch import remove_tree
+from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.workdir import Prepared, choose_shared, list_tree
 from ringraft.worker.inherited import find_program, for_installers
 from ringraft.worker.process.run_context import RunContext
-from ringraft.worker.process.session import ItemProcess, boot_id, read_json
+from ringraft.worker.process.run_files import boot_id, read_json
+from ringraft.worker.process.supervisor import Program
 from ringraft.worker.reporting.logs import ItemLog, printable
 
 logger = logging.getLogger(__name__)
@@ -51,7 +52,6 @@ SETUP_FAILED: Final = "the bundle's setup failed"
 """The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
 
 ReadSetup = Callable[[Path], Setup | None]
-T = TypeVar("T")
 
 
 class SetupFailed(Exception):
@@ -185,7 +185,7 @@ class Bundles:
             except (OSError, StoreError) as error:
                 raise SetupFailed(f"{SETUP_FAILED}: {error}") from error
         except BaseException as error:
-            await _uninterrupted(remove_tree, entry)
+            await in_thread(remove_tree, entry)
             if isinstance(error, SetupFailed):
                 logger.warning("bundle setup failed action=setup_failed bundle=%s error=%r", sha256, str(error))
                 build.failed_s = time.monotonic()
@@ -195,18 +195,19 @@ class Bundles:
         return self._ready[sha256]
 
     async def _set_up(self, entry: Path, read_setup: ReadSetup, build: _Build) -> Prepared:
-        setup, unpacked = await _uninterrupted(self._unpack, entry, read_setup)
+        setup, unpacked = await in_thread(self._unpack, entry, read_setup)
         if setup is not None:
             with _Output(entry / SETUP_LOG, build.followers, build.output) as output:
                 output.note(f"setup: {shlex.join(setup.command)}")
                 begun = len(build.output)
-                fault = await self._run(setup, entry / CODE, output)
+                context = replace(self._context(f"setup-{secrets.token_hex(8)}.0"), workdir=entry / CODE)
+                fault = await run_setup(setup, context, output, self._setup_timeout_s)
                 printed = build.output[begun if len(build.output) < OUTPUT_KEPT_BYTES else 0 :]
                 output.note(f"setup: {fault or 'done'}")
             if fault is not None:
                 command = printable(shlex.join(setup.command), 200)
                 raise SetupFailed(f"{SETUP_FAILED} ({command}): {fault}{_shown(printed)}")
-        return await _uninterrupted(self._finish, entry, unpacked)
+        return await in_thread(self._finish, entry, unpacked)
 
     def _unpack(self, entry: Path, read_setup: ReadSetup) -> tuple[Setup | None, set[str]]:
         """Unpack the bundle. Returns its setup command and the paths that it contains."""
@@ -223,37 +224,6 @@ class Bundles:
             for name in (*unpacked, ""):
                 os.chown(code / name, user.uid, user.gid, follow_symlinks=False)
         return setup, unpacked
-
-    async def _run(self, setup: Setup, code: Path, output: ItemLog) -> str | None:
-        """Run the setup like an item's program. Returns the error, or None on success."""
-        name, *arguments = setup.command
-        program = await asyncio.to_thread(_setup_program, name, setup, code)
-        if program is None:
-            return f"there is no program {name!r} in the bundle or on the worker's PATH"
-        if not os.access(program, os.X_OK):
-            return f"{name} is not executable; run chmod +x on it, or name its interpreter first"
-        executor = Executor(
-            "setup", command=(program, *arguments), environment={**for_installers(), **setup.environment}
-        )
-        context = replace(self._context(f"setup-{secrets.token_hex(8)}.0"), workdir=code)
-        item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
-        try:
-            process = await ItemProcess.spawn(executor, item, context, output)
-            ended = asyncio.create_task(process.wait())
-            try:
-                await asyncio.wait({ended}, timeout=self._setup_timeout_s)
-            finally:
-                if is_cut_off := not ended.done():
-                    process.kill()
-                    await asyncio.wait({ended})
-        finally:
-            await _uninterrupted(remove_tree, context.run)
-        if is_cut_off:
-            return f"timed out after {self._setup_timeout_s:g} s (worker.setup_timeout_s)"
-        exit_code = ended.result()
-        if exit_code < 0:
-            return f"ended by signal {-exit_code}"
-        return f"exit code {exit_code}" if exit_code else None
 
     def _finish(self, entry: Path, unpacked: set[str]) -> Prepared:
         prepared = choose_shared(entry / CODE, unpacked, ENVIRONMENT_MARKERS)
@@ -276,6 +246,26 @@ class Bundles:
             await asyncio.to_thread(remove_tree, evicted)
 
 
+async def run_setup(setup: Setup, context: RunContext, output: ItemLog, timeout_s: float | None) -> str | None:
+    """Run a setup like an item's program, in ``context.scratch``. Returns the error, or None on success."""
+    name, *arguments = setup.command
+    path = await asyncio.to_thread(_setup_program, name, setup, context.scratch)
+    if path is None:
+        return f"there is no program {name!r} in the bundle or on the worker's PATH"
+    if not os.access(path, os.X_OK):
+        return f"{name} is not executable; run chmod +x on it, or name its interpreter first"
+    executor = Executor("setup", command=(path, *arguments), environment={**for_installers(), **setup.environment})
+    item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
+    try:
+        program = await Program(executor, item, context, output).start()
+        code = await program.wait_for(timeout_s)
+    finally:
+        await in_thread(remove_tree, context.run)
+    if code is None:
+        return f"timed out after {timeout_s:g} s (worker.setup_timeout_s)"
+    return f"ended by signal {-code}" if code < 0 else f"exit code {code}" if code else None
+
+
 def _setup_program(name: str, setup: Setup, code: Path) -> str | None:
     on_path = None if "/" in name else find_program(name, setup.environment)
     return on_path or (str(code / name) if os.path.isfile(code / name) else None)
@@ -284,13 +274,3 @@ def _setup_program(name: str, setup: Setup, code: Path) -> str | None:
 def _shown(output: bytearray) -> str:
     text = output.decode(errors="replace").strip()[-OUTPUT_SHOWN_CHARS:]
     return "".join(f"\n{printable(line, OUTPUT_SHOWN_CHARS)}" for line in text.splitlines())
-
-
-async def _uninterrupted(function: Callable[..., T], *arguments: object) -> T:
-    """Run ``function`` in a thread, and wait for it even when cancelled, so that cleanup does not race with it."""
-    running = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
-    try:
-        return await asyncio.shield(running)
-    except asyncio.CancelledError:
-        await asyncio.gather(running, return_exceptions=True)
-        raise

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ringraft.client import ApiError, ClientError
 from ringraft.worker.bundles.cache import SETUP_FAILED
-from ringraft.worker.process.session import attempt_of
+from ringraft.worker.process.run_files import attempt_of
 from ringraft.worker.reporting.reports import Cluster
 
 PAUSE_S: Final = 1.0

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 import logging
 import os
 import secrets
 import stat
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 logger = logging.getLogger(__name__)
 
@@ -19,6 +21,7 @@ LINK_PREFIX: Final = "ringraft-run-"
 SMALL_ENTRIES_MAX: Final = 16
 SMALL_BYTES_MAX: Final = 1 << 20
 DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+T = TypeVar("T")
 
 
 def make_short_link(directory: Path) -> Path | None:
@@ -48,6 +51,16 @@ def remove_short_links(runs: Path) -> None:
             with contextlib.suppress(OSError):
                 if link.readlink().parent == runs:
                     link.unlink()
+
+
+async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+    """Run ``function`` in a thread, and wait for it even when cancelled, so that cleanup does not race with it."""
+    running = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise
 
 
 def has_entries(directory: Path) -> bool:

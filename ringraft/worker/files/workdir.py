@@ -76,7 +76,7 @@ def choose_shared(directory: Path, unpacked: Collection[str], markers: Collectio
 
 
 def populate(workdir: Path, directory: Path, shared: Collection[str]) -> None:
-    """Fill the empty ``workdir`` from a prepared bundle. The item's own process calls it, as the program's user."""
+    """Fill the empty ``workdir`` from a prepared bundle. Call it as the program's user."""
     pending = [""]
     while pending:
         prefix = pending.pop()

@@ -12,7 +12,7 @@ from ringraft.client.work import UNFIT
 from ringraft.worker.attempt.driver import Attempt
 from ringraft.worker.attempt.states import LeaseLost, Notice, Stop
 from ringraft.worker.leases.registration import Registration
-from ringraft.worker.process.session import read_progress
+from ringraft.worker.process.run_files import read_progress
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Reports
 
 logger = logging.getLogger(__name__)

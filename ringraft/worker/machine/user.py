@@ -7,15 +7,23 @@ privileges, a file that the program may not read.
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import os
 import pwd
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
+from typing import BinaryIO, Final
+
+from ringraft.data.store import open_plain
 
 TRAVERSE_ONLY = 0o710
 """The directory's group may traverse it but not list it."""
+_LIBC: Final = ctypes.CDLL(None)
+_ACTING_UID: Final[ContextVar[int | None]] = ContextVar("acting_uid", default=None)
 
 
 class NoSuchUser(Exception):
@@ -76,3 +84,35 @@ def owner(folder: Path) -> int | None:
     """The uid that must own the files which a program leaves in ``folder``. None if it runs as the worker's user."""
     uid = folder.stat().st_uid
     return None if uid == os.geteuid() else uid
+
+
+@contextlib.contextmanager
+def acting_as(user: User | None) -> Iterator[None]:
+    """Give this thread the file permissions of ``user``, so that no link of a program leads further than it may go.
+
+    Other threads keep the worker's permissions. Raises OSError.
+    """
+    if user is None:
+        yield
+        return
+    if not hasattr(_LIBC, "setfsuid"):
+        raise OSError("a worker with worker.user runs bundles and 'ringraft run' items only on Linux")
+    if os.getgroups():
+        os.setgroups([])  # All threads share these groups. Root needs none, and programs get their user's.
+    acting = _ACTING_UID.set(user.uid)
+    try:
+        _LIBC.setfsgid(user.gid)
+        _LIBC.setfsuid(user.uid)
+        # These calls report no error. Each returns the previous value.
+        if (_LIBC.setfsgid(user.gid) % 2**32, _LIBC.setfsuid(user.uid) % 2**32) != (user.gid, user.uid):
+            raise OSError(f"the worker may not act as worker.user {user.name}; give it CAP_SETUID and CAP_SETGID")
+        yield
+    finally:
+        _LIBC.setfsuid(os.geteuid())
+        _LIBC.setfsgid(os.getegid())
+        _ACTING_UID.reset(acting)
+
+
+def open_own(path: Path) -> BinaryIO:
+    """Open a regular file that a program wrote. Within ``acting_as``, it must be that user's. Raises NoSuchFile."""
+    return open_plain(Path(os.path.realpath(path)), _ACTING_UID.get())

@@ -1,13 +1,12 @@
-"""Parses the answers of a warm program. Each JSON object line on its standard output is the answer for one item."""
+"""Finds the lines of a program's standard output that are JSON objects.
+
+Each one is a warm program's answer for one item. The last one is the result of another stage or ``ringraft run`` item.
+"""
 
 from __future__ import annotations
 
-import array
-import contextlib
-import fcntl
 import json
 import re
-import termios
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -15,6 +14,11 @@ from ringraft.base.endings import AttemptFailure
 
 ANSWER_BYTES_MAX: Final = 1_000_000
 """Maximum size of one answer. A result file has the same limit."""
+TOO_LONG: Final = {
+    "error": f"the program's answer is longer than {ANSWER_BYTES_MAX} bytes; store large data as an artifact",
+    "retryable": False,
+}
+"""Stands for an answer over that limit."""
 COMPLETION_FIELDS: Final = frozenset({"result", "artifacts", "spawn", "then"})
 _LINE: Final = re.compile(rb"[^\r\n]*[\r\n]|[^\r\n]+")
 _PADDING: Final = b" \t\xef\xbb\xbf"
@@ -35,6 +39,10 @@ class Answers:
         self._follows_answer = False
 
     def feed(self, data: bytes) -> None:
+        if not self._line and not self._follows_answer and b"{" not in data and data.endswith(b"\n"):
+            self._is_text = False
+            self._log(data)  # Most output is plain text, which needs no loop over its lines.
+            return
         text = bytearray()
         for piece in _LINE.findall(data):
             is_whole, follows_answer = piece.endswith((b"\n", b"\r")), self._follows_answer
@@ -58,8 +66,7 @@ class Answers:
         start = self._line.lstrip(_PADDING)
         if len(self._line) > ANSWER_BYTES_MAX:
             if start.startswith(b"{"):
-                error = f"the program's answer is longer than {ANSWER_BYTES_MAX} bytes; store large data as an artifact"
-                self.found.append({"error": error, "retryable": False})
+                self.found.append(TOO_LONG)
             del self._line[1000:]
         elif not start or start.startswith(b"{"):
             if not is_whole:
@@ -74,14 +81,6 @@ class Answers:
         line, self._is_text = bytes(self._line), True
         self._line.clear()
         return line
-
-
-def unread_bytes(pipe: int) -> int:
-    """Return the number of unread bytes in a pipe, or 0 if the system cannot report it."""
-    count = array.array("i", [0])
-    with contextlib.suppress(OSError):
-        fcntl.ioctl(pipe, termios.FIONREAD, count)
-    return count[0]
 
 
 def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | AttemptFailure:

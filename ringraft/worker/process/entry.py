@@ -19,11 +19,10 @@ from typing import Any, Final
 
 import ringraft
 from ringraft.base.atomic_file import write_durably
-from ringraft.base.endings import ArgumentError, ProgramFailed, completion, exit_code, raised
+from ringraft.base.endings import ArgumentError, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, check_size
-from ringraft.worker.files.workdir import populate
 from ringraft.worker.process.fork_server import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, become, set_death_signal
-from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, Task, task_of
 
 EXIT_S: Final = 5
 """Time allowed for ``atexit`` functions and the interpreter's shutdown after the function has ended."""
@@ -36,7 +35,7 @@ def main(directory: Path, user: str) -> int:
     enter(user)
     item = json.loads((directory / ITEM_FILE).read_bytes())
     try:
-        fields = run(item, directory, is_first=True)
+        fields = run(item, directory)
         if isinstance(fields, int):
             return fields
         write_durably(directory / RESULT_FILE, json.dumps(fields).encode())
@@ -57,7 +56,7 @@ def enter(user: str) -> None:
         sys.path.append(beside)
 
 
-def run(item: dict[str, Any], directory: Path, *, is_first: bool) -> dict[str, Any] | int:
+def run(item: dict[str, Any], directory: Path) -> dict[str, Any] | int:
     """Call the item's entry point.
 
     Returns the fields for ``/work/complete``, or an exit code after recording an error.
@@ -66,8 +65,6 @@ def run(item: dict[str, Any], directory: Path, *, is_first: bool) -> dict[str, A
     # Training code often calls ``parse_args()``, which must not see this module's arguments.
     sys.argv = [item["entry_point"]]
     try:
-        if is_first and "bundle" in item:
-            populate(Path.cwd(), Path(item["bundle"]["directory"]), set(item["bundle"]["shared"]))
         fields = {"artifacts": [], **completion(call(item["entry_point"], task_of(item, directory)))}
         for name in ("result", "artifacts"):
             check_size(fields[name], name, PAYLOAD_BYTES_MAX)
@@ -81,25 +78,6 @@ def run(item: dict[str, Any], directory: Path, *, is_first: bool) -> dict[str, A
 def record_exit(directory: Path, code: int) -> int:
     (directory / EXIT_FILE).write_text(str(code))
     return code
-
-
-def task_of(item: dict[str, Any], directory: Path) -> Task:
-    """Build the function's ``Task`` argument from the contents of the item file."""
-    return Task(
-        work_id=item["work_id"],
-        work_type=item["work_type"],
-        attempt=item["attempt"],
-        config=item["config"],
-        directory=Path(item["scratch"]),
-        run_dir=directory,
-        output_dir=Path(item["output_dir"]),
-        files=Path(item["files"]),
-        reported=item["reported"],
-        gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
-        campaign=item.get("campaign"),
-        bundle=Path(item.get("workdir") or item["scratch"]) if "bundle" in item else None,
-        inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
-    )
 
 
 def call(entry_point: str, task: Task) -> Any:
@@ -138,7 +116,7 @@ def report_error(error: BaseException, directory: Path) -> int:
         return exit_code(error)
     broken = raised(error)
     write_durably(directory / ERROR_FILE, json.dumps({"error": broken.error, "retryable": broken.retryable}).encode())
-    if isinstance(error, ArgumentError | NotStorable | ProgramFailed):
+    if isinstance(error, ArgumentError | NotStorable):
         print(broken.error, file=sys.stderr)
     else:
         traceback.print_exception(error)

@@ -33,7 +33,7 @@ def environment(
     cpus: float | None = None,
     link: Path | None = None,
 ) -> dict[str, str]:
-    """The process's complete environment. It contains none of the worker's credentials.
+    """The process's environment, apart from the variables of one item. It contains none of the worker's credentials.
 
     ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
     short path to ``context.run``.
@@ -55,7 +55,6 @@ def environment(
         **context.variables,
         **executor.environment,
         "PYTHONPATH": python_path(executor.environment, from_worker),
-        **file_variables(context),
     }
 
 

@@ -27,14 +27,14 @@ from typing import Any, Final, NoReturn
 ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
 ERROR_FILE: Final = "error.json"
-SIGNAL_FILE: Final = "signal"
-"""Written by an entry point that runs a command as its child: the number of the signal that ended the command."""
 EXIT_FILE: Final = "exit-code"
 """Holds an entry point's exit code. It overrides the interpreter's, whose shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"
 """A process joins a control group by writing 0 to this file."""
 CANNOT_EXECUTE: Final = 126
 """The exit code of a shell for a program that it cannot start."""
+CANNOT_START: Final = "cannot start "
+"""Begins the line that gives the reason."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_CHILD_SUBREAPER: Final = 36
 PR_SET_NO_NEW_PRIVS: Final = 38
@@ -94,7 +94,7 @@ def _start_next(channel: socket.socket, running: dict[int, int]) -> bool:
         running[pid] = number
     except OSError as error:
         with contextlib.suppress(OSError):
-            os.write(descriptors[2], f"cannot start {request['command'][0]}: {error.strerror}\n".encode())
+            os.write(descriptors[2], f"{CANNOT_START}{request['command'][0]}: {error.strerror}\n".encode())
         channel.sendall(EVENT.pack(number, EXITED, CANNOT_EXECUTE))
     for descriptor in descriptors:
         os.close(descriptor)
@@ -121,14 +121,12 @@ def _become_program(
         set_death_signal(parent_pid)
         os.chdir(request["directory"])
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        execute(command, request["variables"])
+        _execute(command, request["variables"], may_use_shell=request["may_use_shell"])
     except (OSError, ValueError, KeyError) as error:
         why = str(error)
         if isinstance(error, OSError) and error.filename == command[0]:
-            why = str(error.strerror)
-            if error.errno == errno.ENOENT and os.path.exists(command[0]):
-                why = "the interpreter in its #! line is missing, or the line ends in CRLF"
-        os.write(2, f"cannot start {command[0]}: {why}\n".encode(errors="replace"))
+            why = _why_not_started(error, command[0])
+        os.write(2, f"{CANNOT_START}{command[0]}: {why}\n".encode(errors="replace"))
     finally:
         os._exit(CANNOT_EXECUTE)
 
@@ -165,18 +163,11 @@ def become(name: str) -> None:
     os.setuid(user.pw_uid)
 
 
-def bind_to_worker(parent_pid: int) -> None:
-    """Have the kernel kill this process when its parent dies, and forbid it to gain privileges.
-
-    Both settings survive execve. The second one disables sudo and other setuid programs. On systems other than Linux,
-    the worker kills leftover processes at its next start.
-    """
-    _set(PR_SET_NO_NEW_PRIVS, 1)
-    set_death_signal(parent_pid)
-
-
 def set_death_signal(parent_pid: int) -> None:
-    """Have the kernel kill this process when its parent dies. Exits if the parent is already dead."""
+    """Have the kernel kill this process when its parent dies. Exits if the parent is already dead.
+
+    On systems other than Linux, the worker kills leftover processes at its next start.
+    """
     _set(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent_pid:
         raise SystemExit("the worker exited before this process started")
@@ -187,17 +178,35 @@ def _set(option: int, value: int) -> None:
         raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
 
 
-def execute(command: list[str], variables: dict[str, str]) -> None:
-    """Replace this process. A script without a ``#!`` line is given to ``sh``, as a shell does. Raises OSError."""
+def _execute(command: list[str], variables: dict[str, str], *, may_use_shell: bool) -> None:
+    """Replace this process. A name without a directory is looked up in the program's own ``PATH``. Raises OSError."""
+    path = command[0]
     try:
-        os.execve(command[0], command, variables)
+        if "/" not in path:
+            found = (f"{folder or '.'}/{path}" for folder in variables.get("PATH", os.defpath).split(":"))
+            path = next((each for each in found if os.access(each, os.X_OK) and not os.path.isdir(each)), "")
+        os.execve(path, command, variables)
     except OSError as error:
-        if error.errno != errno.ENOEXEC:
-            raise
-        with open(command[0], "rb") as file:
-            if b"\0" in file.read(128):  # a binary for another kind of machine
-                raise
-        execute(["/bin/sh", *command], variables)
+        if error.errno == errno.ENOEXEC and may_use_shell:
+            with open(path, "rb") as file:
+                if b"\0" not in file.read(128):  # Otherwise it is a binary for another kind of machine.
+                    os.execve("/bin/sh", ["/bin/sh", path, *command[1:]], variables)
+        raise OSError(error.errno, error.strerror, command[0]) from None
+
+
+def _why_not_started(error: OSError, program: str) -> str:
+    if error.errno == errno.ENOENT and os.path.isfile(program):
+        if "/" in program:
+            return "the interpreter in its #! line is missing, or the line ends in CRLF"
+        return f"it is not on PATH; write ./{program} for the file in the working directory"
+    if error.errno == errno.ENOENT and " " in program:
+        return "there is no such program; in a list, separate the arguments with commas"
+    return {
+        errno.ENOENT: "there is no such program; install it on the worker, or build it in the setup command (--setup)",
+        errno.EACCES: "it is not executable; run chmod +x on it, or put its interpreter before it",
+        errno.ENOEXEC: "it has no #! line, or was built for another kind of machine",
+        errno.E2BIG: "its arguments are too long; pass a file, or in a game {files_dir} instead of {files}",
+    }.get(error.errno or 0, str(error.strerror))
 
 
 def main(open_files: int) -> None:

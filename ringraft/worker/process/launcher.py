@@ -1,9 +1,11 @@
-"""Starts and signals processes through the launcher process in ``fork_server.py``, and reads their pipes."""
+"""Starts and signals processes through the launcher process in ``fork_server.py``, and serves their pipes."""
 
 from __future__ import annotations
 
+import array
 import asyncio
 import contextlib
+import fcntl
 import itertools
 import json
 import logging
@@ -13,6 +15,7 @@ import signal
 import socket
 import subprocess
 import sys
+import termios
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -29,8 +32,6 @@ OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 READ_BYTES: Final = 1 << 16
 DRAIN_READS_MAX: Final = 16
 """Enough to empty a pipe of the largest size that a program can set, 1 MiB."""
-OUTPUT_END_S: Final = 1.0
-"""Time to wait for more output after a process exits, because a stray child may hold the pipe open."""
 
 
 class Child:
@@ -99,13 +100,15 @@ class Launcher:
         *,
         user: str | None = None,
         groups: Sequence[Path] = (),
+        may_use_shell: bool = True,
     ) -> Child:
         """Start ``command`` with ``descriptors`` as its standard streams. The caller closes them. Raises OSError.
 
-        A command that cannot be executed prints the reason and exits with ``fork_server.CANNOT_EXECUTE``.
+        A command that cannot be executed prints the reason and exits with ``fork_server.CANNOT_EXECUTE``. With
+        ``may_use_shell``, a script without a ``#!`` line is given to ``sh``, as a shell does.
         """
         request = {"command": command, "variables": variables, "directory": directory, "user": user, "groups": groups}
-        body = json.dumps(request, default=str).encode()
+        body = json.dumps(request | {"may_use_shell": may_use_shell}, default=str).encode()
         async with self._sending:
             self._receive()  # Notices a launcher that has just died.
             channel, number, child = self._channel or self._start(), next(self._numbers), Child()
@@ -203,27 +206,19 @@ class PipeReader:
     def __init__(self, descriptor: int, on_data: Callable[[bytes], None]) -> None:
         self._descriptor = descriptor
         self._on_data = on_data
-        self._closed = asyncio.Event()
+        self.closed = asyncio.Event()
         os.set_blocking(descriptor, False)
         asyncio.get_running_loop().add_reader(descriptor, self._read)
 
     def drain(self) -> None:
         """Pass all data that has been written so far to the callback."""
         for _ in range(DRAIN_READS_MAX):
-            if self._closed.is_set() or not self._read():
+            if self.closed.is_set() or not self._read():
                 return
 
-    async def finish(self) -> None:
-        """Read to the end, for at most ``OUTPUT_END_S``. Call it after the process has exited."""
-        self.drain()
-        if not self._closed.is_set():
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(OUTPUT_END_S):
-                    await self._closed.wait()
-
     def close(self) -> None:
-        if not self._closed.is_set():
-            self._closed.set()
+        if not self.closed.is_set():
+            self.closed.set()
             asyncio.get_running_loop().remove_reader(self._descriptor)
             os.close(self._descriptor)
 
@@ -237,6 +232,51 @@ class PipeReader:
         else:
             self.close()
         return bool(data)
+
+
+class PipeWriter:
+    """Writes one message at a time to a pipe, without blocking. It owns the descriptor."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.is_unread = False
+        """True if the pipe was closed before any of the last message had been read."""
+        self._descriptor: int | None = descriptor
+        self._unsent = b""
+        self._size_bytes = 0
+        os.set_blocking(descriptor, False)
+
+    @property
+    def is_done(self) -> bool:
+        return not self._unsent
+
+    def send(self, message: bytes) -> None:
+        self._unsent, self._size_bytes = message, len(message)
+        if self._descriptor is not None and not self._write(self._descriptor):
+            asyncio.get_running_loop().add_writer(self._descriptor, self._write_rest, self._descriptor)
+
+    def close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            unread = array.array("i", [0])
+            with contextlib.suppress(OSError):
+                fcntl.ioctl(descriptor, termios.FIONREAD, unread)
+            self.is_unread = unread[0] + len(self._unsent) >= self._size_bytes
+            asyncio.get_running_loop().remove_writer(descriptor)
+            os.close(descriptor)
+
+    def _write(self, descriptor: int) -> bool:
+        """Write as much of the message as the pipe takes. Returns True if nothing is left to write."""
+        try:
+            self._unsent = self._unsent[os.write(descriptor, self._unsent) :]
+        except BlockingIOError:
+            pass
+        except BrokenPipeError:
+            return True  # The process is exiting, which ends the attempt.
+        return self.is_done
+
+    def _write_rest(self, descriptor: int) -> None:
+        if self._write(descriptor):
+            asyncio.get_running_loop().remove_writer(descriptor)
 
 
 def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:

@@ -1,163 +1,184 @@
-"""The process of one attempt, its run directory, and the files that it leaves.
-
-``runs/{work_id}.{token}/`` holds ``item.json`` (the input), ``process.json`` (the pid, so that a restarted worker can
-kill the process), ``progress.json``, and finally ``result.json`` or ``error.json``.
-"""
+"""One started process: its pipes, its control group, the short link to its directory, and the signals that it gets."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import json
-import logging
 import os
 import signal
-import stat
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
-import msgpack
 import psutil
 
-from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
-from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
-from ringraft.base.run_config import RUN_TYPE
-from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.worker.executors import Executor
-from ringraft.worker.files.scratch import make_short_link, remove_link, remove_short_links, remove_tree
-from ringraft.worker.files.staging import named_files
-from ringraft.worker.machine.gpu_detection import given_gpus
-from ringraft.worker.machine.user import owner
+from ringraft.worker.files.scratch import make_short_link, remove_link
+from ringraft.worker.plan import Command
+from ringraft.worker.process.answers import Answers
 from ringraft.worker.process.cgroups import Group
-from ringraft.worker.process.environment import (
-    environment,
-    input_variables,
-    traced,
-)
-from ringraft.worker.process.fork_server import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, SIGNAL_FILE
-from ringraft.worker.process.launcher import Child, PipeReader, is_session_alive, kill_session
-from ringraft.worker.process.run_context import (
-    COLLECTED_DIRECTORY,
-    SCRATCH_DIRECTORY,
-    TEMPORARY_DIRECTORY,
-    RunContext,
-    writable_home,
-)
-from ringraft.worker.reporting.logs import ItemLog, printable
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.process.launcher import Child, PipeReader, PipeWriter, is_session_alive
+from ringraft.worker.process.run_context import RunContext
+from ringraft.worker.process.run_files import PROCESS_FILE, Finished, fatal_signal, write_new
+from ringraft.worker.reporting.logs import ItemLog
 
-logger = logging.getLogger(__name__)
-
-PROCESS_FILE: Final = "process.json"
-FINISHED_FILE: Final = "finished.json"
-"""Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
-FILE_BYTES_MAX: Final = 1_000_000
-"""The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
-ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
-UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
-SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
 RECORD_AFTER_S: Final = 0.2
 """A process is recorded in ``PROCESS_FILE`` after it has run this long.
 
 Until then, only the launcher would kill it after a worker crash.
 """
 SESSION_POLL_S: Final = 0.05
-SAME_START_S: Final = 0.05
-"""The tolerance for rounding when two readings of a process's start time are compared."""
+OUTPUT_END_S: Final = 1.0
+"""Time to wait for more output after a process exits, because a stray child may hold a pipe open."""
+EXIT_S: Final = 2.0
+"""Time allowed for a warm process to exit after its standard input is closed."""
+ANSWERS_KEPT: Final = 100
 
-
-@dataclass(frozen=True, slots=True)
-class Finished:
-    """The outcome of a successful attempt."""
-
-    result: Any = None
-    artifacts: Any = None
-    spawn: Any = None
-    then: Any = None
-
-    def body(self) -> dict[str, Any]:
-        """The fields for ``/work/complete``."""
-        parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
-        return {name: part for name, part in parts.items() if part is not None}
+Variables = Callable[[RunContext, Path | None], Mapping[str, str]]
+"""Builds a process's environment from its context and the short link to its directory."""
 
 
 class Session:
-    """A started process with its control group and the short link to its directory. Signals go to its process group."""
+    """A process that leads its own session. A warm one has a pipe as its standard input, and answers each line."""
 
-    def __init__(self, child: Child, directory: Path, group: Group | None, link: Path | None) -> None:
-        self.child = child
+    child: Child
+
+    def __init__(self, directory: Path, log: ItemLog, *, is_warm: bool) -> None:
+        self.log: ItemLog | None = log
+        """The log of the current item. Output between items is dropped."""
+        self.has_printed = False
+        """True if the current item has written to its log."""
+        self.on_exit: Callable[[], None] | None = None
         self._directory = directory
-        self._group = group
-        self._link = link
+        self._is_warm = is_warm
+        self._answers = Answers(self._write_log if is_warm else lambda text: None)
+        self._changed = asyncio.Event()
+        """Set when the process exits, or a warm one answers."""
+        self._requests: PipeWriter | None = None
+        self._items = 0
+        self._readers: list[PipeReader] = []
+        self._group: Group | None = None
+        self._link: Path | None = None
+        self._recording: asyncio.TimerHandle | None = None
         self._oom_message: str | None = None
         self._is_terminated = False
-        self._recording = asyncio.get_running_loop().call_later(RECORD_AFTER_S, self._record)
 
     @classmethod
     async def start(
         cls,
         executor: Executor,
+        command: Command | None,
         context: RunContext,
-        variables: Callable[[Path | None], Mapping[str, str]],
-        descriptors: Sequence[int],
-        module: str = "ringraft.worker.process.entry",
+        variables: Variables,
+        stdin: bytes | None,
+        log: ItemLog,
     ) -> Session:
-        """Start the executor's command, or ``module`` for an entry point. Raises OSError.
-
-        ``variables`` builds the environment from the short link to ``context.run``. ``descriptors`` become the standard
-        streams, and the caller closes them.
-        """
-        command, user = executor.command, None if context.user is None else context.user.name
-        if command is None:
+        """Start a plan's ``command``, or else the executor's own. Without ``stdin`` it is warm. Raises OSError."""
+        arguments = executor.command if command is None else command.arguments
+        user = None if context.user is None else context.user.name
+        if arguments is None:
             # -P: do not import ringraft from the working directory. -s: root must not import from another user's HOME.
             # The module switches the user itself, because that user may be unable to read the worker's Python.
-            flags = ("-P", "-s") if user else ("-P",)
-            command, user = (sys.executable, *flags, "-m", module, str(context.run), user or ""), None
-        group = context.groups.make(context.run.name) if context.groups is not None else None
-        link = make_short_link(context.run)
+            flags, module = ("-P", "-s") if user else ("-P",), "warm_entry" if stdin is None else "entry"
+            arguments = (sys.executable, *flags, "-m", f"{__package__}.{module}", str(context.run), user or "")
+            user = None
+        session = cls(context.run, log, is_warm=stdin is None)
         try:
-            if context.user is not None:
-                for descriptor in descriptors:  # Otherwise the program cannot open /dev/stdout.
-                    os.fchown(descriptor, context.user.uid, context.user.gid)
-            child = await context.launcher.spawn(
-                command, variables(link), context.scratch, descriptors, user=user, groups=group.paths if group else ()
-            )
+            with contextlib.ExitStack() as theirs:
+                streams = session._open_streams(stdin, theirs, has_answers=stdin is None or command is not None)
+                if context.user is not None:
+                    # Otherwise the program cannot open /dev/stdout. An empty input is the system's /dev/null.
+                    for descriptor in streams[stdin == b"" :]:
+                        os.fchown(descriptor, context.user.uid, context.user.gid)
+                group = session._group = context.groups.make(context.run.name) if context.groups is not None else None
+                session._link = make_short_link(context.run)
+                session.child = await context.launcher.spawn(
+                    arguments,
+                    variables(context, session._link),
+                    context.scratch,
+                    streams,
+                    user=user,
+                    groups=group.paths if group else (),
+                    may_use_shell=command is None,
+                )
         except BaseException:
-            remove_link(link)
-            if group is not None:
-                await group.end()
+            session._close()
+            if session._group is not None:
+                await session._group.end()
             raise
-        return cls(child, context.run, group, link)
+        session.child.on_exit = session._exited
+        session._recording = asyncio.get_running_loop().call_later(RECORD_AFTER_S, session._record)
+        return session
 
-    async def wait(self, run_dir: Path) -> int:
-        """Wait for the process to exit, kill what it leaves running, and return its exit code.
+    @property
+    def is_idle(self) -> bool:
+        """Whether a warm process can take a request."""
+        has_sent_all = self._requests is not None and self._requests.is_done
+        return self.child.code is None and not self._answers.found and has_sent_all
 
-        ``run_dir`` is the directory of the attempt that the process is running.
+    @property
+    def has_missed_request(self) -> bool:
+        """Whether a warm process has answered an earlier request, and has read nothing of the latest."""
+        return self._items > 1 and self._requests is not None and self._requests.is_unread
+
+    def send(self, line: bytes, log: ItemLog) -> None:
+        """Send an item's JSON line to a warm process."""
+        assert self._requests is not None
+        self.log, self.has_printed = log, False
+        self._items += 1
+        self._requests.send(line)
+
+    def take_answers(self) -> list[dict[str, Any]]:
+        """Remove and return the latest JSON objects on standard output."""
+        found, self._answers.found = self._answers.found, []
+        return found
+
+    async def wait(self) -> int | None:
+        """Wait until a warm process answers, which returns None, or until the process exits, which returns its code.
+
+        After an exit, its output has been read and what it left running has been killed.
         """
-        child = self.child
+        while self.child.code is None:
+            if self._is_warm and self._answers.found:
+                self._readers[-1].drain()  # The output that was written before the answer.
+                self.log = None
+                return None
+            self._changed.clear()
+            try:
+                await self._changed.wait()
+            except asyncio.CancelledError:
+                self._close()
+                raise
         try:
-            await child.exited.wait()
-            if child.has_orphans and child.pid is not None:
-                if self._is_terminated and fatal_signal(run_dir, child.code) == signal.SIGTERM:
-                    # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
-                    while await asyncio.to_thread(is_session_alive, child.pid):  # noqa: ASYNC110
-                        await asyncio.sleep(SESSION_POLL_S)
-                child.kill()
-                child.has_orphans = False
-            group, self._group = self._group, None
-            if group is not None:
-                self._oom_message = group.oom_message()
-                await group.end()
+            is_read = len(self._readers) > 1
+            if is_read:  # The result may still be on its way through a child, as after ``exec > >(tee log)``.
+                await self._finish_output()
+            await self._kill_the_rest()
+            await self._finish_output(0 if is_read else OUTPUT_END_S)
+            self._answers.finish()
         finally:
-            self._recording.cancel()
-            remove_link(self._link)
-            self._link = None
-        assert self.child.code is not None
+            self._close()
         return self.child.code
+
+    async def end(self) -> None:
+        """Close a warm process's standard input, and kill it if it does not exit."""
+        self.log = self.on_exit = None
+        if self._requests is not None:
+            self._requests.close()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(EXIT_S):
+                await self.child.exited.wait()
+        self.kill()
+        await self.child.exited.wait()
+        try:
+            await self._kill_the_rest()
+        finally:
+            self._close()
 
     def terminate(self) -> None:
         """Send SIGTERM to the process group."""
@@ -176,6 +197,81 @@ class Session:
             return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
         return found
 
+    def _open_streams(self, stdin: bytes | None, theirs: contextlib.ExitStack, *, has_answers: bool) -> list[int]:
+        """Return the process's three standard streams, which ``theirs`` closes.
+
+        Unless standard output has answers, it shares the pipe of standard error, which keeps their lines in order.
+        """
+        if stdin is None:
+            readable, writable = os.pipe()
+            self._requests = PipeWriter(writable)
+        else:
+            readable = _memory_file(stdin) if stdin else os.open(os.devnull, os.O_RDONLY)
+        theirs.callback(os.close, readable)
+        streams = [readable]
+        for on_data in (self._read_output, self._read_errors) if has_answers else (self._write_log,):
+            readable, writable = os.pipe()
+            theirs.callback(os.close, writable)
+            self._readers.append(PipeReader(readable, on_data))
+            streams.append(writable)
+        return streams if has_answers else [*streams, streams[1]]
+
+    def _read_output(self, data: bytes) -> None:
+        if not self._is_warm:
+            self._write_log(data)
+        self._answers.feed(data)
+        if self._answers.found:
+            del self._answers.found[: -ANSWERS_KEPT if self._is_warm else -1]
+            self._changed.set()
+
+    def _read_errors(self, data: bytes) -> None:
+        self._readers[0].drain()  # A program's last words are usually on standard error.
+        self._write_log(data)
+
+    def _write_log(self, data: bytes) -> None:
+        if self.log is not None:
+            self.has_printed = self.has_printed or not data.isspace()
+            self.log.write(data)
+
+    def _exited(self) -> None:
+        self._changed.set()
+        if self.on_exit is not None:
+            self.on_exit()
+
+    async def _finish_output(self, timeout_s: float = OUTPUT_END_S) -> None:
+        for reader in self._readers:
+            reader.drain()
+        if timeout_s and not all(reader.closed.is_set() for reader in self._readers):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    for reader in self._readers:
+                        await reader.closed.wait()
+
+    async def _kill_the_rest(self) -> None:
+        """Kill what the exited process has left running, and remove its control group."""
+        child = self.child
+        if child.has_orphans and child.pid is not None:
+            if self._is_terminated and fatal_signal(child.code) == signal.SIGTERM:
+                # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
+                while await asyncio.to_thread(is_session_alive, child.pid):  # noqa: ASYNC110
+                    await asyncio.sleep(SESSION_POLL_S)
+            child.kill()
+            child.has_orphans = False
+        group, self._group = self._group, None
+        if group is not None:
+            self._oom_message = group.oom_message()
+            await group.end()
+
+    def _close(self) -> None:
+        if self._requests is not None:
+            self._requests.close()
+        for reader in self._readers:
+            reader.close()
+        if self._recording is not None:
+            self._recording.cancel()
+        remove_link(self._link)
+        self._link = None
+
     def _record(self) -> None:
         if self.child.code is not None:
             return
@@ -185,369 +281,15 @@ class Session:
         with contextlib.suppress(psutil.NoSuchProcess, OSError):
             born_s = psutil.Process(self.child.pid).create_time()
             record = {"pid": self.child.pid, "born_s": born_s, "boot_s": psutil.boot_time()}
+            (self._directory / PROCESS_FILE).unlink(missing_ok=True)  # That of the plan's previous command.
             write_new(self._directory / PROCESS_FILE, json.dumps(record))
 
 
-class ItemProcess:
-    """A process that runs one item and exits."""
-
-    def __init__(self, session: Session, output: PipeReader, context: RunContext, log: ItemLog) -> None:
-        self.context = context
-        self._session = session
-        self._output = output
-        self._log = log
-
-    @classmethod
-    async def spawn(
-        cls,
-        executor: Executor,
-        item: Mapping[str, Any],
-        context: RunContext,
-        log: ItemLog,
-        surroundings: Mapping[str, Any] | None = None,
-        gpus: Sequence[str] | None = None,
-    ) -> ItemProcess:
-        """Start the executor for an item, given in the API's format. Raises OSError.
-
-        ``surroundings`` holds the item's dependencies and the best model, if the executor requested them. ``gpus`` are
-        the ids of the GPUs that the program may see. None means all that the worker sees.
-        """
-        config = item.get("config") or {}
-
-        def variables(link: Path | None) -> dict[str, str]:
-            found = environment(
-                executor, context, given_gpus() if gpus is None else gpus, cpus=cpus_of(item), link=link
-            )
-            return found | input_variables(executor, config, context) | traced()
-
-        prepare_process(context)
-        (context.run / ITEM_FILE).write_bytes(json.dumps(describe(executor, item, context)).encode())
-        await prepare_item(executor, item, context, surroundings)
-        with contextlib.ExitStack() as stack:
-            stdin = stack.enter_context(memory_file(json.dumps(config).encode()))
-            readable, writable = os.pipe()
-            stack.callback(os.close, writable)
-            output = PipeReader(readable, log.write)
-            try:
-                session = await Session.start(executor, context, variables, (stdin.fileno(), writable, writable))
-            except BaseException:
-                output.close()
-                raise
-        return cls(session, output, context, log)
-
-    @property
-    def pid(self) -> int | None:
-        """The process id, which is also the id of its process group and session. None while the process starts."""
-        return self._session.child.pid
-
-    async def wait(self) -> int:
-        """Wait for the process and its output to end, kill its remaining children, and return the exit code."""
-        try:
-            code = await self._session.wait(self.context.run)
-            await self._output.finish()
-        finally:
-            self._output.close()
-        recorded = entry_point_code(self.context.run)
-        return code if recorded is None else recorded
-
-    def terminate(self) -> None:
-        """Send SIGTERM to the process group."""
-        self._session.terminate()
-
-    def kill(self) -> None:
-        """Kill the process and all its descendants."""
-        self._session.kill()
-
-    def ending(self, code: int) -> Finished | AttemptFailure:
-        """The attempt's outcome, from the exit code and the files that the process left."""
-        return self._session.explain(ending(self.context.run, code, self._log))
-
-    def release(self) -> bool:
-        """Return False: the run directory is not reused, so it may be removed once the artifacts are stored."""
-        return False
-
-
-def memory_file(data: bytes) -> BinaryIO:
-    """An unnamed file with ``data``, positioned at its start."""
-    if hasattr(os, "memfd_create"):
-        file: BinaryIO = os.fdopen(os.memfd_create("config"), "w+b")
-    else:
-        file = tempfile.TemporaryFile()
-    file.write(data)
-    file.seek(0)
-    return file
-
-
-def cpus_of(item: Mapping[str, Any]) -> float | None:
-    """The CPUs that the item requires."""
-    cpus: float | None = (item.get("requirements") or {}).get("cpus")
-    return cpus
-
-
-def attempt_of(item: Mapping[str, Any]) -> int:
-    """The number of the current attempt, starting at 1."""
-    return int(item.get("attempt") or 0) + 1
-
-
-def prepare_process(context: RunContext) -> None:
-    """Create the directories that a process needs: its working directory, ``TMPDIR`` and ``HOME``."""
-    make_directories(context)
-    (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
-    if writable_home(context.user) is None:
-        context.home.mkdir(mode=0o700, exist_ok=True)
-        restore_access(context.home)
-        if context.user is not None:
-            os.chown(context.home, context.user.uid, context.user.gid)
-            context.home.chmod(0o700)
-
-
-def make_directories(context: RunContext) -> None:
-    """Create the attempt's directory, with its scratch and checkpoint directories."""
-    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
-    context.scratch.mkdir(exist_ok=True)
-    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
-
-
-async def prepare_item(
-    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
-) -> None:
-    """Create the item's output directory and remaining files, and give the program's user access to them."""
-    try:
-        restore_access(context.output)
-    except FileNotFoundError:
-        context.output.mkdir(parents=True, exist_ok=True)
-    # Threads only for what may be slow, such as hundreds of dependencies or inputs: this loop may also run Raft.
-    if surroundings is not None:
-        await asyncio.to_thread(write_surroundings, context.run, surroundings)
-    if context.user is not None:
-        for name in (*executor.files(item.get("config") or {}), *named_files(item.get("progress"))):
-            await asyncio.to_thread(context.user.grant_read, context.files / name[:2] / name)
-        # In this order: once the user owns the run directory, it could replace the output directory by a link.
-        os.chown(context.output, context.user.uid, context.user.gid)
-        context.user.chown_entries(context.run)
-
-
-def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None:
-    (directory / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
-
-
-def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -> dict[str, Any]:
-    """Return the content of ``item.json``, which describes the item to its program."""
-    config = item.get("config") or {}
-    description: dict[str, Any] = {
-        "work_id": item["work_id"],
-        "work_type": item["work_type"],
-        "attempt": attempt_of(item),
-        "token": item["lease"]["token"],
-        "config": config,
-        "command": executor.command,
-        "entry_point": executor.entry_point,
-        "scratch": str(context.scratch),
-        "output_dir": str(context.output),
-        "files": str(context.files),
-        "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
-        "reported": item.get("progress"),
-        "campaign": item.get("campaign"),
-    }
-    if context.bundle is not None:
-        description["bundle"] = {"directory": str(context.bundle.directory), "shared": context.bundle.shared}
-    gang = item.get("gang")
-    if gang is not None:
-        description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
-    return description
-
-
-def restore_access(directory: Path) -> None:
-    """Make a directory that items share writable again. An earlier item may have made it read-only."""
-    if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
-        directory.chmod(mode | stat.S_IRWXU)
-
-
-def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | AttemptFailure:
-    """Determine the outcome from the files that a process left. Their content is untrusted and is validated."""
-    if code == 0 and os.path.lexists(directory / RESULT_FILE):
-        return read_result(directory / RESULT_FILE)
-    if code == 0:
-        # Programs written for 0.1.0 may write their result to ``./result.json``. Other content there is ignored.
-        found = read_result(directory / SCRATCH_DIRECTORY / RESULT_FILE)
-        return found if isinstance(found, Finished) else Finished()
-    recorded = read_json(directory / ERROR_FILE)
-    if isinstance(recorded, dict) and isinstance(recorded.get("error"), str):
-        return AttemptFailure(printable(recorded["error"], ERROR_CHARS_MAX), recorded.get("retryable") is not False)
-    last = log.last_line(ERROR_CHARS_MAX - 100) if log is not None else ""
-    if code > 0:
-        return exited(code, last)
-    how = f"ended by {SIGNAL_NAMES.get(-code, f'signal {-code}')}"
-    return AttemptFailure(f"{how}: {last}" if last else how, True)
-
-
-def read_result(path: Path) -> Finished | AttemptFailure:
-    """Read the result file of a process that exited successfully. The file is optional."""
-    if not os.path.lexists(path):
-        return Finished()
-    expected = f"JSON of at most {FILE_BYTES_MAX} bytes: an object with {', '.join(ENDING_FIELDS)}"
-    try:
-        value = load_json(path)
-    except UNREADABLE as error:
-        return AttemptFailure(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
-    if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
-        return AttemptFailure(
-            f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False
-        )
-    return checked_result(value)
-
-
-def checked_result(value: Mapping[str, Any]) -> Finished | AttemptFailure:
-    """Validate the fields of a completion that a program has produced."""
-    try:
-        fields = {name: storable(field, name) for name, field in value.items()}
-        for name in ("result", "artifacts"):
-            check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
-    except NotStorable as error:
-        return AttemptFailure(printable(str(error), ERROR_CHARS_MAX), False)
-    if _spawns_command(fields):
-        # The worker may hold the cluster secret. Whoever controls the program's input could then run any command.
-        return AttemptFailure(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
-    return Finished(**fields)
-
-
-def _spawns_command(fields: Mapping[str, Any]) -> bool:
-    spawn = fields.get("spawn")
-    items = (*(spawn if isinstance(spawn, list) else ()), fields.get("then"))
-    return any(isinstance(item, dict) and item.get("work_type") == RUN_TYPE for item in items)
-
-
-def read_progress(directory: Path) -> Any:
-    """The process's latest progress, or None if there is none that can be sent."""
-    value, _ = storable_progress(read_json(directory / PROGRESS_FILE), PAYLOAD_BYTES_MAX)
-    return value if len(msgpack.packb(value)) <= PAYLOAD_BYTES_MAX else None
-
-
-def fatal_signal(directory: Path, code: int | None) -> int | None:
-    """The signal that ended an attempt's program, if any.
-
-    The exit code 128 + N counts as signal N, because a shell exits with that code when the signal kills its child.
-    """
-    if not code:
-        return None
-    if code < 0:
-        return -code
-    noted = read_json(directory / SIGNAL_FILE)
-    return noted if type(noted) is int else code - 128 if code - 128 in SIGNAL_NAMES else None
-
-
-def entry_point_code(directory: Path) -> int | None:
-    """The exit code that an entry point recorded, or None if it recorded none."""
-    code = read_json(directory / EXIT_FILE)
-    return code if isinstance(code, int) else None
-
-
-def write_new(path: Path, text: str) -> None:
-    """Create a file in a directory that the program can also write to. An existing file or link is left untouched."""
-    with contextlib.suppress(FileExistsError, FileNotFoundError, PermissionError), path.open("x") as file:
-        file.write(text)
-
-
-def read_json(path: Path, uid: int | None = None) -> Any:
-    """Parse a JSON file. Returns None if it is missing, too large, invalid or not owned by ``uid``.
-
-    ``uid`` defaults to the program's user.
-    """
-    try:
-        return load_json(path, uid)
-    except UNREADABLE:
-        return None
-
-
-def load_json(path: Path, uid: int | None = None) -> Any:
-    """Parse a JSON file that a program wrote. Unlike ``read_json``, raises one of ``UNREADABLE`` on failure."""
-    with open_plain(path, owner(path.parent) if uid is None else uid) as file:
-        data = file.read(FILE_BYTES_MAX + 1)
-    if len(data) > FILE_BYTES_MAX:
-        raise ValueError("the file is too large")
-    return json.loads(data)
-
-
-@dataclass(frozen=True, slots=True)
-class Leftover:
-    """A finished result that the worker had not spooled before it was restarted."""
-
-    work_id: str
-    token: int
-    finished: Finished
-    directory: Path
-
-
-def boot_id() -> str:
-    """An id that changes at each reboot. Files that were never fsynced can be trusted only within the same boot."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return str(round(psutil.boot_time()))
-
-
-def note_finished(directory: Path, finished: Finished) -> None:
-    """Record a success, so that a restarted worker stores the artifacts instead of running the item again."""
-    with contextlib.suppress(OSError):
-        write_new(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
-
-
-def noted_finish(directory: Path) -> Finished | None:
-    """The outcome that ``note_finished`` recorded, or None if there is none or the machine has rebooted since."""
-    match read_json(directory / FINISHED_FILE, os.geteuid()):
-        case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
-            return Finished(**body)
-    return None
-
-
-def clear_leftovers(runs: Path) -> list[Leftover]:
-    """Kill the processes left by the previous worker, remove their directories, and return the complete results.
-
-    The caller removes the directory of each returned result after spooling it.
-    """
-    found: list[Leftover] = []
-    remove_short_links(runs)
-    for directory in sorted(runs.glob("*.*")):
-        end_leftover(directory)
-        item = read_json(directory / ITEM_FILE)
-        work_id, _, token = directory.name.rpartition(".")
-        # Only entry.py writes its result atomically and durably. A file written by a command or by an entry point's
-        # child may be incomplete. An item file without "scratch" comes from a release that wrote no exit file.
-        whole = isinstance(item, dict) and item.get("entry_point") and os.path.lexists(directory / RESULT_FILE)
-        whole = whole and token.isdecimal() and ("scratch" not in item or entry_point_code(directory) == 0)
-        whole = whole and not os.path.lexists(directory / COLLECTED_DIRECTORY)  # A power cut may have truncated files.
-        noted = noted_finish(directory) if token.isdecimal() else None
-        result = noted or (read_result(directory / RESULT_FILE) if whole else None)
-        if isinstance(result, Finished):
-            found.append(Leftover(work_id, int(token), result, directory))
-        else:
-            remove_tree(directory)
-    return found
-
-
-def end_leftover(directory: Path) -> None:
-    """Kill the session recorded in a run's directory, unless its id now belongs to another process."""
-    record = read_json(directory / PROCESS_FILE, os.geteuid())
-    match record:
-        case {"pid": int(pid), "born_s": float(born_s), "boot_s": float(boot_s)} if 1 < pid < 2**31:
-            if abs(boot_s - psutil.boot_time()) > 60:
-                return
-        case _:
-            return
-    try:
-        same = abs(psutil.Process(pid).create_time() - born_s) < SAME_START_S
-    except psutil.NoSuchProcess:
-        # A pid is not reused while its session exists, so session members that started later are its descendants.
-        same = any(_is_member(process, pid, born_s) for process in psutil.process_iter())
-    if same:
-        logger.warning(
-            "killed a process left by the previous worker action=leftover_killed run=%s pid=%d", directory.name, pid
-        )
-        kill_session(pid)
-
-
-def _is_member(process: psutil.Process, session: int, born_s: float) -> bool:
-    try:
-        return os.getsid(process.pid) == session and process.create_time() >= born_s - SAME_START_S
-    except (ProcessLookupError, psutil.NoSuchProcess):
-        return False
+def _memory_file(data: bytes) -> int:
+    """Return the descriptor of an unnamed file with ``data``, positioned at its start."""
+    with (
+        os.fdopen(os.memfd_create("config"), "w+b") if hasattr(os, "memfd_create") else tempfile.TemporaryFile() as file
+    ):
+        file.write(data)
+        file.seek(0)
+        return os.dup(file.fileno())

@@ -29,13 +29,13 @@ def main(user: str) -> int:
     requests, answers = _take_streams()
     variables: dict[str, str] = {}
     try:
-        for number, line in enumerate(requests):
+        for line in requests:
             item = json.loads(line)
             for name in variables.keys() - item["environment"].keys():
                 os.environ.pop(name, None)
             variables = item["environment"] | {"PWD": item["workdir"]}
             os.environ.update(variables)
-            answer = _run(item, is_first=number == 0)
+            answer = _run(item)
             if isinstance(answer, int):
                 return answer
             _flush_output()
@@ -46,12 +46,12 @@ def main(user: str) -> int:
         entry.stop_waiting()
 
 
-def _run(item: dict[str, Any], *, is_first: bool) -> bytes | int:
+def _run(item: dict[str, Any]) -> bytes | int:
     """Run one item. Returns its answer, or the code to exit with."""
     directory, begun_s = Path(item["run_dir"]), time.monotonic()
     os.chdir(item["workdir"])
     task.has_warned.clear()
-    fields = entry.run(item, directory, is_first=is_first)
+    fields = entry.run(item, directory)
     if isinstance(fields, int):
         with contextlib.suppress(OSError, ValueError, AttributeError):
             error = json.loads((directory / ERROR_FILE).read_bytes())

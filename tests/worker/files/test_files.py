@@ -13,7 +13,7 @@ import pytest
 from ringraft.base.clock import ManualClock
 from ringraft.data.store import Store
 from ringraft.worker.executors import Executor, Executors, Resolved
-from ringraft.worker.process.session import write_surroundings
+from ringraft.worker.process.run_files import write_surroundings
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, FakeTransfer, Start, until
 
@@ -209,7 +209,7 @@ async def test_dependency_results_are_written_off_the_event_loop(
     async def resolve(cluster: Any, item: Any) -> Resolved:
         return Resolved({}, {"dependencies": {}})
 
-    monkeypatch.setattr("ringraft.worker.process.session.write_surroundings", note)
+    monkeypatch.setattr("ringraft.worker.process.run_files.write_surroundings", note)
     await make(Config(), built_in=Executors({"answer": Executor("answer", ("/bin/true",), resolve=resolve)})).start()
     cluster.add("a", "answer")
     await until(lambda: cluster.state("a") == "COMPLETED")

@@ -15,7 +15,7 @@ from typing import Any
 import psutil
 import pytest
 
-from ringraft.worker.process.session import clear_leftovers, read_progress
+from ringraft.worker.process.run_files import clear_leftovers, read_progress
 from ringraft.worker.task import PROGRESS_FILE
 from tests.worker.kit import alive
 

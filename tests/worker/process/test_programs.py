@@ -20,7 +20,7 @@ from ringraft.worker import inherited
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.scratch import LINK_DIRECTORIES, make_short_link, remove_tree
 from ringraft.worker.process import environment, launcher
-from ringraft.worker.process import session as process
+from ringraft.worker.process import run_files as process
 from tests.worker.kit import HERE, Config, alive, until
 
 LONG_ID = "selfplay-connect_four_2p-generation-0012-shard-00017"

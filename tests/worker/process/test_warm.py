@@ -11,7 +11,7 @@ import pytest
 
 from ringraft.base.endings import AttemptFailure
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX, Answers, interpret
-from ringraft.worker.process.session import clear_leftovers
+from ringraft.worker.process.run_files import clear_leftovers
 from ringraft.worker.process.warm_entry import RECORD_AFTER_S
 from tests.worker.kit import HERE, Config, alive, entry, until
 

@@ -1,0 +1,48 @@
+"""Plans: how an item whose command comes from its config or its bundle is turned into commands and a result.
+
+A plan is a generator. It yields each ``Command`` to run, receives that command's ``Output`` once it has succeeded, and
+returns the item's result. The code before a ``yield`` places the command's files, and the code after it reads them. It
+may block, because the supervisor runs it in a thread, with the file permissions of the program's user. It reads a
+program's files with ``user.open_own``, and must import nothing, because that user may be unable to read this package.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from ringraft.worker.task import Task
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """One run of a user's program, in the item's working directory."""
+
+    name: str
+    """Starts each error message."""
+    arguments: Sequence[str]
+    variables: Mapping[str, str]
+    """These override the worker's."""
+    request: Mapping[str, Any] | None = None
+    """For a warm executor: the fields to add to the item's line."""
+
+
+@dataclass(frozen=True, slots=True)
+class Output:
+    """What a command printed."""
+
+    json_object: dict[str, Any] | None
+    """A warm command's result, or else the last line of standard output that is a JSON object."""
+    last_line: str
+    is_too_long: bool = False
+    """True if that object was over the size limit."""
+
+
+Steps = Generator[Command, Output, T]
+Note = Callable[[str], None]
+"""Adds a line to the item's output."""
+Plan = Callable[[Task, Note], Steps[dict[str, Any]]]
+"""Raises ArgumentError if no attempt can succeed. After any other exception the item is tried again."""

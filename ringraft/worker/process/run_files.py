@@ -1,0 +1,335 @@
+"""The run directory of one attempt, and the files that its program finds and leaves there.
+
+``runs/{work_id}.{token}/`` holds ``item.json`` (the input), ``process.json`` (the pid, so that a restarted worker can
+kill the process), ``progress.json``, and finally ``result.json`` or ``error.json``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+import signal
+import stat
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+import psutil
+
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
+from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
+from ringraft.base.run_config import RUN_TYPE
+from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.worker.executors import Executor
+from ringraft.worker.files.scratch import remove_short_links, remove_tree
+from ringraft.worker.files.staging import named_files
+from ringraft.worker.machine.user import owner
+from ringraft.worker.process.fork_server import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.process.launcher import kill_session
+from ringraft.worker.process.run_context import (
+    COLLECTED_DIRECTORY,
+    SCRATCH_DIRECTORY,
+    TEMPORARY_DIRECTORY,
+    RunContext,
+    writable_home,
+)
+from ringraft.worker.reporting.logs import printable
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+
+logger = logging.getLogger(__name__)
+
+PROCESS_FILE: Final = "process.json"
+FINISHED_FILE: Final = "finished.json"
+"""Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
+FILE_BYTES_MAX: Final = 1_000_000
+"""The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
+ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
+UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
+SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
+SAME_START_S: Final = 0.05
+"""The tolerance for rounding when two readings of a process's start time are compared."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """The outcome of a successful attempt."""
+
+    result: Any = None
+    artifacts: Any = None
+    spawn: Any = None
+    then: Any = None
+
+    def body(self) -> dict[str, Any]:
+        """The fields for ``/work/complete``."""
+        parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
+        return {name: part for name, part in parts.items() if part is not None}
+
+
+def attempt_of(item: Mapping[str, Any]) -> int:
+    """The number of the current attempt, starting at 1."""
+    return int(item.get("attempt") or 0) + 1
+
+
+def prepare_process(context: RunContext) -> None:
+    """Create the directories that a process needs: its working directory, ``TMPDIR`` and ``HOME``."""
+    make_directories(context)
+    (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
+    if writable_home(context.user) is None:
+        context.home.mkdir(mode=0o700, exist_ok=True)
+        restore_access(context.home)
+        if context.user is not None:
+            os.chown(context.home, context.user.uid, context.user.gid)
+            context.home.chmod(0o700)
+
+
+def make_directories(context: RunContext) -> None:
+    """Create the attempt's directory, with its scratch and checkpoint directories."""
+    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
+    context.scratch.mkdir(exist_ok=True)
+    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
+
+
+async def prepare_item(
+    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
+) -> None:
+    """Create the item's output directory and remaining files, and give the program's user access to them."""
+    try:
+        restore_access(context.output)
+    except FileNotFoundError:
+        context.output.mkdir(parents=True, exist_ok=True)
+    # Threads only for what may be slow, such as hundreds of dependencies or inputs: this loop may also run Raft.
+    if surroundings is not None:
+        await asyncio.to_thread(write_surroundings, context.run, surroundings)
+    if context.user is not None:
+        for name in (*executor.files(item.get("config") or {}), *named_files(item.get("progress"))):
+            await asyncio.to_thread(context.user.grant_read, context.files / name[:2] / name)
+        # In this order: once the user owns the run directory, it could replace the output directory by a link.
+        os.chown(context.output, context.user.uid, context.user.gid)
+        context.user.chown_entries(context.run)
+
+
+def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None:
+    (directory / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
+
+
+def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -> dict[str, Any]:
+    """Return the content of ``item.json``, which describes the item to its program."""
+    config = item.get("config") or {}
+    description: dict[str, Any] = {
+        "work_id": item["work_id"],
+        "work_type": item["work_type"],
+        "attempt": attempt_of(item),
+        "token": item["lease"]["token"],
+        "config": config,
+        "command": executor.command,
+        "entry_point": executor.entry_point,
+        "scratch": str(context.scratch),
+        "output_dir": str(context.output),
+        "files": str(context.files),
+        "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
+        "reported": item.get("progress"),
+        "campaign": item.get("campaign"),
+    }
+    if context.bundle is not None:
+        description["bundle"] = {"directory": str(context.bundle.directory), "shared": context.bundle.shared}
+    gang = item.get("gang")
+    if gang is not None:
+        description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
+    return description
+
+
+def restore_access(directory: Path) -> None:
+    """Make a directory that items share writable again. An earlier item may have made it read-only."""
+    if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
+        directory.chmod(mode | stat.S_IRWXU)
+
+
+def ending(directory: Path, code: int, last: str) -> Finished | AttemptFailure:
+    """Determine the outcome from the untrusted files that a process left, and from its ``last`` line of output."""
+    if code == 0 and os.path.lexists(directory / RESULT_FILE):
+        return read_result(directory / RESULT_FILE)
+    if code == 0:
+        # Programs written for 0.1.0 may write their result to ``./result.json``. Other content there is ignored.
+        found = read_result(directory / SCRATCH_DIRECTORY / RESULT_FILE)
+        return found if isinstance(found, Finished) else Finished()
+    recorded = read_json(directory / ERROR_FILE)
+    if isinstance(recorded, dict) and isinstance(recorded.get("error"), str):
+        return AttemptFailure(printable(recorded["error"], ERROR_CHARS_MAX), recorded.get("retryable") is not False)
+    if code > 0:
+        return exited(code, last)
+    how = f"ended by {SIGNAL_NAMES.get(-code, f'signal {-code}')}"
+    return AttemptFailure(f"{how}: {last}" if last else how, True)
+
+
+def read_result(path: Path) -> Finished | AttemptFailure:
+    """Read the result file of a process that exited successfully. The file is optional."""
+    if not os.path.lexists(path):
+        return Finished()
+    expected = f"JSON of at most {FILE_BYTES_MAX} bytes: an object with {', '.join(ENDING_FIELDS)}"
+    try:
+        value = load_json(path)
+    except UNREADABLE as error:
+        return AttemptFailure(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
+    if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
+        return AttemptFailure(
+            f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False
+        )
+    return checked_result(value)
+
+
+def checked_result(value: Mapping[str, Any]) -> Finished | AttemptFailure:
+    """Validate the fields of a completion that a program has produced."""
+    try:
+        fields = {name: storable(field, name) for name, field in value.items()}
+        for name in ("result", "artifacts"):
+            check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
+    except NotStorable as error:
+        return AttemptFailure(printable(str(error), ERROR_CHARS_MAX), False)
+    if _spawns_command(fields):
+        # The worker may hold the cluster secret. Whoever controls the program's input could then run any command.
+        return AttemptFailure(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
+    return Finished(**fields)
+
+
+def _spawns_command(fields: Mapping[str, Any]) -> bool:
+    spawn = fields.get("spawn")
+    items = (*(spawn if isinstance(spawn, list) else ()), fields.get("then"))
+    return any(isinstance(item, dict) and item.get("work_type") == RUN_TYPE for item in items)
+
+
+def read_progress(directory: Path) -> Any:
+    """The process's latest progress, or None if there is none that can be sent."""
+    value, _ = storable_progress(read_json(directory / PROGRESS_FILE), PAYLOAD_BYTES_MAX)
+    return value if len(msgpack.packb(value)) <= PAYLOAD_BYTES_MAX else None
+
+
+def fatal_signal(code: int | None) -> int | None:
+    """The signal that ended an attempt's program, if any.
+
+    The exit code 128 + N counts as signal N, because a shell exits with that code when the signal kills its child.
+    """
+    if not code:
+        return None
+    return -code if code < 0 else code - 128 if code - 128 in SIGNAL_NAMES else None
+
+
+def entry_point_code(directory: Path) -> int | None:
+    """The exit code that an entry point recorded, or None if it recorded none."""
+    code = read_json(directory / EXIT_FILE)
+    return code if isinstance(code, int) else None
+
+
+def write_new(path: Path, text: str) -> None:
+    """Create a file in a directory that the program can also write to. An existing file or link is left untouched."""
+    with contextlib.suppress(FileExistsError, FileNotFoundError, PermissionError), path.open("x") as file:
+        file.write(text)
+
+
+def read_json(path: Path, uid: int | None = None) -> Any:
+    """Parse a JSON file. Returns None if it is missing, too large, invalid or not owned by ``uid``.
+
+    ``uid`` defaults to the program's user.
+    """
+    try:
+        return load_json(path, uid)
+    except UNREADABLE:
+        return None
+
+
+def load_json(path: Path, uid: int | None = None) -> Any:
+    """Parse a JSON file that a program wrote. Unlike ``read_json``, raises one of ``UNREADABLE`` on failure."""
+    with open_plain(path, owner(path.parent) if uid is None else uid) as file:
+        data = file.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError("the file is too large")
+    return json.loads(data)
+
+
+@dataclass(frozen=True, slots=True)
+class Leftover:
+    """A finished result that the worker had not spooled before it was restarted."""
+
+    work_id: str
+    token: int
+    finished: Finished
+    directory: Path
+
+
+def boot_id() -> str:
+    """An id that changes at each reboot. Files that were never fsynced can be trusted only within the same boot."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return str(round(psutil.boot_time()))
+
+
+def note_finished(directory: Path, finished: Finished) -> None:
+    """Record a success, so that a restarted worker stores the artifacts instead of running the item again."""
+    with contextlib.suppress(OSError):
+        write_new(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
+
+
+def noted_finish(directory: Path) -> Finished | None:
+    """The outcome that ``note_finished`` recorded, or None if there is none or the machine has rebooted since."""
+    match read_json(directory / FINISHED_FILE, os.geteuid()):
+        case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
+            return Finished(**body)
+    return None
+
+
+def clear_leftovers(runs: Path) -> list[Leftover]:
+    """Kill the processes left by the previous worker, remove their directories, and return the complete results.
+
+    The caller removes the directory of each returned result after spooling it.
+    """
+    found: list[Leftover] = []
+    remove_short_links(runs)
+    for directory in sorted(runs.glob("*.*")):
+        end_leftover(directory)
+        item = read_json(directory / ITEM_FILE)
+        work_id, _, token = directory.name.rpartition(".")
+        # Only entry.py writes its result atomically and durably. A file written by a command or by an entry point's
+        # child may be incomplete. An item file without "scratch" comes from a release that wrote no exit file.
+        whole = isinstance(item, dict) and item.get("entry_point") and os.path.lexists(directory / RESULT_FILE)
+        whole = whole and token.isdecimal() and ("scratch" not in item or entry_point_code(directory) == 0)
+        whole = whole and not os.path.lexists(directory / COLLECTED_DIRECTORY)  # A power cut may have truncated files.
+        noted = noted_finish(directory) if token.isdecimal() else None
+        result = noted or (read_result(directory / RESULT_FILE) if whole else None)
+        if isinstance(result, Finished):
+            found.append(Leftover(work_id, int(token), result, directory))
+        else:
+            remove_tree(directory)
+    return found
+
+
+def end_leftover(directory: Path) -> None:
+    """Kill the session recorded in a run's directory, unless its id now belongs to another process."""
+    record = read_json(directory / PROCESS_FILE, os.geteuid())
+    match record:
+        case {"pid": int(pid), "born_s": float(born_s), "boot_s": float(boot_s)} if 1 < pid < 2**31:
+            if abs(boot_s - psutil.boot_time()) > 60:
+                return
+        case _:
+            return
+    try:
+        same = abs(psutil.Process(pid).create_time() - born_s) < SAME_START_S
+    except psutil.NoSuchProcess:
+        # A pid is not reused while its session exists, so session members that started later are its descendants.
+        same = any(_is_member(process, pid, born_s) for process in psutil.process_iter())
+    if same:
+        logger.warning(
+            "killed a process left by the previous worker action=leftover_killed run=%s pid=%d", directory.name, pid
+        )
+        kill_session(pid)
+
+
+def _is_member(process: psutil.Process, session: int, born_s: float) -> bool:
+    try:
+        return os.getsid(process.pid) == session and process.create_time() >= born_s - SAME_START_S
+    except (ProcessLookupError, psutil.NoSuchProcess):
+        return False

@@ -1,0 +1,326 @@
+"""The supervisor: runs the program of every attempt, of a bundle's setup and of ``ringraft game check``.
+
+A declared executor has one fixed command, and its outcome is in the files that it leaves. A stage of a game and a
+``ringraft run`` item have a plan (see ``plan.py``), which names their commands and reads their result. Either kind runs
+in a new process, or in a warm one (see ``warm.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, WrongResult, raised
+from ringraft.data.store import StoreError
+from ringraft.worker.executors import Executor
+from ringraft.worker.files.scratch import in_thread
+from ringraft.worker.files.workdir import populate
+from ringraft.worker.machine.gpu_detection import given_gpus
+from ringraft.worker.machine.user import acting_as
+from ringraft.worker.plan import Command, Output, Steps
+from ringraft.worker.process.answers import TOO_LONG, interpret
+from ringraft.worker.process.environment import environment, file_variables, input_variables, traced
+from ringraft.worker.process.fork_server import CANNOT_EXECUTE, CANNOT_START, ITEM_FILE
+from ringraft.worker.process.run_context import RunContext
+from ringraft.worker.process.run_files import (
+    Finished,
+    checked_result,
+    describe,
+    ending,
+    entry_point_code,
+    prepare_item,
+    prepare_process,
+)
+from ringraft.worker.process.session import Session
+from ringraft.worker.process.warm import Warm, WarmPool
+from ringraft.worker.reporting.logs import ItemLog, printable
+from ringraft.worker.task import ArgumentError, FileMissing, task_of
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+LAST_LINE_CHARS_MAX: Final = 1000
+
+
+class Program:
+    """The program of one attempt, from its start to its outcome."""
+
+    def __init__(
+        self,
+        executor: Executor,
+        item: Mapping[str, Any],
+        context: RunContext,
+        log: ItemLog,
+        gpus: Sequence[str] | None = None,
+    ) -> None:
+        """``item`` is in the API's format. ``gpus`` are the ids of the visible GPUs, or None for all."""
+        self.context = context
+        """Its ``scratch`` is the working directory, which relative paths in the result refer to."""
+        self._executor = executor
+        self._item = item
+        self._log = log
+        self._gpus = gpus
+        self._description = describe(executor, item, context)
+        self._warm: Warm | None = None
+        self._session: Session | None = None
+        self._steps: Steps[dict[str, Any]] | None = None
+        self._command: Command | None = None
+        """The plan's current command."""
+        self._notes: list[str] = []
+        self._outcome: Finished | AttemptFailure | None = None
+        self._is_signalled = False
+        self._may_reuse = False
+        self._keeps_directory = False
+
+    async def start(self, pool: WarmPool | None = None, surroundings: Mapping[str, Any] | None = None) -> Program:
+        """Prepare the item's files and start its first command. Raises OSError.
+
+        A warm executor needs ``pool``. ``surroundings`` holds the item's dependencies and the best model.
+        """
+        executor, context, bundle = self._executor, self.context, self.context.bundle
+        is_warm = executor.warm is True
+        if callable(executor.warm) and bundle is not None:
+            is_warm = await self._as_user(executor.warm, bundle.directory)
+        if pool is not None:
+            self._warm = await pool.admit(executor, self._item, context, self._gpus, is_warm=is_warm)
+        try:
+            if self._warm is None:
+                prepare_process(context)
+                (context.run / ITEM_FILE).write_bytes(json.dumps(self._description).encode())
+            elif executor.entry_point is None or bundle is not None:
+                self.context = replace(context, workdir=self._warm.context.scratch)
+            await prepare_item(executor, self._item, context, surroundings)
+            is_empty = bundle is not None and (self._warm is None or self._warm.session is None)
+            if is_empty or executor.plan is not None:
+                await self._follow_plan(partial(self._begin, is_empty=is_empty))
+            if self._outcome is None:
+                await self._launch()
+        except BaseException:
+            self.release()
+            raise
+        return self
+
+    @property
+    def pid(self) -> int | None:
+        """The process id, which is also the id of its process group and session. None while no process runs."""
+        return None if self._session is None or self._session.child.code is not None else self._session.child.pid
+
+    async def wait(self) -> int:
+        """Wait for the outcome. Returns the last command's exit code: for a warm answer, 0, or 1 if it is an error."""
+        code = 0
+        while self._outcome is None:
+            code, answer = await self._wait_for_command()
+            if self._steps is None:
+                self._outcome = self._declared_outcome(code, answer)
+                break
+            await self._follow_plan(partial(self._resume, code, answer, self._last_line()))
+            if self._outcome is None:
+                await self._launch_again()
+        return code
+
+    async def wait_for(self, timeout_s: float | None) -> int | None:
+        """Like ``wait``, but kills the program after ``timeout_s``, which returns None, and when it is cancelled."""
+        ended = asyncio.create_task(self.wait())
+        try:
+            await asyncio.wait({ended}, timeout=timeout_s)
+        finally:
+            if is_cut_off := not ended.done():
+                self.kill()
+                await asyncio.wait({ended})
+        return None if is_cut_off else ended.result()
+
+    def terminate(self) -> None:
+        """Ask the program to save and exit. No further command starts."""
+        self._is_signalled = True
+        if self._session is not None:
+            self._session.terminate()
+
+    def kill(self) -> None:
+        """Kill the program and all its descendants."""
+        self._is_signalled = True
+        if self._session is not None:
+            self._session.kill()
+
+    def ending(self) -> Finished | AttemptFailure:
+        """The attempt's outcome, once ``wait`` has returned."""
+        assert self._outcome is not None
+        return self._outcome if self._session is None else self._session.explain(self._outcome)
+
+    def release(self) -> bool:
+        """Give up a warm process. Returns whether the run directory is kept for the next item. It may be repeated.
+
+        The next item may then change the working directory, so call it after any artifacts there have been stored.
+        """
+        if (warm := self._warm) is not None:
+            is_sound = self._may_reuse and not self._is_signalled and not self._item.get("gang")
+            self._keeps_directory = warm.release(self.context if is_sound else None)
+            self._warm = self._session = None
+        return self._keeps_directory
+
+    async def _launch(self) -> None:
+        """Start the current command, or send the item to the warm process that runs it. Raises OSError."""
+        executor, command, warm = self._executor, self._command, self._warm
+        if warm is None:
+            config = self._description["config"]
+            own = input_variables(executor, config, self.context) | traced()
+            stdin = b"" if command else json.dumps(config).encode()
+            self._session = await Session.start(executor, command, self.context, self._variables(own), stdin, self._log)
+        else:
+            self._session = await warm.run(command, self._variables(None), self._request(), self._log)
+        if self._is_signalled:  # The signal came while the process started, so it has nothing to save.
+            self._session.kill()
+
+    async def _launch_again(self) -> None:
+        try:
+            await self._launch()
+        except OSError as error:
+            self._outcome = AttemptFailure(f"cannot start the executor: {error}", True)
+
+    def _variables(self, own: Mapping[str, str] | None) -> Callable[[RunContext, Path | None], dict[str, str]]:
+        """Return the builder of the environment. Without ``own`` it is for a warm process, and names no item's file."""
+
+        def variables(context: RunContext, link: Path | None) -> dict[str, str]:
+            cpus = (self._item.get("requirements") or {}).get("cpus")
+            gpus = given_gpus() if self._gpus is None else self._gpus
+            found = environment(self._executor, context, gpus, cpus=cpus, link=link)
+            if own is not None:
+                found |= {**file_variables(context), **own}
+            elif not self._executor.collect:
+                found["RINGRAFT_OUTPUT_DIR"] = str(context.output)
+            return found if self._command is None else {**found, **self._command.variables}
+
+        return variables
+
+    def _request(self) -> bytes:
+        """The item's line for a warm process."""
+        line, variables = dict(self._description), file_variables(self.context)
+        del variables["RINGRAFT_ITEM_FILE"]
+        if self._executor.entry_point is not None:
+            line |= {"run_dir": str(self.context.run), "workdir": str(self.context.scratch)}
+            line["environment"] = variables | input_variables(self._executor, line["config"], self.context) | traced()
+        else:
+            line |= {name.lower(): value for name, value in traced().items()}
+            for name in ("progress_file", "metrics_file", "checkpoint_dir"):
+                line[name] = variables[f"RINGRAFT_{name.upper()}"]
+        if self._command is not None:
+            del line["files"]  # The store's path, which is internal. For a stage the name means its training set.
+            line |= self._command.request or {}
+        return json.dumps(line).encode() + b"\n"
+
+    async def _wait_for_command(self) -> tuple[int, dict[str, Any] | AttemptFailure | None]:
+        """Wait until the process exits or a warm one answers. Returns an exit code, and the answer if there is one."""
+        while True:
+            session = self._session
+            assert session is not None
+            code = await session.wait()
+            if self._warm is not None and (answers := session.take_answers()):
+                answer = interpret(answers, self._item["work_id"])
+                # A process is reusable after an error that it reported itself, but not after a protocol error.
+                self._may_reuse = isinstance(answer, dict) or [answer.error] == [one.get("error") for one in answers]
+                return int(isinstance(answer, AttemptFailure)), answer
+            self._may_reuse = False
+            if self._is_signalled or not session.has_missed_request:
+                recorded = entry_point_code(self.context.run) if self._executor.entry_point else None
+                return (code or 0) if recorded is None else recorded, None
+            # The process was already exiting when it got the item, which is not the item's fault.
+            await self._launch_again()
+            if isinstance(self._outcome, AttemptFailure):
+                return 1, self._outcome
+
+    def _declared_outcome(self, code: int, answer: dict[str, Any] | AttemptFailure | None) -> Finished | AttemptFailure:
+        if isinstance(answer, AttemptFailure):
+            return replace(answer, error=printable(answer.error, ERROR_CHARS_MAX))
+        if answer is not None:
+            return checked_result(answer)
+        if code == 0 and self._warm is not None and self._executor.entry_point is None:
+            return AttemptFailure(
+                "the warm program exited without an answer; print one JSON object for each line", True
+            )
+        return ending(self.context.run, code, self._last_line())
+
+    def _last_line(self) -> str:
+        self._log.flush()
+        has_printed = self._session is not None and self._session.has_printed
+        return self._log.last_line(ERROR_CHARS_MAX - 100) if has_printed else ""
+
+    async def _follow_plan(self, step: Callable[[], Command | Finished | AttemptFailure | None]) -> None:
+        """Run one step of the plan, and take its next command or the outcome."""
+        try:
+            found = await self._as_user(step)
+        except (ArgumentError, ProgramFailed, FileMissing, StoreError, OSError) as error:
+            found = raised(error)
+        except Exception as error:
+            logger.exception("a plan failed unexpectedly action=plan_broke work_id=%s", self._item["work_id"])
+            found = raised(error)
+        if isinstance(found, Command) and self._is_signalled:
+            found = AttemptFailure(f"{found.name} was stopped by SIGTERM", True)
+        while self._notes:
+            self._log.note(self._notes.pop(0))
+        if isinstance(found, AttemptFailure):
+            self._log.note(found.error)
+            self._outcome, self._may_reuse = replace(found, error=printable(found.error, ERROR_CHARS_MAX)), False
+        elif isinstance(found, Finished):
+            self._outcome = found
+        else:
+            self._command = found
+
+    async def _as_user(self, function: Callable[..., T], *arguments: object) -> T:
+        def call() -> T:
+            with acting_as(self.context.user):
+                return function(*arguments)
+
+        return await in_thread(call)
+
+    def _begin(self, *, is_empty: bool) -> Command | None:
+        """Fill the working directory, and return the plan's first command. Blocks on the disk."""
+        if is_empty and (bundle := self.context.bundle) is not None:
+            populate(self.context.scratch, bundle.directory, set(bundle.shared))
+        if self._executor.plan is None:
+            return None
+        task = task_of(self._description | {"scratch": self.context.scratch}, self.context.run)
+        self._steps = self._executor.plan(task, self._notes.append)
+        return next(self._steps)
+
+    def _resume(
+        self, code: int, answer: dict[str, Any] | AttemptFailure | None, last_line: str
+    ) -> Command | Finished | AttemptFailure:
+        """Give a command's output to the plan. Blocks on the disk. Raises ProgramFailed, and what the plan raises."""
+        assert self._steps is not None and self._command is not None and self._session is not None
+        name, last_line = self._command.name, last_line[:LAST_LINE_CHARS_MAX]
+        if self._is_signalled or answer is None:
+            _check_exit(self._command, code, last_line, is_stopped=self._is_signalled)
+        if isinstance(answer, AttemptFailure):
+            raise (ProgramFailed if answer.retryable else WrongResult)(f"{name}: {answer.error}")
+        if answer is not None:
+            found = answer["result"] if isinstance(answer.get("result"), dict) else None
+        elif self._warm is not None:
+            raise ProgramFailed(f"{name} exited without an answer; a warm stage prints one JSON object for each line")
+        else:
+            found = next(reversed(self._session.take_answers()), None)
+        try:
+            return self._steps.send(Output(None if found is TOO_LONG else found, last_line, found is TOO_LONG))
+        except StopIteration as end:
+            return checked_result({"result": end.value, "artifacts": []})
+
+
+def _check_exit(command: Command, code: int, last_line: str, *, is_stopped: bool) -> None:
+    """Raise ProgramFailed unless a plan's command has exited with 0 and was not stopped."""
+    name, program = command.name, command.arguments[0]
+    if is_stopped and code != -signal.SIGKILL:
+        how = "was stopped by SIGTERM"  # Also after exit code 0: a program that stops early has not done all its work.
+    elif code == CANNOT_EXECUTE and (why := last_line.removeprefix(f"{CANNOT_START}{program}: ")) != last_line:
+        raise ProgramFailed(f"{name}: {CANNOT_START}{program!r}: {why}")
+    elif code < 0:
+        how = f"was ended by signal {-code} ({signal.strsignal(-code)})"
+    elif code > 0:
+        how = f"failed with exit code {code}"
+    else:
+        return
+    raise ProgramFailed(f"{name} {how}: {last_line}" if last_line else f"{name} {how}, without output")
