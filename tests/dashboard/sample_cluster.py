@@ -115,7 +115,7 @@ def train(cluster: Cluster) -> None:
 
 
 def play_gauntlet(cluster: Cluster) -> None:
-    """The candidate scores 75 %, and passes in the second round."""
+    """The candidate scores 75 %, and passes in the third round."""
     body = {**GAME, "candidate": MODELS[-1], "opponents": [MODELS[-2]], "games_per_round": 20, "games_per_item": 20}
     name = cluster.post("n1", "/gauntlet/start", body).ok()["id"]
 

@@ -180,7 +180,7 @@ async def test_training_shows_lineage_losses_and_the_sequential_test(page, clust
     assert await page.column("#models .badge") == ["Best", *["Ancestor"] * 4]
     assert await page.column(".loss h2") == ["Policy loss", "Value loss"]
     test = await page.evaluate("document.querySelector('.gauntlet data-chart').ariaLabel")
-    assert test.startswith("Sequential test") and "30 / 0 / 10" in await page.text(".gauntlet")
+    assert test.startswith("Sequential test") and "45 / 0 / 15" in await page.text(".gauntlet")
     await page.until("document.querySelectorAll('canvas').length === 5")
     assert await downloaded(page, "#summary button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
     await page.go("#/cluster")
@@ -303,3 +303,14 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")
+
+
+async def test_repeated_games_are_warned_of_on_the_item_and_the_gauntlet(page, cluster):
+    body = {"board_type": "hex8", "candidate": "mcts-2", "opponents": ["random"], "games_per_round": 20}
+    name = cluster.post("n1", "/gauntlet/start", body).ok()["id"]
+    (item,) = eventually(lambda: cluster.claim("evaluation"))
+    sample_cluster.finish(cluster, item, {"wins": 20, "draws": 0, "losses": 0, "distinct": 2, "warning": HOSTILE})
+    await sign_in(page, cluster.nodes["n1"].url, f"#/plan/gauntlet/{name}")
+    await page.shows(".page", "Warning: against random: distinct games: only about 2 of 20")
+    await page.go(f"#/item/{item['work_id']}")
+    await page.shows(".page", f"Warning: {HOSTILE}")

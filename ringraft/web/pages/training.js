@@ -18,6 +18,7 @@ import {
   heading,
   itemLink,
   muted,
+  notice,
   pageOf,
   pager,
   spanChoices,
@@ -165,6 +166,7 @@ function gauntletCard(gauntlet, nameOf) {
   return card(
     `Gauntlet of ${nameOf(gauntlet.candidate)}`,
     { id: gauntlet.id, class: "gauntlet", aside },
+    gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     h(
       "div.grid.one-two",
       testChart(gauntlet, nameOf) ?? empty("No games yet", "The test starts with the first result."),
