@@ -19,6 +19,7 @@ import {
   itemLink,
   muted,
   notice,
+  notice,
   pageOf,
   pager,
   spanChoices,
@@ -166,6 +167,7 @@ function gauntletCard(gauntlet, nameOf) {
   return card(
     `Gauntlet of ${nameOf(gauntlet.candidate)}`,
     { id: gauntlet.id, class: "gauntlet", aside },
+    gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     h(
       "div.grid.one-two",
