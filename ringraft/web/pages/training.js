@@ -19,7 +19,6 @@ import {
   itemLink,
   muted,
   notice,
-  notice,
   pageOf,
   pager,
   spanChoices,
@@ -167,7 +166,6 @@ function gauntletCard(gauntlet, nameOf) {
   return card(
     `Gauntlet of ${nameOf(gauntlet.candidate)}`,
     { id: gauntlet.id, class: "gauntlet", aside },
-    gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     gauntlet.warning && notice("amber", `Warning: ${gauntlet.warning}`),
     h(
       "div.grid.one-two",
