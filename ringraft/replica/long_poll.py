@@ -27,6 +27,9 @@ RESUMED_EVENTS = frozenset(
 )  # fmt: skip
 """Events that may make many items claimable."""
 
+FREEING_EVENTS = frozenset({"WORK_EXITED", "WORK_COMPLETED", "WORK_FAILED", "WORK_RETRY"})
+"""Events after which the node that they name has room for more, such as a free GPU."""
+
 DRAINED_EVENT = "NODE_DRAINED"
 """After this event, the waiting claims of the drained node return empty."""
 
@@ -87,6 +90,8 @@ class WaitingClaims:
 
     def __init__(self) -> None:
         self._claims: dict[int, WaitingClaim] = {}
+        self._of_node: dict[str, list[WaitingClaim]] = {}
+        """The same claims, by lower-case node id."""
         self._arrivals = 0
 
     @property
@@ -102,20 +107,27 @@ class WaitingClaims:
         self._arrivals += 1
         number = self._arrivals
         claim = WaitingClaim(op)
-        self._claims[number] = claim
+        self._claims[number], node_id = claim, op.node_id.lower()
+        self._of_node.setdefault(node_id, []).append(claim)
         try:
             yield claim
         finally:
             del self._claims[number]
+            self._of_node[node_id].remove(claim)
+            if not self._of_node[node_id]:
+                del self._of_node[node_id]
             if claim.was_woken:
                 self._wake_next()
 
     def applied(self, machine: Ready, applied: Applied, *, timers_fired: bool) -> None:
         """Wake as many claims as the applied entry could serve."""
         credits = TIMER_CREDITS if timers_fired else 0
+        freed: dict[str, None] = {}
         for event in applied.events:
             if event.type in READYING_EVENTS:
                 credits += 1
+            elif event.type in FREEING_EVENTS:
+                freed[event.data.get("node_id", "")] = None
             elif event.type in RESUMED_EVENTS:
                 credits += len(self._claims)
             elif event.type == "GANG_GATHERING":
@@ -127,6 +139,10 @@ class WaitingClaims:
                 self._wake_node(event.data["node_id"])
         if credits:
             self.sweep(machine, credits)
+        for node_id in freed:
+            for claim in self._of_node.get(node_id.lower(), ()):
+                if claim.is_asleep and machine.could_claim(claim.op):
+                    claim.wake()
 
     def pass_on(self, machine: Ready, op: Claim) -> None:
         """After a successful claim, wake another if more work of its kind is ready."""
@@ -148,9 +164,8 @@ class WaitingClaims:
             claim.wake()
 
     def _wake_node(self, node_id: str) -> None:
-        for claim in self._claims.values():
-            if claim.op.node_id.lower() == node_id.lower():
-                claim.wake()
+        for claim in self._of_node.get(node_id.lower(), ()):
+            claim.wake()
 
     def _wake_next(self) -> None:
         for claim in self._claims.values():

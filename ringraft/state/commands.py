@@ -81,6 +81,8 @@ class LeaseRef:
     work_id: str
     token: int
     progress: bytes | None = None
+    has_exited: Annotated[bool, Since(7, is_hint=True)] = False
+    """The program has exited, so the lease no longer uses the node's CPUs, memory and GPUs. Ignored for a gang."""
 
 
 @record

@@ -226,12 +226,16 @@ class Indexes:
             self._end_live(spec, shape)
 
     def _change_in_place(self, old: Item, new: Item) -> None:
-        """Re-index an item whose state is unchanged. Its priority or its gang's lease holders may have changed."""
+        """Re-index an item whose state is unchanged. Its priority or the use of its leases may have changed."""
         if old.members is not new.members and new.is_leased:
             for node_id in set(old.holders()).difference(new.holders()):
                 self._count_lease(old, node_id, -1)
             for node_id in set(new.holders()).difference(old.holders()):
                 self._count_lease(new, node_id, 1)
+        elif old.exited_token != new.exited_token and new.is_leased:
+            for node_id in new.holders():
+                self._count_load(old, node_id, -1)
+                self._count_load(new, node_id, 1)
         elif old.set_priority != new.set_priority and new.is_ready:
             ready = self.shapes[new.spec.shape].ready
             ready.remove(sort_key(old))
@@ -324,9 +328,15 @@ class Indexes:
             self.held_types[key] = count
         else:
             del self.held_types[key]
-        if spec.new.requirements and any(need_of(spec.new.requirements)):
+        if spec.new.requirements:
+            self._count_load(item, node_id, change)
+
+    def _count_load(self, item: Item, node_id: str, change: int) -> None:
+        """Add or remove the resources that a node's lease on an item uses."""
+        requirements = item.spec.new.requirements
+        if requirements and any(need_of(requirements)) and not item.has_exited:
             load = self.loads.get(node_id) or self.loads.setdefault(node_id, Load())
-            load.add(spec.new.requirements, change, item.shared_gpu_on(node_id))
+            load.add(requirements, change, item.shared_gpu_on(node_id))
             if not load:
                 del self.loads[node_id]
 

@@ -464,6 +464,13 @@ class Item(Compact, frozen=True):
     """For a lease on a GPU fraction: the id of the shared GPU, one per gang member. See ``matching``."""
     checkpoint: Annotated[Checkpoint | None, Since(6)] = None
     """The newest checkpoint. It is dropped when the item completes."""
+    exited_token: Annotated[int | None, Since(7)] = None
+    """The token of a lease whose program has exited. Its worker is only storing the files."""
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether the newest lease has given up its node's resources."""
+        return self.grant is not None and self.grant.token == self.exited_token
 
     @property
     def priority(self) -> int:

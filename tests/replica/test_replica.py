@@ -2,16 +2,19 @@
 
 import asyncio
 
+import msgpack
 import pytest
 
 from ringraft.base.clock import ManualClock
 from ringraft.consensus.base import NotLeader
 from ringraft.replica.events import EventRing
+from ringraft.replica.long_poll import WaitingClaims
 from ringraft.replica.replica import Replica, WaitersFull
-from ringraft.state.commands import Add, Claim
+from ringraft.state.commands import Add, Claim, Complete, Fail, LeaseRef, Renew, Start
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch, NewItem
 from tests.node.fakes import FakeMachine, OneVoterLog, add, claim, complete, settle
+from tests.state.support import Queue, new_item
 
 
 class FakeArchive:
@@ -82,6 +85,27 @@ async def test_a_waiting_claim_returns_empty_at_its_timeout():
     outcome = await replica.claim(claim(), deadline_s=1, wait_s=0.02)
     assert outcome.value["claimed"] == []
     assert len(log.proposed) == 1, "waiting proposes nothing"
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        lambda token: Renew("w1", (LeaseRef("a", token, has_exited=True),)),
+        lambda token: Complete("a", token),
+        lambda token: Fail("a", token, "exit 1", True),
+    ],
+)
+async def test_a_claim_that_waits_for_its_nodes_gpu_is_woken_when_the_gpu_is_free(ending):
+    queue, claims = Queue(), WaitingClaims()
+    for name in "ab":
+        queue.done(Add(new_item(name, requirements=msgpack.packb({"gpu": {"count": 1}}))))
+    op = Claim("W1", None, 2, None, msgpack.packb({"gpus": [{"name": "H100", "vram_gb": 80}]}))
+    [token] = queue.done(op)["tokens"]
+    with claims.register(op) as waiting:
+        for step, is_woken in ((Start("a", token), False), (ending(token), True)):
+            queue.done(step)
+            claims.applied(queue.machine, queue.applied, timers_fired=False)
+            assert waiting.was_woken is is_woken
 
 
 async def test_one_new_item_wakes_one_claim_in_order_of_arrival():

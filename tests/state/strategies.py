@@ -65,7 +65,11 @@ verbs: st.SearchStrategy[Any] = st.one_of(
     st.builds(ops.AddBatch, st.lists(items, min_size=1, max_size=3).map(tuple)),
     st.builds(ops.Claim, nodes, st.none(), st.integers(1, 3), st.none(), st.none() | capabilities),
     st.builds(ops.Start, names, tokens),
-    st.builds(ops.Renew, nodes, st.lists(st.builds(ops.LeaseRef, names, tokens, st.none() | reports)).map(tuple)),
+    st.builds(
+        ops.Renew,
+        nodes,
+        st.lists(st.builds(ops.LeaseRef, names, tokens, st.none() | reports, st.booleans())).map(tuple),
+    ),
     st.builds(
         ops.Complete, names, tokens, payloads, st.none(), st.lists(items, max_size=2).map(tuple), st.none() | items
     ),

@@ -187,7 +187,8 @@ def bodies(limits: Limits) -> dict[str, Object]:
     """The body schema of each verb, bounded by ``limits``."""
     completion = _completion(limits)
     lease_s = Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)
-    renewal = _by_token(progress=Field(Anything(), "At most 64 KiB.")).fields
+    exited = Field(Nullable(Boolean()), "True once the program has exited. Its CPUs, memory and GPUs are then free.")
+    renewal = _by_token(progress=Field(Anything(), "At most 64 KiB."), has_exited=exited).fields
     choice = {"work_id": Field(ID, "One item."), "group": Field(NAME, "All items of this group.")}
     return {
         "add": item_object(limits, is_open=True),

@@ -174,6 +174,7 @@ class Submission:
                 lease["work_id"],
                 lease["token"],
                 self._payload(lease.get("progress"), f"/leases/{i}/progress", faults),
+                bool(lease.get("has_exited")),
             )
             for i, lease in enumerate(body["leases"])
         )

@@ -163,6 +163,7 @@ def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, 
         item.members,
         shared_gpus,
         item.checkpoint,
+        item.exited_token if item.exited_token == grant.token else None,
     )
 
 
@@ -290,7 +291,17 @@ def renew(tables: Tables, op: ops.Renew, at: EntryContext) -> Decision | Rejecte
         return Rejected("invalid_field", message, (("/leases", message),))
     items: dict[str, Item | None] = {}
     answers = [_renew_one(tables, op.node_id, ref, at, items) for ref in op.leases]
-    return preempt.make_room(tables, op, items, answers, at) or Decision(Done({"leases": answers}), items)
+    exits: list[PendingEvent] = []
+    for ref, answer in zip(op.leases, answers, strict=True):
+        item = items.get(ref.work_id.lower()) if ref.has_exited and answer["ok"] else None
+        if item is not None and item.grant is not None and item.state is RUNNING:
+            if not item.members and not item.has_exited:
+                items[item.spec.id] = item._replace(exited_token=ref.token)
+                exits.append(("WORK_EXITED", lease_event_data(item.spec, item.grant)))
+    decision = preempt.make_room(tables, op, items, answers, at) or Decision(Done({"leases": answers}), items)
+    if exits:
+        decision.events = (*exits, *decision.events)
+    return decision
 
 
 def _renew_one(

@@ -73,6 +73,7 @@ def has_checkpoint(item: Item) -> bool:
 def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     """The running items that have a checkpoint, lowest priority first; gangs after single-worker items."""
     running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
+    running = [one for one in running if not one.has_exited]  # Stopping one of these would make no room.
     return sorted(running, key=lambda one: (one.priority, size_of(one.spec.shape), -one.spec.seq))
 
 

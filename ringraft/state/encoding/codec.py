@@ -230,6 +230,8 @@ def pack_item(item: Item) -> bytes:
         item.progress, item.error, item.history, item.end,
     )  # fmt: skip
     # The trailing fields are written only when set.
+    if item.exited_token is not None:
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint, item.exited_token))
     if item.checkpoint is not None:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
     if item.shared_gpus:

@@ -19,7 +19,7 @@ from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
 from ringraft.worker.machine.gpus import Gpus
 from tests.breadth import examples
-from tests.state.support import Queue, new_item, row
+from tests.state.support import Queue, new_item, restored, row
 
 H100 = {"name": "NVIDIA H100 80GB HBM3", "vram_gb": 80}
 RTX = {"name": "NVIDIA GeForce RTX 4090", "vram_gb": 24}
@@ -50,6 +50,10 @@ class Cluster(Queue):
     def end(self, item):
         self.done(ops.Start(item["work_id"], item["lease"]["token"]))
         self.done(ops.Complete(item["work_id"], item["lease"]["token"]))
+
+    def exit(self, item):
+        self.done(ops.Start(item["work_id"], item["lease"]["token"]))
+        self.done(ops.Renew("w1", (ops.LeaseRef(item["work_id"], item["lease"]["token"], has_exited=True),)))
 
 
 def counts_of(items):
@@ -119,6 +123,28 @@ def test_a_fraction_is_refused_until_every_voter_knows_it(op):
     assert isinstance(fit_to_version(Command(ops.Add(needing(2))), table), Command)
 
 
+@pytest.mark.parametrize("count", [1, 0.6])
+def test_a_lease_whose_program_has_exited_frees_its_gpu_but_the_items_next_attempt_needs_one(count):
+    cluster = Cluster([H100])
+    cluster.add(count, count)
+    [first] = cluster.granted()
+    cluster.exit(first)
+    cluster.done(ops.Renew("w1", (ops.LeaseRef(first["work_id"], first["lease"]["token"]),)))
+    restored(cluster)
+    [second] = cluster.granted()
+    cluster.done(ops.Release(first["work_id"], first["lease"]["token"]))
+    assert cluster.granted() == []
+    cluster.end(second)
+    cluster.add(count)
+    assert [item["work_id"] for item in cluster.granted()] == [first["work_id"]]
+
+
+def test_an_exit_is_left_out_of_a_renewal_until_every_voter_knows_it():
+    renewal = Command(ops.Renew("w1", (ops.LeaseRef("a", 1, has_exited=True),)))
+    fitted = fit_to_version(renewal, VoterTable({"n2": row("n2", 6)}, "", 0, 6))
+    assert fitted.op == ops.Renew("w1", (ops.LeaseRef("a", 1),))
+
+
 wanted_gpus = st.fixed_dictionaries(
     {"count": st.sampled_from([0.1, 0.25, 0.4, 0.5, 0.6, 0.75, 1, 2])},
     optional={"names": st.sampled_from([["H100"], ["4090"]])},
@@ -142,7 +168,7 @@ async def _add_and_end(cards, steps):
         elif running:
             item, _ = running.pop(step % len(running))
             gpus.release(item["lease"]["token"])
-            cluster.end(item)
+            (cluster.exit if step % 2 else cluster.end)(item)
         for item in cluster.granted():
             wanted, lease = item["requirements"]["gpu"], item["lease"]
             assert gpus.reserve(lease["token"], wanted, lease.get("shared_gpu"))

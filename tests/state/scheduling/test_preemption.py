@@ -62,6 +62,16 @@ def test_preemption_is_off_by_default() -> None:
     assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
 
 
+def test_an_item_whose_program_has_exited_is_not_preempted() -> None:
+    cluster = GpuCluster(10)
+    cluster.done(ops.Add(new_item("low", priority=0, requirements=GPU)))
+    cluster.claim_and_start("n1")
+    cluster.done(ops.Renew("n1", (ops.LeaseRef("low", cluster.runs["n1"]["low"], has_exited=True),)))
+    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU)))
+    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
+    assert cluster.claim_and_start("n1") == ["high"]
+
+
 def test_an_item_preempts_again_only_after_its_reservation_expires() -> None:
     cluster = GpuCluster(10)
     cluster.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
