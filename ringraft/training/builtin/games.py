@@ -44,7 +44,7 @@ FUNCTIONS: Final = {
     "training": Function(f"{__package__}.trainer:run", arguments.TRAINING),
     "evaluation": Function(f"{__package__}.evaluation:run", arguments.EVALUATION),
     "tournament": Function(f"{__package__}.evaluation:run_match", arguments.MATCH),
-    "cmaes": Function(f"{__package__}.fitness:run", arguments.FITNESS, (TUNED_GAME,)),
+    "cmaes": Function(f"{__package__}.linear:run", arguments.FITNESS, (TUNED_GAME,)),
 }
 _ARGUMENTS: Final = {work_type: Checker(function.schema) for work_type, function in FUNCTIONS.items()}
 _is_agent = Checker(AGENT).accepts

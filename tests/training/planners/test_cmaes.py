@@ -23,7 +23,7 @@ from tests.training.queue_model import PlanQueue
 pyspiel = pytest.importorskip("pyspiel")
 pytest.importorskip("cmaes")
 
-from ringraft.training.builtin import fitness  # noqa: E402 - needs the extra
+from ringraft.training.builtin import linear  # noqa: E402 - needs the extra
 from ringraft.training.builtin.linear import BASELINE, LinearPlayer, features  # noqa: E402 - needs the extra
 
 TARGET = (3.0, 1.0, 0.0, -2.0, -1.0, 0.0, 1.0, -1.0)
@@ -122,7 +122,7 @@ def test_features_match_the_board() -> None:
 def play(directory: Path, weights: Any, **config: Any) -> Mapping[str, Any]:
     config = {"weights": list(weights), "num_games": 40, "seed": 7, **config}
     assert Checker(FITNESS).faults(config) == []
-    return fitness.run(Task("item", "cmaes", 1, config, directory, directory)).result
+    return linear.run(Task("item", "cmaes", 1, config, directory, directory)).result
 
 
 def test_better_weights_score_higher(tmp_path: Path) -> None:
