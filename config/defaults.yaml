@@ -80,7 +80,7 @@ queue:
   excluded_nodes_max: 16   # excluded nodes of one item. cluster-wide
   group_items_max: 10000   # unfinished items in one group, so that one log entry can cancel the whole group. cluster-wide
   shapes_max: 4096         # distinct sets of requirements among pending items; a claim checks each. cluster-wide
-  classes_max: 4096        # distinct pairs of work type and game config that have unfinished items. cluster-wide
+  classes_max: 4096        # distinct pairs of work type and variant that have unfinished items. cluster-wide
   nodes_max: 4096          # nodes that may be registered. cluster-wide
   node_leases_max: 4096    # leases one node may hold. cluster-wide
   keys_max: 2500000        # idempotency keys remembered; above items_max, so that keys never run out before items. cluster-wide
@@ -89,7 +89,7 @@ queue:
   error_chars_max: 4096    # longest error text kept. cluster-wide
   backoff_base_s: 1        # wait before the first retry; doubles with each attempt, with jitter. cluster-wide
   backoff_cap_s: 300       # longest wait before a retry. cluster-wide
-  quarantine_failures: 5   # consecutive fast failures that quarantine a game config. cluster-wide
+  quarantine_failures: 5   # consecutive fast failures that quarantine a variant. cluster-wide
   quarantine_nodes: 3      # those failures must occur on this many nodes, so that one broken node quarantines nothing. cluster-wide
   quarantine_fast_s: 60    # a failure within this time of the start counts as fast. cluster-wide
   preempt_margin: 0        # an item with a checkpoint is preempted for one whose priority is higher by this much; 0: never. cluster-wide
@@ -186,7 +186,7 @@ data:
   file_bytes_max: 17179869184 # 16 GiB; largest file
   free_bytes_min: 536870912 # 512 MiB; files never use this last free space, so that the WAL can be written
   spare_bytes: 2147483648  # 2 GiB; a node with less free space above free_bytes_min gets no new replicas and deletes surplus ones
-  retention_s: 2592000     # 30 days; older files are deleted unless an item, a pin or a config's newest models refer to them
+  retention_s: 2592000     # 30 days; older files are deleted unless an item, a pin or a variant's newest models refer to them
   sync_s: 30               # how often nodes announce their files and the leader plans replication
   link_bytes_per_s: 10485760 # 10 MiB/s; bandwidth limit of background replication between two nodes
   output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted

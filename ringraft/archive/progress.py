@@ -85,7 +85,7 @@ def _is_loss(name: object, value: Any) -> bool:
 
 
 def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> tuple[list[dict[str, Any]], list[str]]:
-    """The newest ``limit`` models of a config, and the hashes of the older ones. Both are oldest first."""
+    """The newest ``limit`` models of a variant, and the hashes of the older ones. Both are oldest first."""
     sql = "SELECT model FROM trained WHERE config = ? ORDER BY at_wall_ms DESC, model DESC LIMIT -1 OFFSET ?"
     older = [model for (model,) in connection.execute(sql, (config, limit))][::-1]
     sql = "SELECT model, at_wall_ms, details FROM trained WHERE config = ? ORDER BY at_wall_ms, model LIMIT ? OFFSET ?"
@@ -94,7 +94,7 @@ def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> t
 
 
 def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
-    """For each config, the time of its newest model or rated game."""
+    """For each variant, the time of its newest model or rated game."""
     sql = (
         "SELECT config, MAX(at) FROM (SELECT config, at_wall_ms AS at FROM trained UNION ALL "
         "SELECT config, (SELECT MAX(at_wall_ms) FROM result WHERE config = known.config) FROM result_config AS known"
@@ -104,6 +104,6 @@ def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
 
 
 def games_by_minute(connection: sqlite3.Connection, config: str, since_wall_ms: int) -> dict[int, int]:
-    """Self-play games of a config, by the Unix minute in which their item ended."""
+    """Self-play games of a variant, by the Unix minute in which their item ended."""
     sql = "SELECT at_wall_ms / 60000, SUM(games) FROM played WHERE at_wall_ms >= ? AND config = ? GROUP BY 1"
     return dict(connection.execute(sql, (since_wall_ms, config)).fetchall())

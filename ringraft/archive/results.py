@@ -51,7 +51,7 @@ CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER
 RESULTS_AT_ONCE: Final = 2000
 """Results per read of the archive, whose thread also stores the finished items."""
 CACHED_CONFIGS_MAX: Final = 64
-"""Number of configs whose ratings are cached."""
+"""Number of variants whose ratings are cached."""
 DIGEST_MOD: Final = 1 << 256
 
 
@@ -124,7 +124,7 @@ def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
 
 
 def _note(connection: sqlite3.Connection, config: str, rated: int, replaced: int) -> None:
-    """Increase the counters that invalidate the cached ratings of a config."""
+    """Increase the counters that invalidate the cached ratings of a variant."""
     connection.execute(
         "INSERT INTO result_config VALUES (?, ?, ?) ON CONFLICT (config) DO UPDATE SET "
         "rated = rated + excluded.rated, replaced = replaced + excluded.replaced",
@@ -160,7 +160,7 @@ def digest_of(buckets: Mapping[int, Bucket]) -> str:
 
 @dataclass(slots=True)
 class _Rated:
-    """The ratings of a config, and what they were computed from."""
+    """The ratings of a variant, and what they were computed from."""
 
     version: tuple[int, int] = (0, 0)
     anchors: Mapping[str, float] = field(default_factory=dict)
@@ -174,7 +174,7 @@ class Results:
     """Reads results for the API, and computes and caches ratings."""
 
     def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
-        """``anchor_of`` returns the agent whose rating is fixed in a config, or None to use the agent ``random``."""
+        """``anchor_of`` returns the agent whose rating is fixed in a variant, or None to use the agent ``random``."""
         self._anchor_of = anchor_of
         self._archive = archive
         # Computing ratings from many games takes seconds, so it runs on one separate thread.
@@ -182,7 +182,7 @@ class Results:
         self._lock = asyncio.Lock()
         self._known: dict[str, _Rated] = {}
         self._computing: dict[str, asyncio.Task[Ratings]] = {}
-        """Running computations by config. Callers share one, and it continues if they disconnect."""
+        """Running computations by variant. Callers share one, and it continues if they disconnect."""
 
     def close(self) -> None:
         """Cancel the rating computations and release their thread without waiting for it."""
@@ -228,7 +228,7 @@ class Results:
         return page, f"{page[-1].at_wall_ms}~{page[-1].key}" if len(found) > limit else None
 
     async def configs(self) -> list[str]:
-        """The configs (such as ``hex8_2p``) that have rated game results. Raises ArchiveBusy."""
+        """The variants (such as ``hex8_2p``) that have rated game results. Raises ArchiveBusy."""
         # A rated result may have been replaced by an earlier, unrated result with the same key.
         sql = (
             "SELECT config FROM result_config WHERE rated > 0 AND EXISTS "
@@ -241,11 +241,11 @@ class Results:
         return (await self.ratings(config)).first_seen
 
     async def leaderboard(self, config: str) -> list[Rating]:
-        """Return the ratings of one config, strongest first. Raises ArchiveBusy."""
+        """Return the ratings of one variant, strongest first. Raises ArchiveBusy."""
         return (await self.ratings(config)).rows
 
     async def ratings(self, config: str) -> Ratings:
-        """Return the ratings from all of a config's results so far. Raises ArchiveBusy."""
+        """Return the ratings from all of a variant's results so far. Raises ArchiveBusy."""
         if earlier := self._computing.get(config):
             # That computation may predate the newest result, so the version is read after it ends.
             await asyncio.shield(earlier)
@@ -271,7 +271,7 @@ class Results:
             log.info("computing ratings failed action=elo_not_computed config=%s fault=%r", config, task.exception())
 
     async def _compute(self, config: str) -> Ratings:
-        """Add the new results to the config's pool, and rate it. Start over if a result was replaced."""
+        """Add the new results to the variant's pool, and rate it. Start over if a result was replaced."""
         loop = asyncio.get_running_loop()
         async with self._lock:
             version = await self._archive.read(lambda connection: _version(connection, config))
@@ -319,6 +319,6 @@ def _last_row(connection: sqlite3.Connection) -> int:
 
 
 def _bodies_between(config: str, after: int, last: int) -> Callable[[sqlite3.Connection], list[tuple[bytes, int]]]:
-    # The plus keeps SQLite from choosing the index by config, with which it would sort all of the config's rows.
+    # The plus keeps SQLite from choosing the index by variant, with which it would sort all of the variant's rows.
     sql = "SELECT body, rowid FROM result WHERE rowid > ? AND rowid <= ? AND +config = ? ORDER BY rowid LIMIT ?"
     return lambda connection: connection.execute(sql, (after, last, config, RESULTS_AT_ONCE)).fetchall()

@@ -105,7 +105,7 @@ class Autoscaler:
         members: Callable[[], Mapping[str, Member]] = dict,
         run: Callable[[Sequence[str]], Awaitable[None]] = run_program,
     ) -> None:
-        """``default_run_s`` is the assumed run time for a work type and config with no completed item."""
+        """``default_run_s`` is the assumed run time for a work type and variant with no completed item."""
         self._replica = replica
         self._consensus = consensus
         self._settings = settings

@@ -47,10 +47,10 @@ Offer = tuple[tuple[str, ...] | None, bytes]
 
 
 class RunTimes:
-    """Mean time from start to completion, by work type and config."""
+    """Mean time from start to completion, by work type and variant."""
 
     def __init__(self, default_run_s: float) -> None:
-        """``default_run_s`` is the assumed run time for a work type and config with no completed item."""
+        """``default_run_s`` is the assumed run time for a work type and variant with no completed item."""
         self._default_run_s = default_run_s
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
 
@@ -63,7 +63,7 @@ class RunTimes:
                     self.note(item.spec.shape[:2], max(0, tables.log_ms - item.grant.started_log_ms) / 1000)
 
     def note(self, kind: tuple[str, str], run_s: float) -> None:
-        """Record one run. ``kind`` is (work type, config)."""
+        """Record one run. ``kind`` is (work type, variant)."""
         mean_s, runs = self._means.pop(kind, (0.0, 0))
         runs = min(runs + 1, RUNS_WEIGHED)
         if len(self._means) >= KINDS_MAX:
@@ -71,7 +71,7 @@ class RunTimes:
         self._means[kind] = mean_s + (run_s - mean_s) / runs, runs
 
     def expected_s(self, kind: tuple[str, str]) -> float:
-        """Return the expected run time of the next item of this (work type, config)."""
+        """Return the expected run time of the next item of this (work type, variant)."""
         known = self._means.get(kind)
         return self._default_run_s if known is None else known[0]
 
@@ -278,7 +278,7 @@ def _for_target_rates(tables: Tables, rates: Mapping[str, float]) -> Iterator[Ne
                 units_us[key].append(unit_us)
     for campaign in productive_campaigns(tables) if rates else ():
         order = campaign.order
-        # If several campaigns have the same type and config, the first represents them all.
+        # If several campaigns have the same type and variant, the first represents them all.
         measured = units_us.pop(f"{order.work_type}/{order.class_key}", None)
         if measured is not None:
             unit_s = sum(measured) / len(measured) / 1e6 if measured else None

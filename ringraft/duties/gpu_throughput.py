@@ -23,7 +23,7 @@ def vram_gb(node: NodeRecord) -> float:
 def speeds(tables: Tables, work_type: str) -> dict[str, float]:
     """Return each worker's relative speed for a work type, by lower-case node id.
 
-    Measurements override estimates. Configs differ in cost, so each config's times are normalised by the estimated
+    Measurements override estimates. Variants differ in cost, so each variant's times are normalised by the estimated
     speeds of the workers that ran it. A worker that is the only one measured keeps its estimate.
     """
     estimated = {name: _estimated_speed(node) for name, node in tables.nodes.items() if node.is_worker}

@@ -1,7 +1,7 @@
 """The queue populator: the leader's duty that steers campaigns.
 
 The populator creates no items; claims do. It holds campaigns back while enough other work is pending, sets the
-scheduling weights of work types and configs, and ends campaigns whose stop rule is met.
+scheduling weights of work types and variants, and ends campaigns whose stop rule is met.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ POINTS_NOISE: Final = 20
 """A factor must change by more than this many thousandths to justify a log entry."""
 MILLION: Final = 1_000_000
 CONFIGS_MAX: Final = WEIGHTS_MAX // 2
-"""Maximum number of configs with a computed weight. The rest of ``WEIGHTS_MAX`` is left for work types."""
+"""Maximum number of variants with a computed weight. The rest of ``WEIGHTS_MAX`` is left for work types."""
 
 Rated = tuple[list[Rating], Mapping[str, int]]
-"""The ratings of a config, and the time of each agent's first game."""
+"""The ratings of a variant, and the time of each agent's first game."""
 Points = tuple[tuple[str, int], ...]
 Factors = tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...]
 
@@ -108,7 +108,7 @@ class Populator:
             await self._propose(HoldCampaigns(True, pending))
 
     async def _rated(self, configs: Sequence[str]) -> dict[str, Rated]:
-        """Return the ratings of each config that can be read now."""
+        """Return the ratings of each variant that can be read now."""
         found: dict[str, Rated] = {}
         for config in configs:
             try:
@@ -120,7 +120,7 @@ class Populator:
     async def _weigh(
         self, tables: Tables, configs: Sequence[str], ratings: Mapping[str, Rated], has_campaigns: bool
     ) -> None:
-        """Propose the weights of all configs and, while campaigns are active, the weights of work types."""
+        """Propose the weights of all variants and, while campaigns are active, the weights of work types."""
         weighed = tuple(self._weighed(tables, config, ratings.get(config)) for config in configs)
         types = tuple(self._mix(tables, weighed).items()) if has_campaigns else ()
         if differs(tables, types, weighed):
@@ -222,7 +222,7 @@ def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_m
     models = [one for one in ratings if not (one.is_pinned or one.is_provisional)]
     before = [one.elo for one in models if seen_wall_ms.get(one.model, now_wall_ms) <= since_ms]
     if not before:
-        # The config is less than a day old: compare with its first model.
+        # The variant is less than a day old: compare with its first model.
         first = min(models, key=lambda one: (seen_wall_ms.get(one.model, now_wall_ms), one.model), default=None)
         if first is None or len(models) < 2:
             return None
@@ -231,7 +231,7 @@ def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_m
 
 
 def gpu_share(tables: Tables, config: str) -> float:
-    """Return the share of the live workers' GPU memory that can run a config.
+    """Return the share of the live workers' GPU memory that can run a variant.
 
     Without any GPU, workers count equally.
     """

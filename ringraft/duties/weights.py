@@ -1,6 +1,6 @@
-"""Pure functions that compute the scheduling weights of configs and work types.
+"""Pure functions that compute the scheduling weights of variants and work types.
 
-A config's weight is the sum of four factors. Each factor is between 0 and 1 and has a fixed share, so none can
+A variant's weight is the sum of four factors. Each factor is between 0 and 1 and has a fixed share, so none can
 dominate. The lowest weight is an eighth of the highest. A weight set by an operator overrides the computed one.
 """
 
@@ -28,24 +28,24 @@ TYPE_WEIGHT_MOST: Final = 100
 
 
 def velocity(elo_a_day: float | None) -> float:
-    """Return the weight factor (0 to 1) for how fast a config's best Elo rises. It is 0 until two models are rated."""
+    """Return the weight factor (0 to 1) for how fast a variant's best Elo rises. It is 0 until two models are rated."""
     return 0.0 if elo_a_day is None or elo_a_day <= 0 else 1 - math.exp(-elo_a_day / VELOCITY_ELO)
 
 
 def staleness(age_s: float | None) -> float:
-    """Return the weight factor (0 to 1) that grows with the age of a config's newest data. It is 1 without data."""
+    """Return the weight factor (0 to 1) that grows with the age of a variant's newest data. It is 1 without data."""
     if age_s is None:
         return 1.0
     return min(1.0, max(0.0, (age_s - FRESH_S) / (STALE_S - FRESH_S)))
 
 
 def points(factors: Mapping[str, float]) -> tuple[tuple[str, int], ...]:
-    """Return each factor's contribution to a config's scheduling weight, in thousandths."""
+    """Return each factor's contribution to a variant's scheduling weight, in thousandths."""
     return tuple((name, round(most * min(1.0, max(0.0, factors[name])))) for name, most in POINTS.items())
 
 
 def weight(found: tuple[tuple[str, int], ...]) -> int:
-    """Convert the factors' contributions (from ``points``) to a config's scheduling weight."""
+    """Convert the factors' contributions (from ``points``) to a variant's scheduling weight."""
     return WEIGHT_LEAST + round((WEIGHT_MOST - WEIGHT_LEAST) * sum(count for _, count in found) / 1000)
 
 

@@ -170,7 +170,7 @@ class Gossiper:
         return self._core.holders(sha256)
 
     def promoted(self) -> list[Model]:
-        """Return the newest model that any voter advertises for each game config.
+        """Return the newest model that any voter advertises for each variant.
 
         Workers learn this way which model is currently the best.
         """

@@ -57,7 +57,7 @@ CONTENT: Mapping[str, Field] = {
     ),
     "models": Field(
         Map(String(TEXT_MAX), MODELS_MAX, ID),
-        "The current best model that the node holds for each game config, as its version number and SHA-256.",
+        "The current best model that the node holds for each variant, as its version number and SHA-256.",
     ),
     "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Measured work items per hour in one worker slot, by work type."),
 }
@@ -102,11 +102,11 @@ class Version(NamedTuple):
 
 
 class Model(NamedTuple):
-    """A trained model that was promoted to be the best of its game config, and that some node holds."""
+    """A trained model that was promoted to be the best of its variant, and that some node holds."""
 
     config: str
     version: int
-    """The number of the promotion within its config."""
+    """The number of the promotion within its variant."""
     sha256: str
 
     def encode(self) -> str:

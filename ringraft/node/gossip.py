@@ -42,7 +42,7 @@ PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
 MODELS_PUBLISHED_MAX: Final = 32
 """The maximum number of models that a node publishes through gossip. This leaves room for its file list."""
 PUBLISHED_NAME: Final = re.compile(ID_PATTERN)
-"""Only configs whose names match this pattern are published through gossip. Names with spaces do not."""
+"""Only variants whose names match this pattern are published through gossip. Names with spaces do not."""
 
 
 class HttpGossip:
@@ -177,7 +177,7 @@ def _is_ip(text: str) -> bool:
 
 
 def promoted_models(tables: Tables) -> list[Model]:
-    """Return the promoted model of each config, most recently promoted first."""
+    """Return the promoted model of each variant, most recently promoted first."""
     known = (one for one in tables.configs.values() if one.model and PUBLISHED_NAME.match(one.class_key))
     newest = heapq.nlargest(MODELS_PUBLISHED_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
     return [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]

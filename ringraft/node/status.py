@@ -131,7 +131,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
 def unpromoted_s(tables: Tables) -> float:
     """Return the longest time for which a training campaign has produced models without a promotion.
 
-    It is measured from the config's last promotion to the campaign's newest training.
+    It is measured from the variant's last promotion to the campaign's newest training.
     """
     found = [0.0]
     for name, campaign in tables.campaigns.items():

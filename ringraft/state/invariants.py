@@ -167,9 +167,9 @@ def check_record_tables(tables: Tables) -> None:
     assert len(tables.drained) <= DRAINED_MAX, "too many drained nodes"
     assert len(tables.tokens) <= TOKENS_MAX, "too many tokens"
     assert len(tables.pins) <= PINS_MAX, "too many pins"
-    assert len(tables.lineages) <= LINEAGES_MAX, "too many configs with models"
+    assert len(tables.lineages) <= LINEAGES_MAX, "too many variants with models"
     assert all(0 < len(one.models) <= MODEL_HISTORY_MAX for one in tables.lineages.values()), (
-        "a config's model history is empty or too long"
+        "a variant's model history is empty or too long"
     )
     assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
@@ -184,9 +184,9 @@ def check_record_tables(tables: Tables) -> None:
 
 
 def check_faults(tables: Tables) -> None:
-    assert len(tables.faults) <= FAULTS_MAX, "too many configs with failure records"
+    assert len(tables.faults) <= FAULTS_MAX, "too many variants with failure records"
     for key, record in tables.faults.items():
-        assert record.class_key, f"{record.work_type} has a fault record without a config"
+        assert record.class_key, f"{record.work_type} has a fault record without a variant"
         assert len(set(record.nodes)) == len(record.nodes) <= record.failures, (
             f"{key} lists duplicate nodes or more nodes than failures"
         )
@@ -204,7 +204,7 @@ def check_voters(tables: Tables) -> None:
 
 
 def check_configs(tables: Tables) -> None:
-    assert len(tables.configs) <= CONFIGS_MAX, "too many configs"
+    assert len(tables.configs) <= CONFIGS_MAX, "too many variants"
     for one in tables.configs.values():
         assert one.promotions > 0 or not one.model, f"{one.class_key} has a model that nobody promoted"
 

@@ -308,7 +308,7 @@ class StateMachine:
         self.voter_table = tables.voter_table()
 
     def _sync_class_records(self) -> None:
-        """Create and remove the fair-share record of each class (work type, config, submitter).
+        """Create and remove the fair-share record of each class (work type, variant, submitter).
 
         A class exists while it has unfinished items or a campaign. A new class starts at its submitter's current
         virtual time.

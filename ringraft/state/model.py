@@ -222,7 +222,7 @@ class Limits:
     backoff_base_ms: int = 1_000
     backoff_cap_ms: int = 300_000
     quarantine_failures: int = 5
-    """A config is quarantined after this many consecutive fast failures on ``quarantine_nodes`` nodes."""
+    """A variant is quarantined after this many consecutive fast failures on ``quarantine_nodes`` nodes."""
     quarantine_nodes: int = 3
     quarantine_fast_ms: int = 60_000
     """A failure within this time of the start counts as fast."""

@@ -198,7 +198,7 @@ class Tables:
         self.node_limits: dict[tuple[str, str], NodeLimitRecord] = {}
         """By (node id in lower case or ``*``, work type)."""
         self.faults: dict[ConfigKey, FaultRecord] = {}
-        """The configs that have fast failures or are in quarantine."""
+        """The variants that have fast failures or are in quarantine."""
         self.submitters: dict[str, SubmitterRecord] = {}
         self.shares: dict[str, ShareRecord] = {}
         self.gang_reservations: dict[str, GatheringRecord] = {}

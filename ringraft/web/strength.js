@@ -1,4 +1,4 @@
-// Summarises and charts the strength of one game config's models, from /training/progress.
+// Summarises and charts the strength of one variant's models, from /training/progress.
 
 import { chart, SERIES_COLORS } from "./chart.js";
 import { count, plural, signed, words } from "./format.js";

@@ -144,7 +144,7 @@ def routes() -> list[Route]:
               problems=("conflict",), consistency=at_leader,
               doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
                   "is deleted unless an item, campaign, schedule or pin refers to it, it is one of the ten newest "
-                  "models of its config, or the newest model was trained on it."),
+                  "models of its variant, or the newest model was trained on it."),
         Route("POST", "/sync/plan", execute, plan_roles, "Copy and remove files now, as planned", "data",
               answers=[Answer(200, "The files that nodes are told to fetch and to remove.", planned, plan_example)],
               problems=("conflict",), consistency=at_leader, body=Object({}), body_required=False, body_example={},

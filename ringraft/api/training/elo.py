@@ -57,9 +57,9 @@ from ringraft.training.ratings.results import (
 )
 
 CONFIGS_AT_ONCE: Final = 16
-"""The number of configs that one leaderboard request rates. The next page continues after them."""
+"""The number of variants that one leaderboard request rates. The next page continues after them."""
 CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z")
-"""A cursor: the config to continue with, and the number of its agents already returned."""
+"""A cursor: the variant to continue with, and the number of its agents already returned."""
 COMPUTE_S_MAX: Final = 30.0
 """The time that a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
 AGENT: Final = String(
@@ -69,7 +69,7 @@ AGENT: Final = String(
     what="an agent: a model's SHA-256 (optionally followed by @SIMULATIONS), random, mcts-64, or another name",
 )
 CONFIG: Final = Field(
-    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a config such as hex8_2p"),
+    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a variant such as hex8_2p"),
     "The game and the number of players, such as hex8_2p. Default: all.",
 )
 PAIR: Final = ("candidate", "opponent")
@@ -124,7 +124,7 @@ def results_of(call: Call) -> Results:
 
 
 async def leaderboard(call: Call) -> Reply:
-    """Return the ratings, strongest first within each config."""
+    """Return the ratings, strongest first within each variant."""
     results, config, limit = results_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
     at, shown = _parse_cursor(call.query.get("cursor"))
     await call.node.replica.wait_archived()
@@ -154,7 +154,7 @@ async def leaderboard(call: Call) -> Reply:
 
 
 def _parse_cursor(cursor: str | None) -> tuple[str, int]:
-    """Parse a cursor into the config and the number of its rows already returned. Raises Problem."""
+    """Parse a cursor into the variant and the number of its rows already returned. Raises Problem."""
     if cursor is None:
         return "", 0
     found = CURSOR.match(cursor)
@@ -431,7 +431,7 @@ def routes() -> list[Route]:
                   "the width of the 95 % interval. A rating `is_provisional` if it rests on games that decided a "
                   "promotion. Unless it `is_anchored`, it is relative to its group, whose mean is 1500. `digest` "
                   "identifies the results used. `first_at` is the end of an agent's first rated game.",
-              answers=[Answer(200, "A page, strongest first within each config.", board,
+              answers=[Answer(200, "A page, strongest first within each variant.", board,
                               {"items": [ROW_EXAMPLE], "next_cursor": None, "digest": MODEL})],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",

@@ -1,4 +1,4 @@
-"""Routes of the promoted (best) model of each config. Campaigns use it for self-play and to start trainings."""
+"""Routes of the promoted (best) model of each variant. Campaigns use it for self-play and to start trainings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Body = dict[str, Any]
 
 CHOICE = Object(
     {
-        "config": Field(NAME, "A config, such as `hex8_2p`.", required=True),
+        "config": Field(NAME, "A variant, such as `hex8_2p`.", required=True),
         "model": Field(
             Nullable(CONTENT), "The SHA-256 of the model file; null clears the promoted model.", required=True
         ),
@@ -45,14 +45,14 @@ async def promote(call: Call) -> Reply:
 
 
 async def models(call: Call) -> Reply:
-    """Return every config that has games or models."""
+    """Return every variant that has games or models."""
     found = call.node.replica.machine.tables.configs
     names = sorted({*found, *call.node.replica.machine.tables.lineages} - {""})
     return Reply({"items": [_row(call, found.get(name) or ConfigRecord(name)) for name in names]})
 
 
 async def model(call: Call) -> Reply:
-    """Return the models of one config."""
+    """Return the models of one variant."""
     tables, name = call.node.replica.machine.tables, call.params["config"]
     if name not in tables.configs and name not in tables.lineages and name not in tables.datasets:
         raise Problem("not_found", f"{name} has no games or models")
@@ -91,15 +91,15 @@ EXAMPLE: Body = {
 
 
 def routes() -> list[Route]:
-    named = {"config": Field(NAME, "A config, such as `hex8_2p`.")}
+    named = {"config": Field(NAME, "A variant, such as `hex8_2p`.")}
     return [
-        Route("GET", "/models", models, (Role.READER,), "List the best model of each config", "training",
-              answers=[Answer(200, "Sorted by config.", shape({"items": array(MODEL)}), {"items": [EXAMPLE]})],
+        Route("GET", "/models", models, (Role.READER,), "List the best model of each variant", "training",
+              answers=[Answer(200, "Sorted by variant.", shape({"items": array(MODEL)}), {"items": [EXAMPLE]})],
               consistency=Consistency.STALE,
               doc="A model is promoted when it beats the previous one in a gauntlet with `promote`, such as those "
                   "that follow a campaign's trainings. The promotion is in the log entry that ends the gauntlet. "
                   "`nodes` lists the nodes that report having the model file."),
-        Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a config", "training",
+        Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a variant", "training",
               answers=[Answer(200, "`model` is null until a model is promoted.", MODEL, EXAMPLE)],
               problems=("not_found",),
               path_fields=named, consistency=Consistency.LINEARIZABLE,

@@ -1,4 +1,4 @@
-"""Routes that explain the scheduling weights computed for configs, and set their curriculum positions."""
+"""Routes that explain the scheduling weights computed for variants, and set their curriculum positions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CURRICULUM = Object(
     {
         "curriculum": Field(
             Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME),
-            "A score from 0 to 1 for each config, which raises its scheduling weight; null removes it.",
+            "A score from 0 to 1 for each variant, which raises its scheduling weight; null removes it.",
             required=True,
         )
     }
@@ -39,14 +39,14 @@ SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
 
 
 async def set_curriculum(call: Call) -> Reply:
-    """Set the configs' curriculum positions: scores from 0 to 1 that raise their scheduling weights."""
+    """Set the variants' curriculum positions: scores from 0 to 1 that raise their scheduling weights."""
     command = call.command(SET, _set(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", "/priorities", {}, call.body), SET)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
 async def priorities(call: Call) -> Reply:
-    """Return each config's scheduling weight with the factors that make it up, and the weights of work types."""
+    """Return each variant's scheduling weight with the factors that make it up, and the weights of work types."""
     tables = call.node.replica.machine.tables
     rows = []
     for (of, name), record in sorted(tables.factors.items()):
@@ -74,7 +74,7 @@ def routes() -> list[Route]:
     row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "points": points, "total": 690}
     shown = shape({"config": TEXT, "weight": COUNT, "is_overridden": FLAG, "points": MAP, "total": COUNT})
     return [
-        Route("GET", "/priorities", priorities, (Role.READER,), "Explain the configs' scheduling weights", "work",
+        Route("GET", "/priorities", priorities, (Role.READER,), "Explain the variants' scheduling weights", "work",
               answers=[Answer(200, "Highest weight first. `points` are thousandths of the total, and `most` gives the "
                                    "maximum of each factor.",
                               shape({"items": array(shown), "types": MAP, "curriculum": MAP, "most": MAP,
@@ -82,11 +82,11 @@ def routes() -> list[Route]:
                               {"items": [row], "types": {"selfplay": 60}, "curriculum": {"hex8_2p": 0.5},
                                "most": POINTS, "default": WEIGHT_DEFAULT})],
               consistency=Consistency.STALE,
-              doc="The leader weights each config that has work by four factors, each with a maximum share: its "
+              doc="The leader weights each variant that has work by four factors, each with a maximum share: its "
                   "curriculum score (set by POST), how fast its ratings rise, the age of its newest data, and the "
                   "share of the cluster's GPU memory that can run it. A weight set with `/work/weights` overrides the "
                   "computed one."),
-        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set curriculum scores to favour configs", "work",
+        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set curriculum scores to favour variants", "work",
               answers=[Answer(200, "The number of scores changed.", shape({"status": enum("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,

@@ -198,12 +198,12 @@ def routes() -> list[Route]:
         },
     }  # fmt: skip
     return [
-        Route("GET", "/training/configs", configs, (Role.READER,), "List configs with games, models or ratings",
+        Route("GET", "/training/configs", configs, (Role.READER,), "List variants with games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
-              answers=[Answer(200, "Configs with models or ratings first, then the most recently active.",
+              answers=[Answer(200, "Variants with models or ratings first, then the most recently active.",
                               shape({"items": array(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
                               {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
-        Route("GET", "/training/progress", progress, (Role.READER,), "Get a config's models, ratings and games",
+        Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
               doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
                   "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
@@ -214,5 +214,5 @@ def routes() -> list[Route]:
               query={"config": Field(NAME, "A game and its number of players, such as `hex8_2p`.", required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),
                                      f"Seconds of history in which games are counted. Default: {SPAN_S}.")},
-              answers=[Answer(200, "The progress; empty for an unknown config.", PROGRESS, example)]),
+              answers=[Answer(200, "The progress; empty for an unknown variant.", PROGRESS, example)]),
     ]  # fmt: skip

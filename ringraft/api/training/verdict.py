@@ -1,4 +1,4 @@
-"""The verdict on a config's training as the API shows it, in words that the command line and the dashboard share."""
+"""The verdict on a variant's training as the API shows it, in words that the command line and the dashboard share."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def _body(limits: Limits) -> Object:
     stop = Object(
         {
             "elo": Field(
-                Nullable(Integer(-ELO_MAX, ELO_MAX)), "Stop when an agent of this config reaches this rating."
+                Nullable(Integer(-ELO_MAX, ELO_MAX)), "Stop when an agent of this variant reaches this rating."
             ),
             "sprt": Field(
                 Nullable(sprt), "Stop when the sequential test over the items' wins, draws and losses is decided."
@@ -85,7 +85,7 @@ def _body(limits: Limits) -> Object:
     rule = Object(
         {
             "min_games": Field(
-                Nullable(Integer(1, UNITS_MAX)), "New games of this config that are needed before each training."
+                Nullable(Integer(1, UNITS_MAX)), "New games of this variant that are needed before each training."
             ),
             "cooldown_s": Field(Nullable(Number(0, COOLDOWN_S_MAX)), "Minimum time between two trainings."),
             "window": Field(
@@ -112,7 +112,7 @@ def _body(limits: Limits) -> Object:
             ),
             "priority": Field(Nullable(Integer(0, 100)), "The priority of the items. Default: 50."),
             "share": Field(Nullable(Integer(1, SHARE_MAX)),
-                           "The weight among campaigns of the same config. Default: 10."),
+                           "The weight among campaigns of the same variant. Default: 10."),
             "max_attempts": Field(Nullable(ATTEMPTS),
                                   "Attempts per item before it is replaced. Default: 3."),
             "timeout_s": Field(Nullable(TIMEOUT_S), "Maximum run time of one attempt."),
@@ -430,7 +430,7 @@ def routes(submission: Submission) -> list[Route]:
               problems=(*keyed, "too_large"), body=served.body, body_example=body_example, writes=True,
               doc="Items are created when workers claim. Each is sized to take about ten minutes on the claiming "
                   "node, and the target is never exceeded. Failed items are replaced. A training campaign creates an "
-                  "item when its config has enough new games, the cooldown has passed and a trainer claims."),
+                  "item when its variant has enough new games, the cooldown has passed and a trainer claims."),
         Route("GET", "/campaigns", campaigns, (Role.READER,), "List campaigns", "work",
               answers=[Answer(200, "A page, sorted by id.", page(CAMPAIGN), {"items": [EXAMPLE], "next_cursor": None})],
               query={**PAGING, "cursor": Field(NAME, "`next_cursor` from the previous page.", refers=True)},

@@ -29,7 +29,7 @@ WEIGHTS = Object(
         "types": Field(
             Map(WEIGHT, WEIGHTS_MAX, ID), f"Weights by work type; null restores the default of {WEIGHT_DEFAULT}."
         ),
-        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "Weights by config, such as `hex8_2p`."),
+        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "Weights by variant, such as `hex8_2p`."),
     }
 )
 
@@ -59,7 +59,7 @@ SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS), _weight
 
 
 async def set_weights(call: Call) -> Reply:
-    """Change the scheduling weights of the given work types and configs."""
+    """Change the scheduling weights of the given work types and variants."""
     return await submit_verb(call, SET_WEIGHTS, call.command(SET_WEIGHTS, _weights(call.body, call.principal)))
 
 
@@ -102,8 +102,8 @@ def _type_routes() -> list[Route]:
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
-              doc="Items with the same work type and config form a class. Its weight is the product of the type's and "
-                  "the config's weight, and it gets a proportional share of the leases. Weights that are not given "
+              doc="Items with the same work type and variant form a class. Its weight is the product of the type's and "
+                  "the variant's weight, and it gets a proportional share of the leases. Weights that are not given "
                   "stay unchanged. While a class of weight w has claimable items, a class of weight v gets at most "
                   "v/w + 1 leases before it."),
         Route("GET", "/work/weights", weights, (Role.READER,), "Get scheduling weights", "work",
@@ -142,7 +142,7 @@ LIMITS = Object(
 LIFT = Object(
     {
         "work_type": Field(ID, required=True),
-        "config": Field(NAME, "A config, such as `hex8_2p`.", required=True),
+        "config": Field(NAME, "A variant, such as `hex8_2p`.", required=True),
     }
 )
 
@@ -174,7 +174,7 @@ async def set_limits(call: Call) -> Reply:
 
 
 async def lift(call: Call) -> Reply:
-    """Release a config from quarantine."""
+    """Release a variant from quarantine."""
     return await submit_verb(call, LIFT_ONE, call.command(LIFT_ONE, _lift(call.body, call.principal)))
 
 
@@ -197,7 +197,7 @@ async def limits(call: Call) -> Reply:
 
 
 async def quarantine(call: Call) -> Reply:
-    """Return the configs that are quarantined, or close to it, because their items fail shortly after they start."""
+    """Return the variants that are quarantined, or close to it, because their items fail shortly after they start."""
     found = call.node.replica.machine.tables.faults
     items = [
         {
@@ -242,16 +242,16 @@ def _limit_routes() -> list[Route]:
         Route("GET", "/work/limits", limits, (Role.READER,), "List the limits on concurrent leases", "work",
               answers=[Answer(200, "All limits.", shape({"items": array(LIMIT_SHAPE)}), {"items": [LIMIT_EXAMPLE]})],
               consistency=Consistency.STALE),
-        Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected configs", "work",
-              answers=[Answer(200, "Quarantined configs (`is_held`) and suspected ones.",
+        Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected variants", "work",
+              answers=[Answer(200, "Quarantined variants (`is_held`) and suspected ones.",
                               shape({"items": array(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
               consistency=Consistency.STALE,
-              doc="A pair of work type and config is quarantined after `quarantine_failures` consecutive failures on "
+              doc="A pair of work type and variant is quarantined after `quarantine_failures` consecutive failures on "
                   "`quarantine_nodes` nodes, each within `quarantine_fast_s` of its start. Its items are not leased "
                   "until the quarantine is lifted. A completed item resets the count of failures, but does not lift a "
                   "quarantine."),
-        Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Release a config from quarantine", "work",
-              answers=[Answer(200, "The config's items can be leased again.",
+        Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Release a variant from quarantine", "work",
+              answers=[Answer(200, "The variant's items can be leased again.",
                               shape({"status": enum("lifted"), "work_type": TEXT, "config": TEXT}),
                               {"status": "lifted", "work_type": "selfplay", "config": "hex8_2p"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True, body=LIFT,
@@ -351,7 +351,7 @@ def _share_routes() -> list[Route]:
                               shape({"status": enum("set"), "count": COUNT}), {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=SHARES,
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
-              doc="Leases are shared between submitters first, then between their work types and configs. While a "
+              doc="Leases are shared between submitters first, then between their work types and variants. While a "
                   "submitter of weight w has claimable items, one of weight v gets at most v/w + 1 leases before it, "
                   "whatever it submits. A submitter is identified by its token's role and name; campaigns, schedules "
                   f"and the cluster secret count as `{OPERATOR}`. An add beyond `items` is rejected (429). Items "

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 BOARD = "hex5"
 CONFIG = "hex5_2p"
-"""The game config under which the ratings are listed."""
+"""The game variant under which the ratings are listed."""
 POLL_S = 0.5
 SAMPLE_S = 5.0
 GENERATION_S = 600.0

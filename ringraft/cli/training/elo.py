@@ -19,7 +19,7 @@ BOUNDS = ("value", "low", "high")
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
-CONFIG = click.option("--config", default=None, metavar="BOARD_Np", help="Only this game config, such as hex8_2p.")
+CONFIG = click.option("--config", default=None, metavar="BOARD_Np", help="Only this game variant, such as hex8_2p.")
 
 
 @click.group()
@@ -49,7 +49,7 @@ def _query(config: str | None, limit: int) -> dict[str, Any]:
 @cluster_command
 @watchable
 async def leaderboard(target: Target, config: str | None, limit: int) -> int:
-    """Rank the agents of each game config by Elo.
+    """Rank the agents of each game variant by Elo.
 
     The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional
     rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one.

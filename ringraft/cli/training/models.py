@@ -1,4 +1,4 @@
-"""``ringraft model`` and ``ringraft priorities``: the best model and the self-play weight of each game config."""
+"""``ringraft model`` and ``ringraft priorities``: the best model and the self-play weight of each game variant."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ NONE = "none"
 
 @click.group()
 def model() -> None:
-    """Show or change the best model of each game config.
+    """Show or change the best model of each game variant.
 
-    A game config is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
+    A variant is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
     training campaigns continue from it.
 
     \b
@@ -41,10 +41,10 @@ BEST = Rows(
 )
 
 model.add_command(
-    get_command("list", "/models", "List the best model of each game config.", BEST, example="model list")
+    get_command("list", "/models", "List the best model of each game variant.", BEST, example="model list")
 )
 model.add_command(
-    get_command("show", "/models/{config}", "Show the best model of one game config.", example="model show hex8_2p")
+    get_command("show", "/models/{config}", "Show the best model of one game variant.", example="model show hex8_2p")
 )
 
 
@@ -55,7 +55,7 @@ model.add_command(
 async def promote(target: Target, config: str, sha256: str) -> int:
     """Make a model the best one, without evaluating it.
 
-    Use this to go back to an earlier model. With "none", the config has no best model.
+    Use this to go back to an earlier model. With "none", the variant has no best model.
 
     \b
     Examples:
@@ -75,11 +75,11 @@ async def promote(target: Target, config: str, sha256: str) -> int:
 @click.argument("values", nargs=-1, metavar="[CONFIG=0..1|none]…")
 @cluster_command
 async def priorities(target: Target, values: tuple[str, ...]) -> int:
-    """Show how self-play is divided between game configs.
+    """Show how self-play is divided between game variants.
 
-    A config's weight is computed from four factors: its curriculum value, how fast its rating rises, the age of its
-    newest games, and the available GPUs. An argument first sets a config's curriculum value: your own priority for that
-    config, from 0 to 1.
+    A variant's weight is computed from four factors: its curriculum value, how fast its rating rises, the age of its
+    newest games, and the available GPUs. An argument first sets a variant's curriculum value: your own priority for
+    that variant, from 0 to 1.
 
     \b
     Examples:
@@ -101,7 +101,7 @@ async def priorities(target: Target, values: tuple[str, ...]) -> int:
     ]  # fmt: skip
     print_table(("CONFIG", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
-        echo_err(f"no game config has queued work or a campaign; the default weight is {found['default']}")
+        echo_err(f"no game variant has queued work or a campaign; the default weight is {found['default']}")
     return ExitCode.OK
 
 

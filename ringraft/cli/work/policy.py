@@ -61,13 +61,13 @@ async def _set_paused(target: Target, work_type: str, verb: str) -> int:
     "configs",
     multiple=True,
     metavar="CONFIG=WEIGHT",
-    help="Set the relative share of the workers for a game config, such as hex8_2p. Repeatable.",
+    help="Set the relative share of the workers for a game variant, such as hex8_2p. Repeatable.",
 )
 @cluster_command
 async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ...]) -> int:
-    """Show or set the weights of work types and configs.
+    """Show or set the weights of work types and variants.
 
-    Workers are shared between work types and game configs in proportion to their weights. A WEIGHT is 1 to 100, and the
+    Workers are shared between work types and variants in proportion to their weights. A WEIGHT is 1 to 100, and the
     default is 10.
 
     \b
@@ -196,10 +196,10 @@ def _limit_text(value: int | None) -> str | int:
 @cluster_command
 @watchable
 async def quarantine(target: Target) -> int:
-    """List the game configs whose items fail repeatedly.
+    """List the game variants whose items fail repeatedly.
 
-    A config is quarantined (STATE held) after several items in a row failed soon after their start. Its items are not
-    started until you run "work unquarantine". A suspected config has too few failures for that, and still runs.
+    A variant is quarantined (STATE held) after several items in a row failed soon after their start. Its items are not
+    started until you run "work unquarantine". A suspected variant has too few failures for that, and still runs.
 
     \b
     Examples:
@@ -218,7 +218,7 @@ async def quarantine(target: Target) -> int:
         for one in found["items"]
     ]
     columns = ("TYPE", "!CONFIG", "STATE", "?SINCE", "FAILURES#", "?NODES", "ERROR~")
-    print_table(columns, rows, empty="no game config is quarantined for repeated failures")
+    print_table(columns, rows, empty="no game variant is quarantined for repeated failures")
     return ExitCode.OK
 
 
@@ -227,7 +227,7 @@ async def quarantine(target: Target) -> int:
 @click.argument("config")
 @cluster_command
 async def unquarantine(target: Target, work_type: str, config: str) -> int:
-    """Resume a game config that was quarantined after failures.
+    """Resume a game variant that was quarantined after failures.
 
     \b
     Examples:

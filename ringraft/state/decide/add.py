@@ -247,7 +247,7 @@ class NewItems:
     def _freed(self, planned: Set[Any]) -> int:
         """1 if completing the item frees a place under ``shapes_max`` or ``classes_max``, else 0.
 
-        Those limits count the distinct requirements (shapes) and the distinct (work type, config, submitter) triples
+        Those limits count the distinct requirements (shapes) and the distinct (work type, variant, submitter) triples
         (classes) of unfinished items. ``planned`` holds either the shapes or the classes of the new items, and so
         selects which are counted.
         """

@@ -107,7 +107,7 @@ def _oldest_ended(tables: Tables) -> str | None:
 
 
 def _initial_time(tables: Tables, key: ClassKey) -> int:
-    """A new campaign's fair-share virtual time: the lowest among unfinished campaigns of its work type and config."""
+    """A new campaign's fair-share virtual time: the lowest among unfinished campaigns of its work type and variant."""
     spent = [
         tables.tallies[name].spent
         for name, record in tables.campaigns.items()
@@ -306,7 +306,7 @@ class _Counts:
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
-        """Credit the games of a completed self-play item to the training campaigns of its config."""
+        """Credit the games of a completed self-play item to the training campaigns of its variant."""
         names = self._tables.indexes.rules.get(item.spec.new.class_key)
         if not names:
             return

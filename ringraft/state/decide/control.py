@@ -16,7 +16,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 PRIORITY_MAX = 100
 
 WEIGHT_MAX = 100
-"""The largest weight of a type or config. The smallest is 1, so shares differ by a factor of 10,000 at most."""
+"""The largest weight of a type or variant. The smallest is 1, so shares differ by a factor of 10,000 at most."""
 
 WEIGHTS_MAX = 1024
 """The most weights that differ from the default."""

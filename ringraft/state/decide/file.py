@@ -1,4 +1,4 @@
-"""Files protected from garbage collection: pinned files and the newest models of each config.
+"""Files protected from garbage collection: pinned files and the newest models of each variant.
 
 A file that an item refers to is protected while the item exists, and needs no record here.
 """
@@ -18,12 +18,12 @@ PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
 MODEL_HISTORY_MAX = 10
-"""The newest models of each config that are protected from garbage collection, for rollback and as opponents."""
+"""The newest models of each variant that are protected from garbage collection, for rollback and as opponents."""
 SET_FILES_MAX = 4096
 LINEAGES_MAX = 1000
-"""The most configs whose models are protected. The least recently trained config is evicted."""
+"""The most variants whose models are protected. The least recently trained variant is evicted."""
 LINEAGES_SINCE = 5
-"""Since this version, a completed training updates its config's model history (``LineageRecord``)."""
+"""Since this version, a completed training updates its variant's model history (``LineageRecord``)."""
 TRAINING = "training"
 
 
@@ -58,7 +58,7 @@ def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes 
 
 
 def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> dict[RecordId, LineageRecord | None]:
-    """Append a training's model to its config's model history."""
+    """Append a training's model to its variant's model history."""
     given = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
     return with_models(tables, key_of(item.spec.new), (model,), tuple(filter(None, files)), at)

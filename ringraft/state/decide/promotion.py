@@ -1,4 +1,4 @@
-"""State per config (a game with its number of players): the newest game files and the promoted model.
+"""State per variant (a game with its number of players): the newest game files and the promoted model.
 
 A ``plan`` item evaluates a new model. The log entry that completes the item also promotes the model, so no crash can
 separate the two. The item's result names the model that was beaten. If another model was promoted meanwhile, the
@@ -37,14 +37,14 @@ CONFIGS_SINCE = 5
 """The version that introduced ``ConfigRecord``."""
 
 FILES_MAX = 256
-"""The most game files recorded per config."""
+"""The most game files recorded per variant."""
 
 CONFIGS_MAX = 1024
-"""The most config records. Beyond it, the config with the oldest games and no model is evicted."""
+"""The most variant records. Beyond it, the variant with the oldest games and no model is evicted."""
 
 
 def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRecord | None]:
-    """Update a config's record after a self-play item completed."""
+    """Update a variant's record after a self-play item completed."""
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != GAMES or not class_key or tables.version < CONFIGS_SINCE:
         return {}
@@ -61,9 +61,9 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
 
 
 def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:
-    """The changes that store a config's ``record``.
+    """The changes that store a variant's ``record``.
 
-    At ``CONFIGS_MAX`` configs, one without a model is evicted. If all have models, nothing is stored.
+    At ``CONFIGS_MAX`` variants, one without a model is evicted. If all have models, nothing is stored.
     """
     changed: dict[RecordId, ConfigRecord | None] = {("config", record.class_key): record}
     if record.class_key in tables.configs or len(tables.configs) < CONFIGS_MAX:
@@ -126,7 +126,7 @@ def promote_in(tables: Tables, class_key: str, model: bytes, work_id: str, at: E
 
 
 def _without_speeds(tables: Tables, class_key: str) -> dict[RecordId, Any]:
-    """Discard the measured self-play speeds of a config, because games with a model are many times slower."""
+    """Discard the measured self-play speeds of a variant, because games with a model are many times slower."""
     key = GAMES, class_key
     return {
         ("pace", name): replace(record, paces=tuple(one for one in record.paces if one[:2] != key))

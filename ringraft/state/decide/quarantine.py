@@ -1,7 +1,7 @@
-"""Quarantine: a config whose items fail quickly on several nodes is not granted until an operator releases it.
+"""Quarantine: a variant whose items fail quickly on several nodes is not granted until an operator releases it.
 
 Only consecutive failures soon after the start of an attempt count, and any completion resets the count. Several nodes
-are required because one node with a full disk fails everything. Items without a config are never quarantined, because
+are required because one node with a full disk fails everything. Items without a variant are never quarantined, because
 they share nothing but their work type.
 """
 
@@ -17,7 +17,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.training import RATING_GAMES_SINCE, RATING_ID
 
 FAULTS_MAX = 4096
-"""The most configs that are tracked or quarantined. Failures of further configs are not counted."""
+"""The most variants that are tracked or quarantined. Failures of further variants are not counted."""
 
 ERROR_CHARS_MAX = 200
 """Length of the error excerpt stored with a quarantine. The items have the full text."""
@@ -26,7 +26,7 @@ ERROR_CHARS_MAX = 200
 def after_failure(
     tables: Tables, item: Item, error: str, at: EntryContext
 ) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
-    """Count the failure of the item's current attempt against its config."""
+    """Count the failure of the item's current attempt against its variant."""
     new, grant, limits = item.spec.new, item.grant, tables.limits
     if not new.class_key or grant is None:
         return {}, []

@@ -51,7 +51,7 @@ SHARE_TURN = 1 << 16
 
 
 def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
-    """The scheduling key (work type, config, requirements and so on) that all of a campaign's items share."""
+    """The scheduling key (work type, variant, requirements and so on) that all of a campaign's items share."""
     shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
@@ -178,7 +178,7 @@ class CampaignItemFactory:
         """The changed progress counters, by campaign."""
 
     def join(self, queues: dict[ClassKey, ClassQueue]) -> Iterable[tuple[ClassKey, ClassQueue | CampaignQueue]]:
-        """Combine each queue of ready items with the campaigns of the same work type and config.
+        """Combine each queue of ready items with the campaigns of the same work type and variant.
 
         Throttled campaigns create items only if the node would otherwise get nothing.
         """
@@ -290,7 +290,7 @@ class CampaignItemFactory:
 
 
 class CampaignQueue:
-    """Ready items combined with the campaigns of their work type and config. Used like ``fair_share.ClassQueue``."""
+    """Ready items combined with the campaigns of their work type and variant. Used like ``fair_share.ClassQueue``."""
 
     __slots__ = ("_campaigns", "_factory", "_queue")
 
@@ -312,7 +312,7 @@ class CampaignQueue:
 
 
 def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:
-    """A node's microseconds per unit of work (such as a game) for this work type and config; None if unmeasured."""
+    """A node's microseconds per unit of work (such as a game) for this work type and variant; None if unmeasured."""
     record = tables.paces.get(node_id)
     if record is None:
         return None

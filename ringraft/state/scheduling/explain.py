@@ -308,13 +308,13 @@ def _worker_reasons(
 
 
 def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:
-    """The FairShare reason: the submitters, or work types and configs, that are served before the item."""
+    """The FairShare reason: the submitters, or work types and variants, that are served before the item."""
     others = [key[2] or OPERATOR for key in competitors if key[2] != one.spec.submitter]
     if others:
         yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
     elif competitors:
         names = _listed(["/".join(part for part in key[:2] if part) for key in competitors])
-        yield "FairShare", f"fair-share scheduling serves other work types or configs first: {names}"
+        yield "FairShare", f"fair-share scheduling serves other work types or variants first: {names}"
 
 
 def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
@@ -344,20 +344,20 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
-    """The LowerPriority reason: how many items of the same work type, config and submitter go first."""
+    """The LowerPriority reason: how many items of the same work type, variant and submitter go first."""
     if position is None:
         yield (
             "LowerPriority",
-            f"more than {POSITION_SCAN_MAX} items of the same work type, config and submitter go first",
+            f"more than {POSITION_SCAN_MAX} items of the same work type, variant and submitter go first",
         )
     elif position == 1:
-        yield "LowerPriority", "1 item of the same work type, config and submitter goes first"
+        yield "LowerPriority", "1 item of the same work type, variant and submitter goes first"
     elif position > 1:
-        yield "LowerPriority", f"{position} items of the same work type, config and submitter go first"
+        yield "LowerPriority", f"{position} items of the same work type, variant and submitter go first"
 
 
 def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> Iterator[Reason]:
-    """The LowerPriority reason, if a campaign of the item's work type and config has a higher priority."""
+    """The LowerPriority reason, if a campaign of the item's work type and variant has a higher priority."""
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
@@ -367,7 +367,7 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
 
 
 def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
-    """The fair-share classes (work type, config, submitter) served before the item's on a suitable worker, in order.
+    """The fair-share classes (work type, variant, submitter) served before the item's on a suitable worker, in order.
 
     Each other submitter is represented by its first class.
     """
@@ -480,7 +480,7 @@ def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
 
 
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
-    """The number of ready items of the same work type, config and submitter that go first.
+    """The number of ready items of the same work type, variant and submitter that go first.
 
     Returns None above ``POSITION_SCAN_MAX``.
 

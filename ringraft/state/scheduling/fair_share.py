@@ -1,6 +1,6 @@
 """Fair-share scheduling: the order in which a claim takes items.
 
-Submitters take turns first, so one with a hundred configs does not get a hundred turns. Each submitter's classes then
+Submitters take turns first, so one with a hundred variants does not get a hundred turns. Each submitter's classes then
 take turns, and within a class items go by priority and age. A class earns no credit for turns in which no worker could
 run it.
 """
@@ -28,7 +28,7 @@ from ringraft.state.tables import RecordId, Tables
 
 
 class ClassQueue:
-    """The ready items of one work type, config and submitter that one node can run, by priority and then age."""
+    """The ready items of one work type, variant and submitter that one node can run, by priority and then age."""
 
     __slots__ = ("_heads", "_is_taken", "_left", "_shapes", "_spare")
 
@@ -119,7 +119,7 @@ class ClassQueue:
 
 
 class ItemSource(Protocol):
-    """The items of one work type, config and submitter: those queued, and those that campaigns would create."""
+    """The items of one work type, variant and submitter: those queued, and those that campaigns would create."""
 
     def take(self) -> str: ...
 
@@ -299,7 +299,7 @@ class FairQueue:
         return self._had_turns[0].clock
 
     def classes(self) -> dict[ClassKey, ClassRecord]:
-        """The updated fair-share records of each (work type, config, submitter) whose items were taken."""
+        """The updated fair-share records of each (work type, variant, submitter) whose items were taken."""
         turns = ((key, turn) for account in self._had_turns for key, turn in account.turns.items())
         return {key: ClassRecord(key[0], key[1], turn, key[2]) for key, turn in turns}
 

@@ -87,12 +87,12 @@ def offer_fault(packed: bytes) -> str | None:
 
 
 def game_name(class_key: str) -> str:
-    """The game in a config name: ``nim`` for ``nim_2p``."""
+    """The game of a variant: ``nim`` for ``nim_2p``."""
     return class_key.rpartition("_")[0]
 
 
 def game_of(tables: Tables, work_type: str, class_key: str) -> GameRecord | None:
-    """The registered game whose code runs items of this work type and config, or None."""
+    """The registered game whose code runs items of this work type and variant, or None."""
     return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
 
 

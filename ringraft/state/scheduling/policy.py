@@ -1,4 +1,4 @@
-"""Scheduling rules: which items a node may get, and the fair-share order of submitters, work types and configs.
+"""Scheduling rules: which items a node may get, and the fair-share order of submitters, work types and variants.
 
 ``fair_share`` takes items in that order.
 """
@@ -34,7 +34,7 @@ TURN = 1 << 16
 """The virtual time that one grant costs a class with the default weight."""
 
 WEIGHT_DEFAULT = 10
-"""The default weight of a work type and of a config. A class's weight is the product of the two."""
+"""The default weight of a work type and of a variant. A class's weight is the product of the two."""
 
 EVERY_NODE = "*"
 """As a node id: each node without a limit of its own."""
@@ -211,7 +211,7 @@ def is_allowed(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Iterator[tuple[ClassKey, ClassIndex]]:
-    """Each (work type, config, submitter) of these types with ready items not paused, quarantined or over quota."""
+    """Each (work type, variant, submitter) of these types with ready items not paused, quarantined or over quota."""
     paused, faults, shares = tables.paused, tables.faults, tables.shares
     for key, of_class in tables.indexes.classes.items():
         if of_class.ready and (work_types is None or key[0] in work_types) and key[0] not in paused:
@@ -220,7 +220,7 @@ def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Itera
 
 
 def is_quarantined(tables: Tables, key: ConfigKey | ClassKey | ShapeKey) -> bool:
-    """Whether this work type and config are in quarantine."""
+    """Whether this work type and variant are in quarantine."""
     fault = tables.faults.get((key[0], key[1]))
     return fault is not None and fault.since_wall_ms is not None
 
@@ -342,7 +342,7 @@ def account_of(tables: Tables, submitter: str) -> SubmitterRecord:
 
 
 def cost_of(tables: Tables, key: ClassKey) -> int:
-    """The virtual time that one grant costs a (work type, config, submitter): inversely proportional to its weight."""
+    """The virtual time that one grant costs a (work type, variant, submitter): inversely proportional to its weight."""
     weights, factors = tables.weights, tables.factors
     if not weights and not factors:
         return TURN
@@ -361,9 +361,9 @@ def cost_of_submitter(tables: Tables, submitter: str) -> int:
 
 
 def due_at(tables: Tables, key: ClassKey) -> tuple[int, str, int, ClassKey]:
-    """The fair-share sort key of a (work type, config, submitter); the lowest is served first.
+    """The fair-share sort key of a (work type, variant, submitter); the lowest is served first.
 
-    The key is the submitter's next virtual time, then that of the work type and config. Ties go by name.
+    The key is the submitter's next virtual time, then that of the work type and variant. Ties go by name.
     """
     account = account_of(tables, key[2]).turn + cost_of_submitter(tables, key[2])
     return account, key[2], tables.classes[key].turn + cost_of(tables, key), key
@@ -372,7 +372,7 @@ def due_at(tables: Tables, key: ClassKey) -> tuple[int, str, int, ClassKey]:
 def after_grant(tables: Tables, key: ClassKey) -> tuple[ClassRecord, int, SubmitterRecord | None]:
     """Advance the fair-share virtual times for one grant made outside a ``FairQueue``.
 
-    Returns the record of the class (work type, config, submitter), the global clock and the submitter's record.
+    Returns the record of the class (work type, variant, submitter), the global clock and the submitter's record.
     """
     due, _, due_by_own, _ = due_at(tables, key)
     if tables.version < SHARES_SINCE:

@@ -30,7 +30,7 @@ GROUND: Final = 0
 
 
 def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) -> Ratings:
-    """Rate the results of one config."""
+    """Rate the results of one variant."""
     return rate_pool(Pool(results), anchors)
 
 

@@ -26,7 +26,7 @@ class Contest(NamedTuple):
 
 
 class Pool:
-    """The rated results of one config."""
+    """The rated results of one variant."""
 
     def __init__(self, results: Iterable[GameResult] = ()) -> None:
         self.config = ""
