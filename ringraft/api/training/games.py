@@ -12,6 +12,7 @@ from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
     COUNT,
     COUNT_OR_NULL,
+    FLAG,
     MAP,
     TEXT,
     TEXT_OR_NULL,
@@ -192,6 +193,7 @@ def _view(tables: Tables, known: Description) -> Body:
         "stages": list(known.stages),
         "agents": list(known.agents),
         "params": dict(known.params),
+        "gate": known.gate,
         "version": record and record.version,
         "bundle": record and record.bundle.hex(),
         "added_at": record and rfc3339(record.added_wall_ms),
@@ -202,14 +204,14 @@ def _view(tables: Tables, known: Description) -> Body:
 GAME = shape(
     {
         "name": TEXT, "source": enum(catalog.BUNDLE, catalog.BUILT_IN), "players": array(COUNT), "stages": array(TEXT),
-        "agents": array(TEXT), "params": MAP, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
+        "agents": array(TEXT), "params": MAP, "gate": FLAG, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
         "added_at": TIME_OR_NULL, "added_by": TEXT_OR_NULL,
     }
 )  # fmt: skip
 EXAMPLE: Body = {
     "name": "nim", "source": "bundle", "players": [2], "stages": ["selfplay", "train", "match"], "agents": ["random"],
     "params": {"simulations": 100}, "version": 1, "bundle": "0f" * 32, "added_at": "2026-01-31T12:00:00.000Z",
-    "added_by": "admin",
+    "added_by": "admin", "gate": True,
 }  # fmt: skip
 
 
