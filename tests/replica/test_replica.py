@@ -1,6 +1,7 @@
 """The replica: proposals, long-polling claims, and waiting for items and log indexes."""
 
 import asyncio
+from dataclasses import replace
 
 import msgpack
 import pytest
@@ -103,8 +104,9 @@ async def test_a_claim_that_waits_for_its_nodes_gpu_is_woken_when_the_gpu_is_fre
     [token] = queue.done(op)["tokens"]
     with claims.register(op) as waiting:
         for step, is_woken in ((Start("a", token), False), (ending(token), True)):
-            queue.done(step)
-            claims.applied(queue.machine, queue.applied, timers_fired=False)
+            entry = replace(queue.entries[-1], commands=(Command(step),))
+            applied = queue.machine.apply(queue.machine.index + 1, entry)
+            claims.applied(queue.machine, applied, timers_fired=False)
             assert waiting.was_woken is is_woken
 
 
