@@ -194,7 +194,7 @@ class ResumeType:
 
 @record
 class SetWeights:
-    """Set the fair-share weights of work types and configs; None resets one. Result: ``{status: set, count}``."""
+    """Set the fair-share weights of work types and variants; None resets one. Result: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int | None], ...] = ()
     configs: tuple[tuple[str, int | None], ...] = ()
@@ -236,7 +236,7 @@ class SetNodeLimits:
 
 @record
 class LiftQuarantine:
-    """Release a config from quarantine. Result: ``{status: lifted, work_type, config}``."""
+    """Release a variant from quarantine. Result: ``{status: lifted, work_type, config}``."""
 
     work_type: str
     class_key: str
@@ -549,7 +549,7 @@ class HoldCampaigns:
 
 @record
 class SetFactors:
-    """Replace the leader-computed weights of all work types and configs. Result: ``{status: set, count}``."""
+    """Replace the leader-computed weights of all work types and variants. Result: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int], ...] = ()
     configs: tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...] = ()
@@ -557,14 +557,14 @@ class SetFactors:
 
 @record
 class SetCurriculum:
-    """Set the operator's emphasis on each config, 0 to 1000; None removes one. Result: ``{status, count}``."""
+    """Set the operator's emphasis on each variant, 0 to 1000; None removes one. Result: ``{status, count}``."""
 
     configs: tuple[tuple[str, int | None], ...]
 
 
 @record
 class PromoteModel:
-    """Make a model the one that a config's campaigns play with and train from. Result: ``{status: promoted, config}``.
+    """Make a model the best one of a variant, which its campaigns use. Result: ``{status: promoted, config}``.
 
     An empty ``model`` clears it.
     """

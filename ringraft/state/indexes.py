@@ -39,7 +39,7 @@ SEQ_BITS = 56
 
 
 class ClassIndex:
-    """For one (work type, config, submitter): counts of unfinished and ready items, and ready ones by requirements."""
+    """For one (work type, variant, submitter): counts of unfinished and ready items, and ready ones by requirements."""
 
     __slots__ = ("key", "live", "ready", "shapes")
 

@@ -63,7 +63,7 @@ class CampaignOrder:
     item_units: int | None = None
     """Units per item. With None, as many as the claiming node should finish in ``campaign_item_ms``."""
     target_elo: int | None = None
-    """Stop rule: end when an agent of the config reaches this rating."""
+    """Stop rule: end when an agent of the variant reaches this rating."""
     sprt: tuple[int, int, int, int] | None = None
     """Stop rule: (elo0, elo1, alpha, beta) of an SPRT over the items' games. The last two are in millionths."""
     games: int | None = None
@@ -163,13 +163,13 @@ class HeldRecord:
 
 @record
 class FactorRecord:
-    """A scheduling weight of a work type or config: computed by the leader, or set in an operator's curriculum."""
+    """A scheduling weight of a work type or variant: computed by the leader, or set in an operator's curriculum."""
 
     of: str
     """``type``, ``config`` or ``curriculum``."""
     name: str
     weight: int
-    """For a type or config: used unless a ``WeightRecord`` overrides it. For the curriculum: 0 to 1000."""
+    """For a type or variant: used unless a ``WeightRecord`` overrides it. For the curriculum: 0 to 1000."""
     points: tuple[tuple[str, int], ...] = ()
     """(factor, its value in thousandths of its maximum), for display only."""
 
@@ -325,7 +325,7 @@ def needs_code(requirements: bytes) -> bool:
 
 
 def class_of_shape(shape: ShapeKey) -> ClassKey:
-    """The fair-share class (work type, config, submitter) in an item's scheduling key."""
+    """The fair-share class (work type, variant, submitter) in an item's scheduling key."""
     return (shape[0], shape[1], shape[6])
 
 
@@ -628,7 +628,7 @@ class PausedRecord:
 
 @record
 class WeightRecord:
-    """An operator's fair-share weight for a work type or config. The default weight has no record."""
+    """An operator's fair-share weight for a work type or variant. The default weight has no record."""
 
     of: str
     """``type`` or ``config``."""
@@ -703,7 +703,7 @@ class PlaceRecord:
 
 @record
 class FaultRecord:
-    """The consecutive fast failures of a config, and whether they put it in quarantine."""
+    """The consecutive fast failures of a variant, and whether they put it in quarantine."""
 
     work_type: str
     class_key: str
@@ -713,7 +713,7 @@ class FaultRecord:
     error: str
     """The error of the newest failure."""
     since_wall_ms: int | None = None
-    """When the quarantine began; None if the config is not quarantined."""
+    """When the quarantine began; None if the variant is not quarantined."""
 
 
 @record
@@ -760,7 +760,7 @@ class PinRecord:
 
 @record
 class LineageRecord:
-    """A config's model history and newest training set. These files are protected from garbage collection."""
+    """A variant's model history and newest training set. These files are protected from garbage collection."""
 
     class_key: str
     models: tuple[bytes, ...]
@@ -780,7 +780,7 @@ class ConfiguredRecord:
 
 @record
 class ClassRecord:
-    """The fair-share virtual time of a class (work type, config, submitter) that has unfinished items.
+    """The fair-share virtual time of a class (work type, variant, submitter) that has unfinished items.
 
     ``turn`` is the virtual time of the class's last grant or its creation, on its submitter's clock.
     """

@@ -370,7 +370,7 @@ class Submission:
 
 
 def _paces(unit_s: Body) -> tuple[tuple[str, str, int], ...]:
-    """Convert a worker's time per unit of work from ``{"TYPE/CONFIG": seconds}`` to (type, config, microseconds)."""
+    """Convert a worker's time per unit of work from ``{"TYPE/CONFIG": seconds}`` to (type, variant, microseconds)."""
     named = ((*name.partition("/")[::2], seconds) for name, seconds in unit_s.items())
     return tuple((WORK_TYPE_ALIASES.get(kind, kind), config, max(1, round(s * 1e6))) for kind, config, s in named)
 
