@@ -8,8 +8,7 @@ from typing import Any
 
 from ringraft.api.server import rfc3339
 from ringraft.base import run_config
-from ringraft.base.item_fields import AMOUNT, ATTEMPTS, GPUS_MAX, GRACE_S, LABELS, TIMEOUT_S
-from ringraft.base.item_fields import REQUIREMENTS as REQUIREMENTS
+from ringraft.base.item_fields import AMOUNT, ATTEMPTS, GPUS_MAX, GRACE_S, LABELS, REQUIREMENTS, TIMEOUT_S
 from ringraft.base.schema import (
     ID,
     NAME,
