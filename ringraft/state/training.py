@@ -21,7 +21,7 @@ RATING_PART = "rating"
 """The part of an id that marks such games, as in ``loop-3f9c.g4.rating.2.0``."""
 RATING_ID = re.compile(rf"\.{RATING_PART}\.\d+\.\d+\Z")
 
-Model = TypeVar("Model", bytes, str)
+Model = TypeVar("Model", bound=str | bytes)
 
 
 def unpacked(packed: bytes | None) -> Any:
