@@ -86,6 +86,8 @@ async def progress(call: Call) -> Reply:
         known.pop(model, None)
     ordered = _oldest_first(trained, known)
     numbered = list(enumerate(ordered, len(older) + 1))[-MODELS_MAX:]
+    line = [*older, *(row["model"] for row in ordered)]
+    judged = await asyncio.to_thread(_verdict, ratings, line, rated, best)
     baselines = [rating for rating in ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
     return Reply(
         {
@@ -93,7 +95,7 @@ async def progress(call: Call) -> Reply:
             "best": best,
             "promoted_at": rfc3339(promoted_ms),
             "simulations": simulations,
-            "verdict": _verdict(ratings, [*older, *(row["model"] for row in ordered)], rated, best),
+            "verdict": judged,
             "models": [_model(generation, row, rated.get(row["model"])) for generation, row in numbered],
             "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
             "games": _games(played, now_ms),

@@ -26,6 +26,8 @@ CONVERGED: Final = 2e-5
 STEP_MAX: Final = 2.0
 """The most that a step changes the log-odds of an even contest. The curvature says little about points further away."""
 HALVINGS_MAX: Final = 20
+INFORMATION_MIN: Final = 1e-13
+"""Relative to the largest contest. It keeps the matrix invertible when an agent has played only far-off opponents."""
 ONE_SIDED_WEIGHT: Final = 1e-4
 """The first guess hardly uses a contest in which a seat has no points, because that only bounds the difference."""
 
@@ -56,10 +58,12 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     """Fit the strengths by Newton's method. The ``fixed`` ones are 0, and each connected group needs one."""
     seats = contests.seats
     strengths, virtual = _first_guess(contests, fixed), np.zeros(seats.shape)
+    is_taken = np.isfinite(contests.bias)
+    floor = _information(is_taken * 1.0, np.full((len(seats), 1), INFORMATION_MIN * contests.points.max()))
     for iteration in range(ITERATIONS_MAX):
         chances = _chances(contests, strengths)
         games = (contests.points + virtual).sum(1, keepdims=True)
-        information = _information(chances, games)
+        information = _information(chances, games) + floor
         inverse = _inverse(_matrix(seats, information, len(fixed)), fixed)
         virtual = _virtual_points(inverse[seats[:, :, None], seats[:, None, :]], chances, games)
         step = _damped(contests, contests.points + virtual, strengths, inverse)

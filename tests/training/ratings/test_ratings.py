@@ -130,6 +130,13 @@ def test_a_perfect_score_has_a_finite_rating_with_a_wide_interval(games):
     assert found.difference("c", "a").high - found.difference("c", "a").value < 70
 
 
+def test_an_agent_between_far_off_opponents_gets_a_huge_interval():
+    routs = [match("x", "g0", 8, 0), match("x", "g199", 0, 8), match("y", "x", 20, 20)]
+    found = rate(chain(200, 39, 1) + routs)
+    assert found.of("g0").elo < found.of("x").elo < found.of("g199").elo < found.of("x").error
+    assert found.of("g199").elo == pytest.approx(rate(chain(200, 39, 1)).of("g199").elo, abs=0.1)
+
+
 def test_groups_that_never_met_are_not_compared():
     found = rate([match("a", "random", 6, 4), match("x", "y", 30, 10)])
     x, y = found.of("x"), found.of("y")
