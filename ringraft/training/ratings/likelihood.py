@@ -59,11 +59,11 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     seats = contests.seats
     strengths, virtual = _first_guess(contests, fixed), np.zeros(seats.shape)
     is_taken = np.isfinite(contests.bias)
-    floor = _information(is_taken * 1.0, np.full((len(seats), 1), INFORMATION_MIN * contests.points.max()))
+    floor = INFORMATION_MIN * contests.points.max() * (is_taken[:, :, None] & is_taken[:, None, :])
     for iteration in range(ITERATIONS_MAX):
         chances = _chances(contests, strengths)
         games = (contests.points + virtual).sum(1, keepdims=True)
-        information = _information(chances, games) + floor
+        information = _information(chances, games, floor)
         inverse = _inverse(_matrix(seats, information, len(fixed)), fixed)
         virtual = _virtual_points(inverse[seats[:, :, None], seats[:, None, :]], chances, games)
         step = _damped(contests, contests.points + virtual, strengths, inverse)
@@ -103,8 +103,8 @@ def _chances(contests: Contests, strengths: Floats) -> Floats:
     return odds
 
 
-def _information(chances: Floats, games: Floats) -> Floats:
-    found = -games[:, :, None] * chances[:, :, None] * chances[:, None, :]
+def _information(chances: Floats, games: Floats, floor: Floats | float = 0.0) -> Floats:
+    found: Floats = -np.maximum(games[:, :, None] * chances[:, :, None] * chances[:, None, :], floor)
     diagonal = np.arange(chances.shape[1])
     # Summing the other seats is exact also where a chance rounds to 1.
     found[:, diagonal, diagonal] = 0
