@@ -25,7 +25,7 @@ RATING_SHARE: Final = 0.1
 RATING_GAMES_MAX: Final = 400
 """The most rating games after one decision. They measure a model to about 35 Elo."""
 RATING_OPPONENTS_MAX: Final = 4
-RATING_MATCH_MIN: Final = 8
+RATING_MATCH_MIN: Final = 4
 """Another opponent is added only for this many games, because each item has to fetch and load its models."""
 NEAR: Final = 8
 """Models up to this many promotions back are chosen twice as often. A game against a far weaker one tells little."""

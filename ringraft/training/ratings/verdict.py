@@ -75,7 +75,7 @@ def verdict(ratings: Ratings, models: Sequence[str], best: str | None) -> Verdic
         _Stretch.of(ratings, new, old, last - place[old])
         for new, old, last in ((model, first, end), (since, first, place[since]), (model, since, end))
     )
-    return Verdict(_state(gain, earlier, recent, len(older)), model, first, gain.elo, since, recent.elo, newer)
+    return Verdict(_state(gain, earlier, recent), model, first, gain.elo, since, recent.elo, newer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +100,11 @@ class _Stretch:
         return self.generations >= RECENT_MIN and self.elo.low <= 0 and self.elo.high < FLAT_ELO * self.generations
 
 
-def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch, looks: int) -> State:
-    """``gain`` consists of ``earlier`` and ``recent``. ``looks`` is the number of times it could have been judged."""
-    # Every rated model is another chance of a false alarm. The k-th may use 1 / (k (k + 1)) of them, which sums to 1.
+def _state(gain: _Stretch, earlier: _Stretch, recent: _Stretch) -> State:
+    """``gain`` consists of ``earlier`` and ``recent``."""
+    # Every generation is another chance of a false alarm, also one whose model is rejected, because the best model
+    # then gets more games. The k-th may use 1 / (k (k + 1)) of the false alarms, which sums to 1.
+    looks = gain.generations
     margin = -NormalDist().inv_cdf(FALSE_ALARMS / (looks * (looks + 1))) * math.sqrt(gain.variance)
     if gain.elo.value < -margin:
         return State.LOSING

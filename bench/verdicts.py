@@ -1,0 +1,221 @@
+"""Checks the ratings and the verdict against known strengths, with the product's own planners and rating code.
+
+    python -m bench.verdicts                       every case at 10, 50 and 200 generations; about 10 minutes
+    python -m bench.verdicts --generations 20 --runs 50 --only loop
+
+Only the games are simulated. A trained model has the strength of the model that it started from, plus the case's gain.
+The verdict is read after every generation up to the 20th and then after every tenth, as a user would look at it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import statistics
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import product
+from typing import Any, Final
+
+from rich.console import Console
+from rich.progress import track
+
+from ringraft.state.training import evaluation_config, with_replaced
+from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
+from ringraft.training.planners.planning import PLANNERS
+from ringraft.training.planners.steps import FinishedItem
+from ringraft.training.ratings.fit import rate_pool
+from ringraft.training.ratings.pool import Pool
+from ringraft.training.ratings.statistics import expected_score
+from ringraft.training.ratings.verdict import Verdict, verdict
+from ringraft.training.stages.results import result_of
+
+GAME: Final = {"board_type": "toy", "num_players": 2, "source": "executor"}
+ANCHOR, ANCHOR_ELO, FIRST_ELO = "random", 400.0, 600.0
+GAIN_ELO: Final = 30.0
+SELFPLAY_GAMES: Final = 200
+"""Games for each training: the default of a loop. A campaign's default is ten times that, with more rating games."""
+EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 10
+RUNS: Final = {10: 400, 50: 100, 200: 40}
+CURVES: Final = ("none", "steady", "stops")
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """One kind of run. With the curve ``stops``, the gain ends after half of the generations."""
+
+    planner: str
+    gate: bool
+    curve: str
+    generations: int
+    draws: float = 0.0
+    """The share of draws between equal models."""
+    options: Mapping[str, Any] = field(default_factory=dict)
+    """More fields for the loop, or for the campaign's ``judge``."""
+
+    def gain(self, generation: int) -> float:
+        gains = self.curve == "steady" or (self.curve == "stops" and generation <= self.generations // 2)
+        return GAIN_ELO if gains else 0.0
+
+
+class Run:
+    """One seeded run of a case, on a stand-in for the cluster that finishes every item at once."""
+
+    def __init__(self, case: Case, seed: int) -> None:
+        self.case, self.seed = case, seed
+        self.strength = {ANCHOR: ANCHOR_ELO}
+        self.models: list[str] = []
+        self.best: str | None = None
+        self.earlier: tuple[tuple[int, str], ...] = ()
+        self.pool = Pool()
+        self.games = self.rating_games = 0
+
+    def generations(self) -> Iterator[int]:
+        """Run the case, and yield the number of judged models whenever it has grown."""
+        case, options = self.case, {"gate": self.case.gate, "games_per_item": SELFPLAY_GAMES, **self.case.options}
+        if case.planner == "loop":
+            fields = {"planner": "loop", "generations": case.generations}
+            for step in self._follow(plan_item("loop", "loop", GAME | fields | options)):
+                if step.get("step") == "judge" and step["generation"]:
+                    yield step["generation"]
+            yield case.generations
+            return
+        for generation in range(1, case.generations + 1):
+            self.games += SELFPLAY_GAMES
+            model = bytes.fromhex(self._train(self.best))
+            config = evaluation_config(GAME | {"judge": options}, model, is_of_campaign=True) or {}
+            list(self._follow(plan_item(f"w{generation}", "w", GAME | config | {"played": SELFPLAY_GAMES})))
+            yield generation
+
+    def _follow(self, plan: Mapping[str, Any] | None) -> Iterator[Mapping[str, Any]]:
+        """Run a plan's steps. Yield each one's result when its items have finished."""
+        done: dict[str, FinishedItem] = {}
+        while plan is not None:
+            known = {"earlier": [{"number": number, "model": model} for number, model in self.earlier]}
+            config = {**plan["config"], "promoted": self.best, CLUSTER_FIELD: known}
+            step = PLANNERS[config["planner"]](plan["work_id"], config, done)
+            if "promote" in step.result:
+                self.earlier = with_replaced(self.earlier, self.best) if self.best else ()
+                self.best = step.result["promote"]["model"]
+            done = {item["work_id"]: FinishedItem("COMPLETED", self._result(item)) for item in step.spawn}
+            plan = step.then
+            yield step.result
+
+    def _result(self, item: Mapping[str, Any]) -> dict[str, Any]:
+        config = item["config"]
+        if item["work_type"] == "training":
+            return {"model": self._train(config.get("model"))}
+        self.games += config["num_games"]
+        if item["work_type"] == "selfplay":
+            return {"sha256": f"{self.games:064x}", "games": config["num_games"]}
+        self.rating_games += config["num_games"] * (".rating." in item["work_id"])
+        counts = self._play(item["work_id"], config)
+        if result := result_of({**item, "state": "COMPLETED", "result": counts}, self.games):
+            self.pool.add([result])
+        return counts
+
+    def _train(self, parent: str | None) -> str:
+        model = f"{len(self.models) + 1:064x}"
+        self.strength[model] = self.strength[parent] + self.case.gain(len(self.models)) if parent else FIRST_ELO
+        self.models.append(model)
+        return model
+
+    def _play(self, work_id: str, config: Mapping[str, Any]) -> dict[str, int]:
+        """Play a match. As with a real program, a repeated seed repeats the games."""
+        players = config["candidate"], config["opponent"]
+        rng = random.Random(f"{self.seed} {config.get('seed', work_id)} {config['first_game']} {players}")
+        score = expected_score(self.strength[players[0]] - self.strength[players[1]])
+        draw = 2 * self.case.draws * min(score, 1 - score)
+        outcomes = rng.choices("wdl", (score - draw / 2, draw, 1 - score - draw / 2), k=config["num_games"])
+        return {"wins": outcomes.count("w"), "draws": outcomes.count("d"), "losses": outcomes.count("l")}
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What a user saw of one run, against the truth. A field is None where the run gave no such figure."""
+
+    holds_rating: bool | None
+    holds_gain: bool | None
+    margin: float | None
+    first_yes: int | None
+    """The generation after which the verdict first was "Yes"."""
+    state: str
+    rating_share: float
+
+
+def simulate(case: Case, seed: int) -> Outcome:
+    run, first_yes = Run(case, seed), None
+    for generation in run.generations():
+        is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0
+        if generation == case.generations or (is_due and first_yes is None):
+            ratings = rate_pool(run.pool, {ANCHOR: ANCHOR_ELO})
+            shown: Verdict = verdict(ratings, run.models[:generation], run.best)
+            first_yes = first_yes or (generation if shown.state == "gaining" else None)
+    row, gain = ratings.of(run.best) if run.best else None, shown.gain
+    true_gain = run.strength[shown.model] - run.strength[shown.first] if shown.model and shown.first else 0.0
+    return Outcome(
+        None if row is None else abs(row.elo - run.strength[row.model]) <= row.error,
+        None if gain is None else gain.low <= true_gain <= gain.high,
+        None if gain is None else (gain.high - gain.low) / 2,
+        first_yes,
+        str(shown.state),
+        run.rating_games / run.games,
+    )
+
+
+def summary(outcomes: Sequence[Outcome]) -> dict[str, float | None]:
+    """The shares of the runs in percent, and the median margin of the gain in Elo."""
+
+    def percent(values: Sequence[bool | None]) -> float | None:
+        known = [each for each in values if each is not None]
+        return round(100 * sum(known) / len(known), 1) if known else None
+
+    margins = [each.margin for each in outcomes if each.margin is not None]
+    return {
+        "rating_held": percent([each.holds_rating for each in outcomes]),
+        "gain_held": percent([each.holds_gain for each in outcomes]),
+        "margin": round(statistics.median(margins)) if margins else None,
+        "yes_ever": percent([each.first_yes is not None for each in outcomes]),
+        "yes_by_20": percent([(each.first_yes or 21) <= 20 for each in outcomes]),
+        "yes_at_end": percent([each.state == "gaining" for each in outcomes]),
+        "plateau_at_end": percent([each.state == "plateau" for each in outcomes]),
+        "rating_share": round(100 * statistics.fmean(each.rating_share for each in outcomes), 1),
+    }
+
+
+def cases(lengths: Sequence[int], options: Mapping[str, Any]) -> Iterator[Case]:
+    for generations, curve in product(lengths, CURVES):
+        for planner, gate in product(("loop", "campaign"), (True, False)):
+            yield Case(planner, gate, curve, generations, options=options)
+        yield Case("loop", True, curve, generations, draws=0.5, options=options)
+
+
+def name_of(case: Case) -> str:
+    details = ("" if case.gate else ", no gate") + (", draws" if case.draws else "")
+    return f"{case.generations} {case.curve} {case.planner}{details}"
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS))
+    parser.add_argument("--runs", type=int, help=f"seeded runs of each case; by default {RUNS} by generations")
+    parser.add_argument("--only", default="", help="run the cases whose name contains this")
+    parser.add_argument("--options", type=json.loads, default={}, help='planner fields, such as {"rating_share": 0.2}')
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    console = Console(stderr=True)
+    for case in cases(options.generations, options.options):
+        if options.only not in (name := name_of(case)):
+            continue
+        runs = options.runs or RUNS.get(case.generations, 100)
+        seeds = track(range(runs), name, console=console, transient=True, disable=not console.is_terminal)
+        found = summary([simulate(case, seed) for seed in seeds])
+        text = f"{name:<30}" + "  ".join(f"{key} {value!s:>5}" for key, value in found.items())
+        print(json.dumps({"case": name, "runs": runs, **found}) if options.json else text, flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
