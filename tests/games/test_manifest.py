@@ -37,6 +37,12 @@ def command_of(text):
     return parse(f"name: g\nselfplay:\n  command: {text}\n".encode()).stages["selfplay"].command
 
 
+def test_a_game_has_a_gate_unless_it_says_false():
+    assert parse(FULL.encode()).gate and not parse(f"{FULL}gate: false\n".encode()).gate
+    with pytest.raises(ManifestError, match="gate: "):
+        parse(f"{FULL}gate: 0.55\n".encode())
+
+
 def test_every_field_is_read():
     game = parse(FULL.encode())
     assert (game.name, game.players, game.setup) == ("nim", (3, 2), ("sh", "setup.sh"))

@@ -30,6 +30,18 @@ else:
         json.dump([config, os.getpid()], file)
 """
 
+COIN_TOSS = """
+import json, random, sys
+stage, seed, value = sys.argv[1:4]
+if stage == "match":
+    rng, games = random.Random(seed), int(value)
+    wins = sum(rng.random() < 0.5 for _ in range(games))
+    print(json.dumps({"wins": wins, "draws": 0, "losses": games - wins}))
+else:
+    with open(f"{value}/{stage}", "w") as file:
+        file.write(stage + seed)
+"""
+
 
 class Secured(Cluster):
     def __init__(self, directory):
@@ -84,6 +96,17 @@ class Secured(Cluster):
     def ratings(self, config):
         return {row["agent"]: row for row in self.get("n1", f"/elo/leaderboard?config={config}").ok()["items"]}
 
+    def add_coin_toss(self, name, **fields):
+        """Register a game whose models are all as strong as `random`."""
+        program = [sys.executable, "-I", "-S", "toss.py"]
+        stages = {stage: {"command": [*program, stage, "{seed}", "{out}"]} for stage in ("selfplay", "train")}
+        stages["match"] = {"command": [*program, "match", "{seed}", "{num_games}", "{candidate}", "{opponent}"]}
+        (self.directory / name).mkdir()
+        (self.directory / name / "toss.py").write_text(COIN_TOSS)
+        (self.directory / name / "game.yaml").write_text(yaml.safe_dump({"name": name, **stages, **fields}))
+        added = self.cli("developer", "game", "add", name)
+        assert added.returncode == 0, added.stderr
+
     def improve_by_campaigns(self, name, games):
         judge = {"games_per_round": 40, "games_per_item": 40, "elo1": 150}
         play = {"work_type": "selfplay", "config": {"board_type": name}, "target": games, "item_units": games // 2}
@@ -134,6 +157,33 @@ def test_the_game_of_declared_executors_goes_through_campaigns_and_a_loop(cluste
     assert (report["state"], report["final"]["against"]) == ("done", model)
     assert cluster.get("n1", "/models/square8_2p").ok()["model"] == report["best"] != model
     eventually(lambda: cluster.ratings("square8_2p").get(report["best"]))
+
+
+@pytest.mark.long
+def test_a_game_of_coin_tosses_shows_no_gain(cluster):
+    cluster.add_coin_toss("coin")
+    report = cluster.plan("loop", board_type="coin", generations=10, games_per_item=200, seed=1)
+    assert sum(entry["promoted"] for entry in report["history"]) > 2, "luck promotes some"
+    progress = cluster.get("n1", "/training/progress?config=coin_2p").ok()
+    verdict, best = progress["verdict"], cluster.ratings("coin_2p")[report["best"]]
+    assert verdict["state"] in ("unclear", "plateau") and verdict["gain"]["low"] < 0 < verdict["gain"]["high"]
+    assert abs(best["elo"] - 400) < best["error"] and not best["is_provisional"]
+
+
+def test_campaigns_without_a_gate_promote_every_model_and_rate_it_against_the_one_before(cluster):
+    cluster.add_coin_toss("open", gate=False)
+    train = {"work_type": "training", "config": {"board_type": "open"}, "training": {"min_games": 90, "cooldown_s": 0}}
+    assert cluster.post("n1", "/campaigns", train | {"target": 2}).ok()["warnings"] == []
+    for count in (1, 2):
+        cluster.run("selfplay", "open", num_games=90)
+        eventually(lambda count=count: cluster.get("n1", "/models/open_2p").body.get("promotions") == count, END_S)
+    models = cluster.get("n1", "/models/open_2p").ok()
+    assert [*(each["model"] for each in models["earlier"]), models["model"]] == models["trained"]
+    eventually(lambda: cluster.get("n1", "/training/progress?config=open_2p").ok()["verdict"]["gain"], END_S)
+    [warning] = cluster.post("n1", "/campaigns", train | {"config": {"board_type": "open", "judge": None}}).ok()[
+        "warnings"
+    ]
+    assert 'judge={"gate": false}' in warning
 
 
 def test_gauntlets_tournaments_and_tuning_take_a_registered_game(cluster):

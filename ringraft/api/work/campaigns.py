@@ -259,7 +259,10 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         + ("" if fault.code == "unsatisfiable" else f": the {order.work_type} executor would refuse every item")
         for fault in faults
     ]
-    if order.games is not None and config.get("judge", {}) is not None and found[0] is None:
+    if order.games is not None and config.get("judge", {}) is None:
+        fix = 'to promote every model that can play, use judge={"gate": false}'
+        found.append(f"with judge=null no trained model becomes the best, so self-play and training get none; {fix}")
+    elif order.games is not None and found[0] is None:
         for work_type in ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))

@@ -266,11 +266,12 @@ loop = _group(Kind(
     "Each generation plays games, trains a model on them, and promotes the model if it beats the best one so far. The "
     "main keys are board_type, generations (default 3) and three numbers of games: num_games of self-play per "
     "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
-    "(200). docs/training.md lists all keys.",
+    "(200). gate=false promotes every model that can play. docs/training.md lists all keys.",
     "board_type=hex5 generations=4 --wait",
     _loop_advance,
     {"GENERATIONS#": _fraction("generation", "generations"), "BEST MODEL": _agent("best")},
     (Rows("history", {"GENERATION#": lambda row: row["generation"] + 1, "GAMES#": "games",
-                      "MODEL": lambda row: row["model"][:HASH_CHARS], "SCORE#": "score", "ELO GAIN#": _interval("elo"),
-                      "PROMOTED": lambda row: bool(row["promoted"]), "+SHA-256": "model"}),),
+                      "MODEL": lambda row: row["model"][:HASH_CHARS], "GATE SCORE#": "score",
+                      "GATE ELO#": _interval("elo"), "PROMOTED": lambda row: bool(row["promoted"]),
+                      "+SHA-256": "model"}),),
 ))  # fmt: skip

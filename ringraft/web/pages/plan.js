@@ -63,6 +63,8 @@ export function view(report, { path: [, kind, id] }) {
 
 const interval = (elo) =>
   elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
+/** A perfect score only bounds the gain from below. */
+const gain = ({ elo, score }) => (score.value === 1 ? h("b", `at least ${signed(elo.low)}`) : interval(elo));
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
 
 function gauntlet(report) {
@@ -96,13 +98,13 @@ function loop({ generation, generations, step, best, final, history, state }) {
         ["Generations", ofTotal(generation, generations)],
         state === "running" && ["Now", steps[step] ?? step],
         ["Best model", shortHash(best)],
-        final && ["Last model against the first", interval(final.elo), record(final)],
+        final && ["Last model against the first", gain(final), record(final)],
       ),
     ),
     history.length > 0 &&
       card(
         "Generations",
-        { flush: true },
+        { flush: true, aside: muted("Gate results flatter the promoted models, and do not add up to a gain") },
         table(
           "Generations",
           [
@@ -110,8 +112,8 @@ function loop({ generation, generations, step, best, final, history, state }) {
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
             ["Against", (one) => h("code", shortHash(one.against)), "wide"],
             ["Verdict", (one) => (one.promoted ? badge("Promoted", "green") : badge("Rejected"))],
-            ["Score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
-            ["Elo gain", (one) => interval(one.elo), "number"],
+            ["Gate score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
+            ["Gate Elo", (one) => interval(one.elo), "number"],
             ["Self-play games", (one) => count(one.games), "number wide"],
           ],
           history.toReversed(),

@@ -1,0 +1,42 @@
+"""The quick version of ``bench.verdicts``: ratings and verdicts against known strengths. Every run is seeded."""
+
+from bench.verdicts import Case, Run, simulate, summary
+from tests.breadth import by_tier
+
+SETUPS = [
+    ("loop", True, 0.0),
+    ("loop", True, 0.5),
+    ("loop", False, 0.0),
+    ("campaign", True, 0.0),
+    ("campaign", False, 0.0),
+]
+
+
+def outcomes(curve, generations, runs):
+    cases = [Case(planner, gate, curve, generations, draws) for planner, gate, draws in SETUPS]
+    return summary([simulate(cases[seed % len(cases)], seed) for seed in range(runs)])
+
+
+def test_without_a_gain_the_intervals_hold_and_the_answer_is_rarely_yes():
+    found = outcomes("none", 10, by_tier(60, long=400))
+    assert min(found["rating_held"], found["gain_held"]) >= 90
+    assert found["yes_ever"] <= 5 and found["rating_share"] <= 10
+
+
+def test_a_steady_gain_is_measured_and_gets_a_yes_within_20_generations():
+    found = outcomes("steady", 20, by_tier(20, long=200))
+    assert min(found["rating_held"], found["gain_held"], found["yes_by_20"]) >= 90
+
+
+def test_a_gain_that_stops_is_seen_as_a_plateau():
+    found = outcomes("stops", 60, by_tier(5, long=50))
+    assert found["yes_ever"] >= 90 and found["plateau_at_end"] >= 80
+
+
+def test_a_long_run_plays_near_and_far_opponents_from_a_short_list():
+    run = Run(Case("campaign", False, "none", by_tier(300, long=1000)), 0)
+    list(run.generations())
+    assert len(run.earlier) <= 11 and run.earlier[0][1] == run.models[0]
+    number = {model: place for place, model in enumerate(run.models)}
+    pairs = (contest.agents for contest in run.pool.contests() if "random" not in contest.agents)
+    assert {abs(number[one] - number[other]).bit_length() for one, other in pairs} >= set(range(1, 10))
