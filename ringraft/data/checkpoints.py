@@ -50,6 +50,10 @@ class Origin(NamedTuple):
         return cls(found[1].decode(), int(found[2]), int(found[3]))
 
 
+TRAINER_STATE: Final = Origin("trainer-state", 10**16 - 1, 0)
+"""The origin of the files of a dataset's trainer state. No token is that large, so they expire like other files."""
+
+
 def is_garbage(sha256: str, origin: Origin, item: Mapping[str, Any]) -> bool:
     """Whether no present or future checkpoint of the item can need the file."""
     current = item.get("checkpoint")
@@ -90,7 +94,8 @@ class CheckpointSweeper:
             return
         by_item: dict[str, set[str]] = {}
         for sha256, origin in self._origins.items():
-            by_item.setdefault(origin.work_id, set()).add(sha256)
+            if origin != TRAINER_STATE:
+                by_item.setdefault(origin.work_id, set()).add(sha256)
         self._watches = {
             work_id: known if (known := self._watches.get(work_id)) and known.files >= files else _Watch(files)
             for work_id, files in by_item.items()

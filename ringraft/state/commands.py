@@ -578,7 +578,7 @@ class ImportGames:
     """Add games that were played elsewhere to a dataset, and optionally models and a trainer's state.
 
     Result: ``{status: imported, dataset, added, offset}``. An import may take many commands. Items that it has already
-    added are skipped, so any of them can be repeated.
+    added are skipped, so any of them can be repeated. An empty one only reports the ``offset``.
     """
 
     class_key: str

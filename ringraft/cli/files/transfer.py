@@ -16,7 +16,7 @@ from ringraft.cli.support.output import echo, echo_err, plural, print_json, tran
 
 
 @contextmanager
-def _local_files() -> Iterator[None]:
+def local_files() -> Iterator[None]:
     """Turn an OSError from a local file into a one-line error message."""
     try:
         yield
@@ -42,7 +42,7 @@ async def put(target: Target, file: Path) -> int:
 
     require_path(file)
     async with target.client() as client:
-        with _local_files(), transfer_bar(file.name) as progress:
+        with local_files(), transfer_bar(file.name) as progress:
             sha256 = await Queue(client).put_file(file, progress=progress)
             described = _described(sha256, file)
     if target.as_json:
@@ -71,7 +71,7 @@ async def get(target: Target, sha256: str, to: str) -> int:
     if not SHA256.match(sha256 := sha256.lower()):
         raise click.UsageError(f"{sha256[:80]!r} is not a SHA-256: give all 64 hexadecimal digits")
     async with target.client() as client:
-        with _local_files(), transfer_bar(sha256[:12]) as progress:
+        with local_files(), transfer_bar(sha256[:12]) as progress:
             if to.endswith("/"):
                 os.makedirs(to, exist_ok=True)
             path = await Queue(client).get_file(sha256, to, progress=progress)
@@ -112,7 +112,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
             found = [artifacts.completed(await items.read(client, work_id))]
         else:
             found = await artifacts.group_items(client, str(group))
-        with _local_files(), transfer_bar(work_id or str(group)) as progress:
+        with local_files(), transfer_bar(work_id or str(group)) as progress:
             saved = await artifacts.download(client, artifacts.plan(found, to, by_item=work_id is None), to, progress)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
     if target.as_json:

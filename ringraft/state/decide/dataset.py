@@ -136,6 +136,9 @@ def import_games(tables: Tables, op: ops.ImportGames, at: EntryContext) -> Decis
     if op.offset > done:
         message = f"{done} items of this import are in {key}, so it cannot go on at {op.offset}: start it again"
         return Rejected("conflict", message)
+    answer = {"status": "imported", "dataset": key, "added": 0, "offset": done}
+    if not (op.items or op.window or op.models or op.best or op.state):
+        return Decision(Done(answer))
     items = [Played(min(at.wall_ms, one[0]), *one[1:]) for one in op.items[done - op.offset :]]
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
@@ -155,7 +158,7 @@ def import_games(tables: Tables, op: ops.ImportGames, at: EntryContext) -> Decis
         if isinstance(promotion, Rejected):
             return promotion
         records, events = records | dict(promotion.records), promotion.events
-    answer = {"status": "imported", "dataset": key, "added": len(items), "offset": imports[op.source]}
+    answer |= {"added": len(items), "offset": imports[op.source]}
     return Decision(Done(answer), events=events, records=records)
 
 

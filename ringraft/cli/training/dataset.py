@@ -1,0 +1,182 @@
+"""``ringraft dataset``: the games, models and trainer's state of a game or an experiment."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from ringraft.cli.files.data import size
+from ringraft.cli.files.transfer import local_files
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import ago, count_bar, echo, echo_err, plural, print_fields, print_json
+from ringraft.cli.support.request import Rows, ask_confirmation, get_command
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+
+COUNT = click.IntRange(0, 1 << 40)
+with_name = click.option("--name", help="The experiment. Default: the game's own dataset.")
+
+
+@click.group()
+def dataset() -> None:
+    """Show, export and import the games that trainings use.
+
+    GAME is a game, or a variant such as hex8_2p. Its loops and campaigns share one dataset, and each experiment has its
+    own. The window is the newest part, which a training gets.
+
+    \b
+    Examples:
+      ringraft dataset show hex8
+    """
+
+
+ALL = Rows(
+    "items",
+    {"VARIANT": "config", "NAME": "name", "GAMES#": "games", "ROWS#": "rows", "FILES#": "files",
+     "SIZE#": lambda row: size(row["bytes"])},
+)  # fmt: skip
+dataset.add_command(get_command("list", "/datasets", "List the datasets.", ALL, example="dataset list"))
+
+
+def _route(game: str, name: str | None) -> str:
+    if not game.strip("."):
+        raise click.UsageError(f"{game!r} is not a game; `ringraft game list` shows the known ones")
+    return "/datasets/" + quote(game if name is None else f"{game}:{name}", safe=":")
+
+
+@dataset.command()
+@click.argument("game")
+@with_name
+@cluster_command
+@watchable
+async def show(target: Target, game: str, name: str | None) -> int:
+    """Show the games, rows, files and bytes, in all and in the window.
+
+    \b
+    Examples:
+      ringraft dataset show hex8 --name baseline
+    """
+    async with target.client() as client:
+        found = await client.get(_route(game, name))
+    if target.as_json:
+        print_json(found)
+        return ExitCode.OK
+    state = found["state"]
+    least = [plural(count, unit[:-1]) for unit, count in found["window_size"].items() if count]
+    print_fields(
+        [
+            ("dataset", found["dataset"]),
+            ("window", f"the newest whole items that hold {' and '.join(least)}"),
+            ("best model", found["model"] or "none"),
+            ("trainer's state", f"{size(state['bytes'])}, saved {ago(state['saved_at'])}" if state else "none"),
+        ],
+        whole=True,
+    )
+    echo()
+    parts = (("all", found), ("window", found["window"]))
+    rows = [(part, one["games"], one["rows"], one["files"], size(one["bytes"])) for part, one in parts]
+    print_table(("PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
+    return ExitCode.OK
+
+
+@dataset.command()
+@click.argument("game")
+@click.option("--to", required=True, type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
+              help="The directory to write into.")  # fmt: skip
+@with_name
+@cluster_command
+async def export(target: Target, game: str, to: Path, name: str | None) -> int:
+    """Download the files of games, the models and the trainer's state.
+
+    Run the command again to resume it, or to add what is new. `dataset import` reads the directory.
+
+    \b
+    Examples:
+      ringraft dataset export hex8 --to hex8-run
+    """
+    from ringraft.cli.training.dataset_export import export_to
+
+    async with target.client() as client:
+        with local_files(), count_bar("files") as progress:
+            done = await export_to(client, _route(game, name), to, progress)
+    if target.as_json:
+        print_json(done)
+    else:
+        state = ", the trainer's state" if done["state"] else ""
+        echo_err(f"{_games(done)}, {plural(done['models'], 'model')}{state} in {to}")
+        if done["expired"]:
+            echo_err(f"{plural(done['expired'], 'older file')} had expired (data.retention_s)")
+    if done["missing"]:
+        message = f"no reachable node has {plural(done['missing'], 'file')} of the window, the models or the state"
+        raise CommandFailed(ExitCode.ERROR, f"{message}; run the command again when all voters are up")
+    return ExitCode.OK
+
+
+def _games(done: dict[str, Any]) -> str:
+    return f"{plural(done['games'], 'game')} in {plural(done['files'], 'file')}"
+
+
+@dataset.command("import")
+@click.argument("game")
+@click.argument("paths", nargs=-1, metavar="PATH…", type=click.Path(path_type=Path))
+@click.option("--games", type=COUNT, help="The number of games in all these files. An export knows its own.")
+@click.option("--rows", type=COUNT, help="The number of training rows in them, for {total_rows}. Default: 0.")
+@with_name
+@click.option("--model", type=click.Path(path_type=Path), metavar="FILE", help="Make this model the best one.")
+@click.option("--state", type=click.Path(path_type=Path), metavar="DIR", help="The trainer's state.")
+@cluster_command
+async def import_(target: Target, game: str, name: str | None, **given: Any) -> int:
+    """Add games that were played elsewhere, to continue a run.
+
+    A PATH is a file of games, a directory of such files, or a directory that `dataset export` wrote. Files are ordered
+    by their modification times. Run the command again to resume it; no game is added twice.
+
+    \b
+    Examples:
+      ringraft dataset import hex8 old/selfplay --games 20000 --model old/best.npz
+      ringraft dataset import hex8 hex8-run --name copy
+    """
+    from ringraft.cli.training.dataset_import import read_source, upload
+
+    with local_files():
+        source = read_source(**given)
+    async with target.client() as client:
+        with local_files(), count_bar("items") as progress:
+            done = await upload(client, _route(game, name), source, progress)
+    if target.as_json:
+        print_json(done)
+    else:
+        more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
+        before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
+        echo_err(f"{done['dataset']}: imported {', '.join([_games(done), *more])}{before}")
+    return ExitCode.OK
+
+
+@dataset.command()
+@click.argument("game")
+@with_name
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@cluster_command
+async def delete(target: Target, game: str, name: str | None, yes: bool) -> int:
+    """Forget the games and the trainer's state, so that their files expire.
+
+    The models and ratings stay. Cancel the dataset's loops and campaigns first.
+
+    \b
+    Examples:
+      ringraft dataset delete hex8 --name baseline --yes
+    """
+    if not yes:
+        ask_confirmation(f"Forget the games and the trainer's state of {name or game}?")
+    async with target.client() as client:
+        while (done := await client.post(f"{_route(game, name)}/delete"))["status"] != "deleted":
+            pass
+    if target.as_json:
+        print_json(done)
+    else:
+        echo_err(f"{done['dataset']} is deleted")
+    return ExitCode.OK

@@ -1,0 +1,248 @@
+"""Reads files of games, models and a trainer's state from this machine, and adds them to a dataset."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
+from ringraft.client import Client
+from ringraft.client.transfer import put_file
+from ringraft.data.checkpoints import TRAINER_STATE
+from ringraft.data.store import Store, StoreError
+from ringraft.state.decide.dataset import IMPORT_FILES_MAX
+from ringraft.state.decide.file import MODEL_HISTORY_MAX
+from ringraft.worker.files.checkpoint_files import BadCheckpoint, Changed, Packer, scan
+
+REQUEST_FILES: Final = 200
+"""Files per request, and so at most the uploads that an interrupted import repeats."""
+AMOUNT, PATH = Field(Integer(0, 1 << 40), required=True), String(4096, 1)
+ITEM: Final = Checker(
+    Object(
+        {
+            "games": AMOUNT,
+            "rows": AMOUNT,
+            "time_ms": Field(Integer(0, INTEGER_MAX), required=True),
+            "files": Field(Array(PATH, IMPORT_FILES_MAX), required=True),
+        }
+    )
+)
+EXPORT: Final = Checker(
+    Object(
+        {
+            FORMAT_KEY: Field(Integer(FORMAT, FORMAT)),
+            "is_complete": Field(Boolean()),
+            "window_size": Field(Object(dict.fromkeys(("games", "items", "files"), AMOUNT)), required=True),
+            "trained": Field(Array(PATH, 1000), required=True),
+            **dict.fromkeys(("model", "state"), Field(Nullable(PATH), required=True)),
+        },
+        open=True,
+    )
+)
+
+
+class Played(NamedTuple):
+    """One item of the dataset."""
+
+    games: int
+    rows: int
+    time_ms: int
+    files: Sequence[Path]
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """Everything that one import adds."""
+
+    digest: str
+    """Identifies the games, so that the cluster recognises a repeated import."""
+    items: list[Played]
+    model: Path | None = None
+    state: Path | None = None
+    trained: list[Path] = field(default_factory=list)
+    window: dict[str, int] | None = None
+
+
+def _usage(message: str) -> CommandFailed:
+    return CommandFailed(ExitCode.USAGE, message)
+
+
+def read_source(
+    paths: Sequence[Path], games: int | None, rows: int | None, model: Path | None, state: Path | None
+) -> Source:
+    """Check the arguments and list the files, before anything is uploaded. Raises CommandFailed, OSError."""
+    for path in paths:
+        if not path.exists():
+            raise _usage(f"{path} does not exist; give a file of games, a directory of them, or an export's directory")
+    if model is not None and not model.is_file():
+        raise _usage(
+            f"--model {model} {'is not a file' if model.exists() else 'does not exist'}; give the model's file"
+        )
+    if state is not None and not state.is_dir():
+        what = "is not a directory" if state.exists() else "does not exist"
+        raise _usage(f"--state {state} {what}; give the directory in which the trainer keeps its state")
+    if not (paths or model or state):
+        raise _usage("there is nothing to import; give the files of games, --model or --state")
+    exports = [path for path in paths if manifest_in(path) is not None]
+    if exports and len(paths) > 1:
+        raise _usage(f"{exports[0]} is an export; import it by itself, and the other paths with a second command")
+    source = _export(exports[0], games, rows) if exports else _plain(paths, games, rows or 0)
+    trained = [*source.trained, model] if model else source.trained
+    return replace(source, model=model or source.model, state=state or source.state, trained=trained)
+
+
+def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
+    """Make an item of each file, with an equal share of the games and rows."""
+    files: dict[str, Path] = {}
+    for given in paths:
+        if not (found := list(_walk(given))):
+            raise _usage(f"{given} holds no file; give the directory of the files of games")
+        files |= {os.path.realpath(path): path for path in found}
+    if games is None and files:
+        raise _usage(f"--games is missing; give the number of games in these {len(files)} files")
+    if not files and (games or rows):
+        raise _usage("--games and --rows need a PATH; give the files of games")
+    stats = {path: path.stat() for path in files.values()}
+    ordered = sorted(stats, key=lambda path: (stats[path].st_mtime_ns, path))
+
+    def share(total: int, number: int) -> int:
+        return total * (number + 1) // len(ordered) - total * number // len(ordered)
+
+    items = [
+        Played(share(games or 0, number), share(rows, number), max(0, stats[path].st_mtime_ns // 1_000_000), [path])
+        for number, path in enumerate(ordered)
+    ]
+    described = json.dumps([(path.name, stats[path].st_size, stats[path].st_mtime_ns) for path in ordered])
+    return Source(hashlib.sha256(described.encode()).hexdigest(), items)
+
+
+def _walk(path: Path) -> Iterator[Path]:
+    """The file ``path``, or the files below it. Hidden files and links to directories are left out."""
+    if path.is_file():
+        yield path
+    elif path.is_dir():
+        for entry in path.iterdir():
+            if not entry.name.startswith(".") and not (entry.is_symlink() and entry.is_dir()):
+                yield from _walk(entry)
+
+
+def _export(directory: Path, games: int | None, rows: int | None) -> Source:
+    manifest, again = manifest_in(directory) or {}, "run `ringraft dataset export` into this directory again"
+    if not manifest.get("is_complete"):
+        raise _usage(f"the export in {directory} was interrupted; {again}")
+    for fault in EXPORT.faults(manifest)[:1]:
+        raise _usage(f"{directory / MANIFEST}: {fault.pointer} {fault.message}; {again}")
+    root = os.path.realpath(directory)
+
+    def inside(name: str) -> Path:
+        if "\0" in name or not os.path.realpath(directory / name).startswith(root + os.sep):
+            raise _usage(f"the export in {directory} names {name!r}, which is outside it; {again}")
+        if not (directory / name).exists():
+            raise _usage(f"{directory / name} does not exist; {again}")
+        return directory / name
+
+    items = []
+    for number, line in enumerate(inside(ITEMS).read_bytes().splitlines(), 1):
+        try:
+            item = json.loads(line) if line.strip() else None
+        except (ValueError, RecursionError):
+            raise _usage(f"{directory / ITEMS}: line {number} is not JSON; {again}") from None
+        for fault in ITEM.faults(item)[:1] if line.strip() else ():
+            raise _usage(f"{directory / ITEMS}: line {number}: {fault.pointer} {fault.message}; {again}")
+        if item is not None:
+            items.append(Played(item["games"], item["rows"], item["time_ms"], [inside(one) for one in item["files"]]))
+    for name, given in (("games", games), ("rows", rows)):
+        if given not in (None, total := sum(getattr(one, name) for one in items)):
+            raise _usage(f"--{name} is {given}, but the export in {directory} has {total}; leave --{name} out")
+    model, state = (manifest[name] and inside(manifest[name]) for name in ("model", "state"))
+    # A later export into the same directory starts with the same items, so its import adds only the new ones.
+    described = json.dumps([manifest.get("dataset"), manifest.get("born"), [one[:3] for one in items[:1]]])
+    trained = [inside(name) for name in manifest["trained"]]
+    return Source(hashlib.sha256(described.encode()).hexdigest(), items, model, state, trained, manifest["window_size"])
+
+
+async def upload(client: Client, route: str, source: Source, progress: Callable[[int, int], None]) -> dict[str, Any]:
+    """Upload what the dataset lacks, and return what was added. Raises CommandFailed, ClientError, OSError."""
+    turn = asyncio.Semaphore(TRANSFERS_MAX)
+
+    async def send(**fields: Any) -> dict[str, Any]:
+        answer: dict[str, Any] = await client.post(f"{route}/import", {"source": source.digest, **fields})
+        return answer
+
+    async def put(path: Path) -> dict[str, Any]:
+        async with turn:
+            return {"sha256": await put_file(client, path), "bytes": (await asyncio.to_thread(path.stat)).st_size}
+
+    async def sent(one: Played) -> dict[str, Any]:
+        return {**one._asdict(), "files": await asyncio.gather(*map(put, one.files))}
+
+    begun = await send()
+    offset, new = begun["offset"], source.items[begun["offset"] :]
+    if source.window is not None and new and not offset:
+        await _refuse_the_original(client, begun["dataset"], new[0])
+    # The model and the state come before the games, which may start a training at once.
+    trained = source.trained[-MODEL_HISTORY_MAX:]
+    others: dict[str, Any] = {"window": source.window, "models": [(await put(one))["sha256"] for one in trained]}
+    others["model"] = source.model and (await put(source.model))["sha256"]
+    others["state"] = source.state and await _put_state(client, source.state)
+    await send(**others)
+    for some in _requests(new):
+        progress(offset, len(source.items))
+        await send(offset=offset, items=await asyncio.gather(*map(sent, some)))
+        offset += len(some)
+    return {
+        "dataset": begun["dataset"],
+        "games": sum(one.games for one in new),
+        "rows": sum(one.rows for one in new),
+        "files": sum(len(one.files) for one in new),
+        "skipped": sum(len(one.files) for one in source.items[: begun["offset"]]),
+        "model": others["model"],
+        "state": others["state"] is not None,
+    }
+
+
+async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
+    """Raise CommandFailed if an export goes back into the dataset that it came from, whose games would count twice."""
+    if key in [one["dataset"] for one in (await client.get("/datasets", params={"consistency": "leader"}))["items"]]:
+        for one in (await client.get(f"/datasets/{key}/items", params={"end": "1"}))["items"]:
+            if (one["games"], one["rows"], one["time_ms"]) == first[:3]:
+                raise _usage(f"{key} already has the games of this export; import it under another --name")
+
+
+def _requests(items: Sequence[Played]) -> Iterator[list[Played]]:
+    some: list[Played] = []
+    files = 0
+    for one in items:
+        if some and files + len(one.files) > REQUEST_FILES:
+            yield some
+            some, files = [], 0
+        some.append(one)
+        files += max(1, len(one.files))
+    if some:
+        yield some
+
+
+async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
+    """Pack a directory like a checkpoint, and upload its files."""
+    with tempfile.TemporaryDirectory(prefix="ringraft-state-") as scratch:
+        store, real = Store(Path(scratch), free_bytes_min=0), await asyncio.to_thread(directory.resolve)
+        packer = Packer(store, real, TRAINER_STATE, None, threading.Event())
+        try:
+            packed = await asyncio.to_thread(lambda: packer.pack(scan(real), None))
+        except Changed:
+            raise _usage(f"--state {directory} changed while it was read; stop the trainer first") from None
+        except (BadCheckpoint, StoreError) as error:
+            raise CommandFailed(ExitCode.ERROR, f"--state {directory} cannot be packed in {scratch}: {error}") from None
+        for sha256 in packed.files:
+            await put_file(client, store.path(sha256))
+    return {"files": packed.files, "bytes": packed.size_bytes}

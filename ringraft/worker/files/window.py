@@ -1,0 +1,215 @@
+"""A trainer's copy of the windows of games: ``files/windows/<dataset>/<time>-<sha256>/<original name>``.
+
+A file is copied out of the store once and then serves every training whose window has it. It cannot be a link into the
+store, because its modification time gives the order of play, and because a program may be able to change it. A copy
+whose time has changed is made again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import tarfile
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.base.filenames import OVERFLOW_NAME, FileName
+from ringraft.client import ApiError
+from ringraft.data.store import Store, StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files.scratch import in_thread, remove_tree
+from ringraft.worker.files.staging import Staging
+from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.machine.user import User
+from ringraft.worker.reporting.reports import Cluster
+from ringraft.worker.task import WINDOW_FILE, ArgumentError
+
+DIRECTORY: Final = "windows"
+WINDOWS_KEPT: Final = 4
+"""The files of this many of a dataset's last windows stay, so that trainings of different sizes can alternate."""
+UNUSED_S: Final = 7 * 86_400.0
+"""The copy of a dataset is deleted after this long without a training."""
+STEP_FILES: Final = 256
+"""Files per call of a thread. A stopped attempt waits for one such call."""
+MS: Final = 1_000_000
+
+Files = Sequence[tuple[str, int]]
+"""(SHA-256, time of play in ms), oldest first."""
+
+
+class Windows:
+    """Provides each training with its window."""
+
+    def __init__(self, staging: Staging, cluster: Cluster) -> None:
+        self._staging = staging
+        self._cluster = cluster
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._running: defaultdict[str, list[int]] = defaultdict(list)
+        self._recent: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=WINDOWS_KEPT))
+        """Like ``_running``: by dataset, the time of each window's oldest file."""
+
+    async def stage(
+        self, dataset: Mapping[str, Any], run: Path, user: User | None, note: Callable[[str], None],
+        until: contextlib.ExitStack,
+    ) -> list[str]:  # fmt: skip
+        """Write the paths of an item's window to ``run/WINDOW_FILE``. They stay valid until ``until`` closes.
+
+        ``dataset`` is the item's ``game_dataset``. Returns the files that no node has. Raises ArgumentError,
+        ClientError, TransferFailed, StoreError, OSError.
+        """
+        key, files = dataset["dataset"], await self._read(dataset)
+        if not files:
+            raise ArgumentError(f"{key} had no games when this training was added: add selfplay first, or import some")
+        self._running[key].append(files[0][1])
+        until.callback(self._running[key].remove, files[0][1])
+        directory = self._staging.root / DIRECTORY / key
+        async with self._locks[key]:
+            self._recent[key].append(files[0][1])
+            in_use = {name for name, starts in self._running.items() if starts}
+            await in_thread(_prune, directory, min(*self._running[key], *self._recent[key]), in_use, user)
+            paths: dict[str, list[str]] = {}
+            for some in _steps(files):
+                paths |= await in_thread(_intact, directory, some)
+            new = [file for file in files if file[0] not in paths]
+            note(f"the window has {len(files)} files, of which {len(new)} are new to this worker")
+            missing = await self._staging.fetch([sha256 for sha256, _ in new], note)
+            for some in _steps([file for file in new if file[0] not in missing]):
+                paths |= await in_thread(_copied, self._staging.files.store, directory, some)
+        if not paths:
+            reason = next(iter(missing.values()), "it was deleted")
+            raise TransferFailed(f"no node has any of the {len(files)} files of the window: {reason}")
+        lacking = await in_thread(_write_list, run / WINDOW_FILE, files, paths)
+        if lacking:
+            note(f"continuing without {len(lacking)} files of the window that no node has, such as {lacking[0]}")
+        return lacking
+
+    async def _read(self, dataset: Mapping[str, Any]) -> Files:
+        """The window's files. One that several items have produced counts as of the first."""
+        window, times = dataset["window"], dict[str, int]()
+        first = window["first"] if window["files"] else None
+        while first is not None:
+            query = {"first": str(first), "end": str(window["end"]), "born": str(window["born"])}
+            try:
+                page = await self._cluster.get(f"/datasets/{dataset['dataset']}/items", params=query)
+            except ApiError as error:
+                if error.status != 404:
+                    raise
+                raise ArgumentError(error.detail) from None
+            for item in page["items"]:
+                for time_ms, file in enumerate(item["files"], item["time_ms"]):
+                    times.setdefault(file["sha256"], time_ms)
+            first = page["next"]
+        return list(times.items())
+
+
+def _steps(files: Files) -> Iterator[Files]:
+    return (files[first : first + STEP_FILES] for first in range(0, len(files), STEP_FILES))
+
+
+def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> None:
+    """Delete the dataset's copies from before ``oldest_ms``, unfinished copies, and datasets that are out of use."""
+    for level in (directory.parent, directory):
+        level.mkdir(mode=0o700, exist_ok=True)
+        if user is not None:
+            user.grant_traverse(level)
+    os.utime(directory)
+    for name in os.listdir(directory):
+        time_ms = name.partition("-")[0]
+        if not time_ms.isdecimal() or int(time_ms) < oldest_ms:
+            remove_tree(directory / name)
+    for other in directory.parent.iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if other.name not in in_use and time.time() - other.stat().st_mtime > UNUSED_S:
+                remove_tree(other)
+
+
+def _intact(directory: Path, files: Files) -> dict[str, list[str]]:
+    """The paths of the copies that exist and are unchanged, by SHA-256."""
+    found = {}
+    for sha256, time_ms in files:
+        with contextlib.suppress(OSError):
+            times = sorted(_times(f"{directory}/{time_ms}-{sha256}"))
+            if times and [each for each, _ in times] == _times_of(time_ms, len(times)):
+                found[sha256] = [path for _, path in times]
+    return found
+
+
+def _times(directory: str) -> Iterator[tuple[int, str]]:
+    with os.scandir(directory) as entries:
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                yield from _times(entry.path)
+            else:
+                yield entry.stat(follow_symlinks=False).st_mtime_ns, entry.path
+
+
+def _times_of(time_ms: int, count: int) -> list[int]:
+    """The modification times in ns of the files that share one millisecond."""
+    return [time_ms * MS + number * MS // count for number in range(count)]
+
+
+def _copied(store: Store, directory: Path, files: Files) -> dict[str, list[str]]:
+    """Copy files out of the store, and return their paths by SHA-256. Raises StoreError, ArgumentError, OSError."""
+    found = {}
+    for sha256, time_ms in files:
+        if not store.has(sha256):
+            continue
+        partial, whole = directory / f"partial-{sha256}", directory / f"{time_ms}-{sha256}"
+        name = store.name(sha256) or FileName(sha256)
+        try:
+            store.check_room(store.size(sha256), f"the window's copy of {name.text}")
+        except StoreError as error:
+            raise StoreError(f"{error}, or train on a smaller window") from error
+        partial.mkdir()
+        if name.text == OVERFLOW_NAME:
+            paths = unpack_overflow(store.path(sha256), partial, time_ms)
+        else:
+            copy_file(store.path(sha256), (paths := [partial / name.text])[0], 0o444)
+            os.utime(paths[0], ns=(time_ms * MS, time_ms * MS))
+        for path in paths:
+            # After a power cut, a copy with the right time must have the right content.
+            with path.open("rb") as file:
+                os.fsync(file.fileno())
+            path.parent.chmod(0o555)
+        partial.chmod(0o555)
+        remove_tree(whole)
+        partial.rename(whole)
+        found[sha256] = [str(whole / path.relative_to(partial)) for path in paths]
+    return found
+
+
+def unpack_overflow(archive: Path, directory: Path, time_ms: int) -> list[Path]:
+    """Extract the tar archive into which a worker packed excess artifacts. Raises ArgumentError, OSError."""
+    paths: list[Path] = []
+    try:
+        with tarfile.open(archive, "r:") as tar:
+            for member in tar:
+                name = FileName.of(member.name)
+                if name is None or member.type != tarfile.REGTYPE or not (content := tar.extractfile(member)):
+                    raise tarfile.ReadError(
+                        f"{member.name!r} in the artifact archive is not a regular file with a valid name"
+                    )
+                paths.append(directory / str(len(paths)) / name.text)
+                paths[-1].parent.mkdir()
+                with paths[-1].open("xb") as file:
+                    shutil.copyfileobj(content, file)
+                paths[-1].chmod(0o444)
+    except tarfile.TarError as error:
+        raise ArgumentError(f"/config/files: {OVERFLOW_NAME} is not an archive of artifacts: {error}") from None
+    for path, time_ns in zip(paths, _times_of(time_ms, len(paths)), strict=True):
+        os.utime(path, ns=(time_ns, time_ns))
+    return paths
+
+
+def _write_list(target: Path, files: Files, paths: Mapping[str, list[str]]) -> list[str]:
+    """Write one path on each line, and return the files that have none."""
+    target.parent.mkdir(mode=0o700, exist_ok=True)
+    with target.open("wb") as file:
+        for sha256, _ in files:
+            file.writelines(os.fsencode(os.path.abspath(path)) + b"\n" for path in paths.get(sha256, ()))
+    return [sha256 for sha256, _ in files if sha256 not in paths]
