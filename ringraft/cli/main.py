@@ -32,13 +32,13 @@ SECTIONS = {
     "Training": {
         "game": ("training.game:game", "Create, check and register your own games."),
         "loop": ("training.plans:loop", "Run self-play, training and evaluation in a loop."),
-        "model": ("training.models:model", "Show or change the best model of each game config."),
+        "model": ("training.models:model", "Show or change the best model of each game variant."),
         "dataset": ("training.dataset:dataset", "Show, export and import the games that trainings use."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
         "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
         "tournament": ("training.plans:tournament", "Play several agents against each other."),
         "cmaes": ("training.plans:cmaes", "Tune heuristic weights with CMA-ES."),
-        "priorities": ("training.models:priorities", "Show how self-play is divided between game configs."),
+        "priorities": ("training.models:priorities", "Show how self-play is divided between game variants."),
     },
     "Automation": {
         "campaign": ("work.campaign:campaign", "Generate work items until a target is reached."),

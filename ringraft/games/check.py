@@ -23,7 +23,7 @@ from ringraft.games.work_types import STAGE_NAMES
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import workdir
-from ringraft.worker.files.artifacts import Found, find_artifacts
+from ringraft.worker.files.artifacts import Found, data_matcher, find_artifacts
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import Finished
@@ -47,7 +47,7 @@ _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 _USES: Final = (
     ("selfplay", {"seed"}, "items may all play the same games"),
     ("selfplay", {"num_games"}, "each item counts as having played num_games games unless its result reports 'games'"),
-    ("train", {"files", "files_dir"}, "the trainer cannot find the self-play files"),
+    ("train", set(manifest.WINDOW), "the trainer cannot find the self-play files"),
     ("match", {"candidate", "agents"}, "the program does not know which player is the candidate"),
     ("match", {"opponent", "agents"}, "the program does not know which player is the opponent"),
     ("match", {"num_games", "agents"}, "the program does not know how many games to play"),
@@ -158,6 +158,9 @@ class _Trial:
         self._inputs: dict[str, Path] = {}
         self._latest: list[str] = []
         """The SHA-256 of each output file of the last run."""
+        self._names: list[str] = []
+        self._totals: dict[str, int] = {}
+        self._begun_ns = time.time_ns()
         self._players = game.players[0]
         self._runs = itertools.count()
 
@@ -181,11 +184,12 @@ class _Trial:
         """Run every stage, in the order of a training loop."""
         self._players = players
         stages, agents = self._game.stages, self._game.agents
+        self._totals = dict.fromkeys(manifest.TOTALS, 0)
         files = self._selfplay("selfplay", {}) if "selfplay" in stages else []
         model = None
         if "train" in stages and not files:
             self._report.steps.append(Step(self._named("train"), "skipped", "there are no games from selfplay"))
-        elif "train" in stages and (trained := self._run("train", "training", {"files": files})):
+        elif "train" in stages and (trained := self._run("train", "training", {"files": files, **self._totals})):
             model = trained["model"]
             more = self._selfplay("selfplay with a model", {"model": model})
             if more == files:
@@ -193,7 +197,7 @@ class _Trial:
                     "selfplay wrote identical files in two runs, so it may ignore {seed} and {model}"
                 )
             if more and "model" in stages["train"].placeholders:
-                self._run("train from a model", "training", {"files": files + more, "model": model})
+                self._run("train from a model", "training", {"files": files + more, "model": model, **self._totals})
         if "match" in stages:
             self._matches(model or agents[-1])
         if "tune" in stages:
@@ -246,8 +250,21 @@ class _Trial:
         return sign
 
     def _selfplay(self, name: str, config: Mapping[str, Any]) -> list[str]:
-        """Run the selfplay stage and return the SHA-256 of each file that it wrote."""
-        return self._latest if self._run(name, "selfplay", config) else []
+        """Run the selfplay stage and return the SHA-256 of each file of games that it wrote."""
+        result, train = self._run(name, "selfplay", config), self._game.stages.get("train")
+        if result is None:
+            return []
+        rows = result.get("rows")
+        self._totals["total_games"] += result["games"]
+        self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0
+        if rows is None and train is not None and any("{total_rows}" in argument for argument in train.command):
+            self._report.warnings.append(
+                'selfplay reports no rows, so {total_rows} stays 0; print a result such as {"rows": 250}'
+            )
+        for pattern in self._game.stages["selfplay"].data:
+            if not pattern.startswith("!") and not any(map(data_matcher([pattern]), self._names)):
+                self._report.warnings.append(f"{pattern!r} in selfplay.data matches no file; correct or remove it")
+        return self._latest
 
     def _named(self, name: str) -> str:
         return f"{name} ({self._players} players)" if len(self._game.players) > 1 else name
@@ -286,9 +303,11 @@ class _Trial:
     def _keep(self, name: str, stored: Found) -> None:
         """Copy a run's artifacts to read-only files that later runs can use as inputs."""
         self._report.warnings += [f"{name}: {note}" for note in stored.notes]
-        self._latest = []
+        self._latest, self._names = [], [each.entry["name"] for each in stored.artifacts]
         for each in stored.artifacts:
             assert each.path is not None
+            if each.entry.get("data") is False:
+                continue
             if each.size_bytes == 0 and each.entry.get("packed") is None:
                 self._report.warnings.append(f"{name} wrote the empty file {each.entry['name']}")
             sha256 = artifact(each.path)["sha256"]
@@ -297,6 +316,7 @@ class _Trial:
                 path = self._inputs[sha256] = self._root / "inputs" / sha256 / Path(each.entry["name"]).name
                 path.parent.mkdir(parents=True)
                 workdir.copy_file(each.path, path, 0o444)
+                os.utime(path, ns=(self._begun_ns + len(self._inputs) * 1_000_000,) * 2)
 
     def _context(self) -> RunContext:
         """Return the directories of the next step."""

@@ -29,6 +29,7 @@ from ringraft.base.schema import (
 from ringraft.games import command as commands
 from ringraft.games import document
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
+from ringraft.worker.files.artifacts import data_matcher
 
 FILE_NAME: Final = "game.yaml"
 BYTES_MAX: Final = 65_536
@@ -43,17 +44,20 @@ FAULTS_MAX: Final = 50
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 NUMBER: Final = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]{0,30}|\.[0-9]{1,30})([eE][+-]?[0-9]{1,3})?")
 
+WINDOW: Final = ("files", "files_dir", "files_list")
+TOTALS: Final = ("total_games", "total_rows")
+PATTERNS_MAX: Final = 64
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "num_games", *_EVERYWHERE),
-    "train": ("model", "files", "files_dir", *_EVERYWHERE),
+    "train": ("model", *WINDOW, *TOTALS, *_EVERYWHERE),
     "match": ("candidate", "opponent", "agents", "num_games", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
 }
 """The stages, and the placeholders that each has besides ``params.NAME``."""
 LISTS: Final = ("files", "agents")
 """Placeholders that become several arguments."""
-PER_ITEM: Final = ("seed", "out", "files", "files_dir", "weights")
+PER_ITEM: Final = ("seed", "out", *WINDOW, *TOTALS, "weights")
 """Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
 
 _AGENT: Final = String(AGENT_CHARS_MAX, 1, r"^(?![0-9a-fA-F]{64}\Z)[A-Za-z0-9][A-Za-z0-9._-]*$", "an agent's name")
@@ -75,6 +79,12 @@ _STAGE_FIELDS: Final = {
 }
 """The fields of every stage."""
 _OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
+    "selfplay": {
+        "data": Field(
+            Array(String(256, 1), PATTERNS_MAX, 1),
+            fix='write a pattern in quotes such as "**/*.npz", or a list of them',
+        )
+    },
     "tune": {
         "weights": Field(
             Array(Number(-sys.float_info.max, sys.float_info.max), VALUES_MAX, 1),
@@ -141,6 +151,8 @@ class Stage:
 
     ``placeholders`` then includes the fields of that line.
     """
+    data: tuple[str, ...] = ()
+    """For ``selfplay``: patterns of the files that go to trainings. Empty means all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,6 +231,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         grace_s=fields.get("grace_s"),
         max_attempts=fields.get("max_attempts"),
         weights=tuple(map(float, fields["weights"])) if "weights" in fields else None,
+        data=tuple(fields.get("data", ())),
     )
 
 
@@ -259,6 +272,10 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "setup", str(error)
     if not PLACEHOLDERS.keys() & game.keys():
         yield "stages", f"no stage is defined; add one of {', '.join(PLACEHOLDERS)} with a command under it"
+    patterns = _map_at(game, "selfplay").get("data")
+    for pattern in patterns if isinstance(patterns, list) else ():
+        if isinstance(pattern, str) and (fault := _pattern_fault(pattern)):
+            yield "selfplay.data", f'{shown(pattern)} {fault}; write a pattern relative to {{out}}, such as "**/*.npz"'
     for name in PLACEHOLDERS:
         stage = _map_at(game, name)
         gpu = _map_at(stage, "requirements").get("gpu")
@@ -271,6 +288,18 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if "command" in stage:
             for message in dict.fromkeys(_command_faults(name, stage, _map_at(game, "params"))):
                 yield f"{name}.command", message
+
+
+def _pattern_fault(pattern: str) -> str | None:
+    if "{" in pattern:
+        return "has a brace, but patterns have neither placeholders nor alternatives"
+    if ".." in pattern.split("/") or not pattern.isprintable():
+        return "can match no file in {out}"
+    try:
+        data_matcher([pattern])
+    except (ValueError, re.error):
+        return "is not a valid pattern"
+    return None
 
 
 def _map_at(fields: Mapping[str, Any], name: str) -> Mapping[str, Any]:

@@ -9,7 +9,7 @@ import itertools
 import json
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
@@ -19,6 +19,7 @@ import msgpack
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.games import repeats
+from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import Note, Output
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX
@@ -30,7 +31,7 @@ NAMES_SHOWN: Final = 5
 COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness",
+    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows",
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -51,12 +52,19 @@ class Run:
         from_file = self._from_file() if self.result_file.is_file() else None
         return (self.output.json_object if from_file is None else from_file) or {}
 
-    def selfplay(self, num_games: int) -> dict[str, Any]:
-        """Validate a selfplay run, and return its result with the ``games`` count."""
+    def selfplay(self, num_games: int, data: Sequence[str] = (), *, needs_rows: bool = False) -> dict[str, Any]:
+        """Validate a selfplay run, and return its result with the ``games`` count. ``data`` is from game.yaml."""
         expected = "one or more files of games in {out}"
         result = self._result(expected) or {}
-        if not self._files():
+        if not (files := self._files()):
             raise self._wrong("left no file in {out}", expected)
+        if data and not any(map(data_matcher(data), files)):
+            what = f"left {_some(files)} in {{out}}, and selfplay.data ({', '.join(map(shown, data))}) matches nothing"
+            raise self._wrong(what, "a file that matches: correct selfplay.data in game.yaml, or remove it to use all")
+        if (rows := _count(result.get("rows"))) is not None:
+            result["rows"] = rows
+        elif needs_rows and result.get("rows") is not None:
+            raise self._wrong(f"reported rows = {shown(result['rows'])}", "a whole number, for {total_rows}")
         games = num_games if result.get("games") is None else _count(result["games"])
         if not games:
             raise self._wrong(f"reported games = {shown(result['games'])}", "a whole number above 0, or no such key")
@@ -70,7 +78,7 @@ class Run:
         named = result.get("model")
         if not files:
             raise self._wrong("left no file in {out}", expected)
-        listed = ", ".join(map(shown, files[:NAMES_SHOWN])) + (", …" if len(files) > NAMES_SHOWN else "")
+        listed = _some(files)
         if named is None and len(files) > 1:
             raise self._wrong(f"left {len(files)} files in {{out}} ({listed}) and named none as the model", expected)
         name = files[0] if named is None else self._name_in_out(named)
@@ -213,6 +221,10 @@ def winners_share(scores: list[float]) -> list[float]:
     """Divide one point among the seats with the highest score."""
     best = max(scores)
     return [(score == best) / scores.count(best) for score in scores]
+
+
+def _some(files: Sequence[str]) -> str:
+    return ", ".join(map(shown, files[:NAMES_SHOWN])) + (", …" if len(files) > NAMES_SHOWN else "")
 
 
 def _is_number(value: Any) -> bool:

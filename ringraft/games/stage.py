@@ -9,33 +9,38 @@ import json
 import os
 import re
 import shutil
-import tarfile
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import schema
-from ringraft.base.filenames import OVERFLOW_NAME, FileName
+from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
 from ringraft.games import command, manifest
-from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
+from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Executor, Setup
+from ringraft.worker.files.artifacts import DATA_FILE
+from ringraft.worker.files.window import unpack_overflow
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import Command, Note, Steps
 from ringraft.worker.process.fork_server import RESULT_FILE
-from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Task
+from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError, FileMissing, Task
 
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
-NUMERIC: Final = ("num_games", "seed", "weights")
+NUMERIC: Final = ("num_games", "seed", "weights", *TOTALS)
 """Placeholders that a warm command receives as numbers."""
 MISSING_SHOWN: Final = 100
+COMMAND_BYTES: Final = 128 << 10
+"""The part of the system's limit on a command line that is left for the environment and the other arguments."""
+ARGUMENTS_BYTES_MAX: Final = 4 << 20
+"""Linux accepts at most 6 MiB, whatever limit it reports."""
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
 MODELS_MAX: Final = 16
 """Maximum number of models that keep their path for a warm command. A game of eight players needs eight at once."""
@@ -190,23 +195,54 @@ class _Item:
 
 def _selfplay(item: _Item) -> Result:
     run = yield from item.call({"model": item.model()})
-    return run.selfplay(item.num_games)
+    train = item.game.stages.get("train")
+    needs_rows = train is not None and not train.warm and "total_rows" in train.placeholders
+    result = run.selfplay(item.num_games, item.stage.data, needs_rows=needs_rows)
+    if item.stage.data:
+        (item.run_dir / DATA_FILE).write_text("\n".join(item.stage.data), "utf-8")
+    return result
 
 
 def _training(item: _Item) -> Result:
-    wanted = dict.fromkeys(sha256.lower() for sha256 in item.config["files"])
-    files = [item.task.inputs[sha256] for sha256 in wanted if sha256 in item.task.inputs]
-    if not files:
-        raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
-    files = [path for staged in files for path in _unpacked(staged, item.run_dir)]
-    files_dir = item.run_dir / "files"
-    if "files_dir" in item.stage.placeholders:
+    files, missing = item.task.window(), item.config.get("files_missing", [])
+    files_list, files_dir, used = item.run_dir / WINDOW_FILE, item.run_dir / "files", item.stage.placeholders
+    if files is None:
+        files, missing = _named_files(item)
+        files_list.write_bytes(b"".join(os.fsencode(path.absolute()) + b"\n" for path in files))
+    if "files" in used and not item.stage.warm:
+        _check_fit(files)
+    if "files_dir" in used:
         _link_all(files, files_dir)
-    run = yield from item.call(
-        {"model": item.model(), "files": [str(path) for path in files], "files_dir": str(files_dir)}
-    )
-    missing = [sha256 for sha256 in wanted if sha256 not in item.task.inputs]
+    if not item.stage.warm and (unknown := sorted(used.intersection(TOTALS) - item.config.keys())):
+        raise ArgumentError(f"{{{unknown[0]}}} is unknown until every voter runs release 0.3 or later; upgrade them")
+    window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
+    totals = {name: json.dumps(item.config.get(name)) for name in TOTALS}
+    run = yield from item.call({"model": item.model(), **window, **totals})
     return run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
+
+
+def _named_files(item: _Item) -> tuple[list[Path], list[str]]:
+    """The paths of the files that a training's config lists, and the hashes of those that this node lacks."""
+    wanted, inputs = dict.fromkeys(sha256.lower() for sha256 in item.config["files"]), item.task.inputs
+    if not wanted.keys() & inputs.keys():
+        raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
+    files = []
+    for path in (inputs[sha256] for sha256 in wanted if sha256 in inputs):
+        if path.name == OVERFLOW_NAME:
+            files += unpack_overflow(path, Path(tempfile.mkdtemp(dir=item.run_dir)), path.stat().st_mtime_ns // 10**6)
+        else:
+            files.append(path)
+    return files, [sha256 for sha256 in wanted if sha256 not in inputs]
+
+
+def _check_fit(files: Sequence[Path]) -> None:
+    """Raise ArgumentError unless the paths fit a command line. Each also takes a NUL and a pointer."""
+    size, limit = sum(len(os.fsencode(path)) + 9 for path in files), os.sysconf("SC_ARG_MAX") - COMMAND_BYTES
+    if size > (limit := min(limit, ARGUMENTS_BYTES_MAX)):
+        raise ArgumentError(
+            f"{{files}} has {len(files)} paths of {size} bytes, and a command line holds {limit}; "
+            f"use {{files_list}} or {{files_dir}} in train.command of {FILE_NAME}, or a smaller window"
+        )
 
 
 def _evaluation(item: _Item) -> Result:
@@ -286,30 +322,6 @@ def _kept(staged: Path, directory: Path) -> Path:
     for unused in sorted(directory.parent.iterdir(), key=lambda each: each.stat().st_mtime_ns)[:-MODELS_MAX]:
         shutil.rmtree(unused, ignore_errors=True)
     return path
-
-
-def _unpacked(path: Path, scratch: Path) -> Iterator[Path]:
-    """Yield ``path``, or its extracted files if it is the tar archive into which a worker packs excess artifacts."""
-    if path.name != OVERFLOW_NAME:
-        yield path
-        return
-    directory = Path(tempfile.mkdtemp(dir=scratch))
-    try:
-        with tarfile.open(path, "r:") as archive:
-            for number, member in enumerate(archive):
-                name = FileName.of(member.name)
-                if name is None or member.type != tarfile.REGTYPE or not (content := archive.extractfile(member)):
-                    raise tarfile.ReadError(
-                        f"{member.name!r} in the artifact archive is not a regular file with a valid name"
-                    )
-                target = directory / str(number) / name.text
-                target.parent.mkdir()
-                with target.open("xb") as file:
-                    shutil.copyfileobj(content, file)
-                target.chmod(0o444)
-                yield target
-    except tarfile.TarError as error:
-        raise ArgumentError(f"/config/files: {OVERFLOW_NAME} is not an archive of artifacts: {error}") from None
 
 
 def _link_all(files: Iterable[Path], directory: Path) -> None:

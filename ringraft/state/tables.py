@@ -194,7 +194,6 @@ class Tables:
         self.drained: dict[str, DrainedRecord] = {}
         """By lower-case node id."""
         self.tokens: dict[str, TokenRecord] = {}
-        """By id. Expired tokens are removed when the next token is created."""
         self.node_limits: dict[tuple[str, str], NodeLimitRecord] = {}
         """By (node id in lower case or ``*``, work type)."""
         self.faults: dict[ConfigKey, FaultRecord] = {}
@@ -226,7 +225,6 @@ class Tables:
         self.games: dict[str, GameRecord] = {}
         self.datasets: dict[str, DatasetRecord] = {}
         self.game_pages: dict[tuple[str, int], GamesPageRecord] = {}
-        """By (dataset, page number)."""
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
         """The final items whose dependents have not been re-evaluated, oldest first."""

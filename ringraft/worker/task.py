@@ -27,6 +27,7 @@ PROGRESS_FILE: Final = "progress.json"
 METRICS_FILE: Final = "metrics.jsonl"
 CHECKPOINT_DIRECTORY: Final = "checkpoint"
 SURROUNDINGS_FILE: Final = "surroundings.json"
+WINDOW_FILE: Final = "window.txt"
 HASH_CHUNK_BYTES: Final = 1 << 20
 has_warned: Final = threading.Event()
 """Set after the first warning about progress or metrics. A training loop reports at every step, so one is enough."""
@@ -109,6 +110,11 @@ class Task:
         """The SHA-256 of the game's best model when the item started. None unless the executor requests it."""
         found: str | None = self._surroundings().get("best")
         return found
+
+    def window(self) -> list[Path] | None:
+        """The files of a training's window, oldest first. None if the config's ``files`` names them instead."""
+        path = (self.run_dir or self.directory) / WINDOW_FILE
+        return [Path(os.fsdecode(line)) for line in path.read_bytes().splitlines()] if path.exists() else None
 
     def _surroundings(self) -> dict[str, Any]:
         path = (self.run_dir or self.directory) / SURROUNDINGS_FILE

@@ -32,8 +32,10 @@ from ringraft.state.decide.dataset import IMPORT_FILES_MAX, STATE_FILES_MAX
 from ringraft.state.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.model import Command, WindowSize
 from ringraft.state.records import DatasetRecord
+from ringraft.state.scheduling.games import UNNAMED_GAMES_RELEASES
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339, totals_view, window_view
+from ringraft.training.plan_item import WORK_TYPE
 
 Body = dict[str, Any]
 
@@ -109,6 +111,15 @@ def _dataset(call: Call) -> DatasetRecord:
         hint = f"its experiments are {', '.join(known[:NAMES_SHOWN])}" if known else "leave the name out"
         raise Problem("not_found", f"{variant} has no games under the name {experiment}: {hint}")
     return tables.datasets.get(key) or DatasetRecord(key, 0)
+
+
+def why_no_windows(tables: Tables) -> str | None:
+    """The reason why loops cannot train on windows of datasets yet, or None."""
+    if tables.version < datasets.DATASETS_SINCE:
+        return "upgrade all voters first"
+    workers = (node for node in tables.nodes.values() if node.is_up and WORK_TYPE in (node.work_types or ()))
+    older = sorted(node.node_id for node in workers if node.version.startswith(UNNAMED_GAMES_RELEASES))
+    return f"upgrade the workers {', '.join(older[:NAMES_SHOWN])} first" if older else None
 
 
 def _row(dataset: DatasetRecord) -> Body:

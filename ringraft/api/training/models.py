@@ -6,9 +6,10 @@ from typing import Any
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, array, enum, shape
+from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, TIME_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
+from ringraft.api.training.datasets import why_no_windows
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
@@ -60,7 +61,8 @@ async def model(call: Call) -> Reply:
     earlier = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)
     files = newest_files(tables, dataset, default_size(tables)) if dataset else [file.hex() for file in found.files]
-    return Reply(_row(call, found) | {"files": files, "earlier": earlier})
+    has_dataset = dataset is not None and why_no_windows(tables) is None
+    return Reply(_row(call, found) | {"has_dataset": has_dataset, "files": files, "earlier": earlier})
 
 
 def _row(call: Call, record: ConfigRecord) -> Body:
@@ -82,7 +84,7 @@ MODEL = shape(
         "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
         "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": array(TEXT), "trained": array(TEXT),
     },
-    optional={"files": array(TEXT), "earlier": array(shape({"number": COUNT, "model": TEXT}))},
+    optional={"has_dataset": FLAG, "files": array(TEXT), "earlier": array(shape({"number": COUNT, "model": TEXT}))},
 )  # fmt: skip
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,

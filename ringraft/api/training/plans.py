@@ -20,6 +20,7 @@ from ringraft.api.server.query import PAGE_MAX, PAGING
 from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, TIME, array, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
+from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.work.routes import find_item
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
@@ -89,11 +90,14 @@ class Plans:
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
-        if name_of_game not in catalog.RESERVED:
+        needs_dataset = self._kind.name == "loop" and loop.needs_dataset(call.body)
+        if name_of_game not in catalog.RESERVED or needs_dataset:
             # Only the leader is sure to know the game's newest version and the workers.
             elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
                 return elsewhere
+        if needs_dataset and (why := why_no_windows(call.node.replica.machine.tables)):
+            raise Problem("upgrading", f"window_games, and a window above {loop.WINDOW_MAX}, need release 0.3: {why}")
         config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
         ensure_key(call, forwarded)
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()

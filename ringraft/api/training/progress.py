@@ -56,7 +56,10 @@ async def configs(call: Call) -> Reply:
     for key, record in call.node.replica.machine.tables.configs.items():
         name = key.partition(SEPARATOR)[0]
         times[name] = max(times.get(name, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
-    names = sorted((name for name in times if name), key=lambda name: (name not in trained, -times[name], name))
+    names = sorted(
+        (name for name in times if name and SEPARATOR not in name),
+        key=lambda name: (name not in trained, -times[name], name),
+    )
     return Reply({"items": [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]})
 
 

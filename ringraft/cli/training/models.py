@@ -16,7 +16,7 @@ NONE = "none"
 
 @click.group()
 def model() -> None:
-    """Show or change the best model of each game config.
+    """Show or change the best model of each game variant.
 
     A variant is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
     training campaigns continue from it.
@@ -75,7 +75,7 @@ async def promote(target: Target, config: str, sha256: str) -> int:
 @click.argument("values", nargs=-1, metavar="[CONFIG=0..1|none]…")
 @cluster_command
 async def priorities(target: Target, values: tuple[str, ...]) -> int:
-    """Show how self-play is divided between game configs.
+    """Show how self-play is divided between game variants.
 
     A variant's weight is computed from four factors: its curriculum value, how fast its rating rises, the age of its
     newest games, and the available GPUs. An argument first sets a variant's curriculum value: your own priority for

@@ -199,6 +199,7 @@ def result(plan: Plan, record: Record, stored: Mapping[str, Any]) -> dict[str, A
         "num_players": plan.board.players,
         "games": plan.num_games,
         "positions": len(record.action),
+        "rows": len(record.action),
         "model": plan.model,
         "simulations": plan.simulations,
         "seed": plan.seed,

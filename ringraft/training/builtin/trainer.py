@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -59,8 +59,8 @@ class Plan:
     """A training's parameters, with defaults filled in."""
 
     board: Board
-    files: Sequence[str]
     seed: int
+    files: Sequence[str] = ()
     model: str | None = None
     epochs: int = 10
     batch: int = 64
@@ -100,10 +100,11 @@ class Positions:
 def run(task: Task) -> Outcome:
     """The executor of ``training``: trains the built-in network and writes a checkpoint after each epoch."""
     plan = Plan.of(task.work_id, task.config)
-    missing = [sha256 for sha256 in plan.files if not task.has(sha256)]
-    if len(missing) < len(plan.files):
-        plan = replace(plan, files=tuple(sha256 for sha256 in plan.files if sha256 not in missing))
-    positions = load(plan, task)
+    paths, missing = task.window(), task.config.get("files_missing", [])
+    if paths is None:
+        missing = [sha256 for sha256 in plan.files if not task.has(sha256)]
+        paths = [task.file(sha256) for sha256 in [one for one in plan.files if one not in missing] or missing]
+    positions = load(plan, paths)
     directory = task.output_dir / plan.board.variant
     directory.mkdir(parents=True, exist_ok=True)
     network, adam, losses = begin(plan, task, positions)
@@ -137,7 +138,7 @@ def run(task: Task) -> Outcome:
     model = artifact(path)
     for name, _ in checkpoints[:-CHECKPOINTS_KEPT]:
         task.forget(name)
-    summary = {**result(plan, positions, losses, adam, model, missing), "engine": learner.name}
+    summary = {**result(plan, positions, losses, adam, model, missing), "files": len(paths), "engine": learner.name}
     return Outcome(summary, (model,), then=gauntlet_plan(task, summary["model"]))
 
 
@@ -207,14 +208,16 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
     return network, adam, losses
 
 
-def load(plan: Plan, task: Task) -> Positions:
-    """Load the newest positions from the item's files. Raises FileMissing, FileDamaged."""
+def load(plan: Plan, paths: Sequence[Path]) -> Positions:
+    """Load the newest positions from the files, which are oldest first. Raises FileDamaged."""
     parts: list[Positions] = []
     positions = 0
-    for path in reversed([task.file(sha256) for sha256 in plan.files]):
-        if positions < plan.positions_max:
-            parts.insert(0, read(plan.board, path))
-            positions += len(parts[0])
+    for path in reversed(paths):
+        if positions >= plan.positions_max:
+            break
+        parts.append(read(plan.board, path))
+        positions += len(parts[-1])
+    parts.reverse()
     fields = ("observation", "player", "policy", "legal", "returns")
     joined = [np.concatenate([getattr(part, name) for part in parts])[-plan.positions_max :] for name in fields]
     return Positions(*joined)
@@ -255,7 +258,6 @@ def result(
         "num_players": plan.board.players,
         "model": model["sha256"],
         "from_model": plan.model,
-        "files": len(plan.files),
         "files_missing": missing[:MISSING_SHOWN],
         "positions": len(positions),
         "epochs": len(losses),

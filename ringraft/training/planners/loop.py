@@ -2,8 +2,8 @@
 
 The next generation's games are played with the current best model while a model is trained, so workers stay busy.
 
-All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training item lists its
-files. A candidate replaces the current model only by passing the gate; see ``judging``.
+All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training gets a window
+of the game's dataset. A candidate replaces the current model only by passing the gate; see ``judging``.
 
 The loop promotes its best model to be the game's best model. If the game already has another best model, from a
 campaign or an earlier loop, the loop's last model must first beat that one in a gauntlet.
@@ -18,9 +18,10 @@ from typing import Any, Final
 from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
 from ringraft.games import repeats
 from ringraft.games.arguments import CONTENT, GAMES_MAX, JUDGING_FIELDS, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.state.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.training import RATING_ID, game_files, games_played, trained_model, with_replaced
 from ringraft.training.catalog import BOARD
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step
@@ -33,6 +34,7 @@ GENERATIONS_SHOWN: Final = 100
 """Maximum generations in the history, which is stored in the plan's config and so must stay small."""
 WINDOW: Final = 60
 WINDOW_MAX: Final = 256
+"""The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 TRIES_MAX: Final = 3
 """Maximum training items for one generation before the loop fails."""
 
@@ -54,8 +56,14 @@ BODY: Final = Object(
         "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
         "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
         "window": Field(
-            Integer(1, WINDOW_MAX),
-            "Train on this many of the newest files; by default 60, or all files of a generation if more.",
+            Integer(1, WINDOW_FILES_MAX),
+            "Train on the newest items that hold this many files; by default 60, or a generation's games if more.",
+            refers=True,
+        ),
+        "window_games": Field(
+            Integer(1, COUNT_MAX),
+            "Train on the newest items that hold this many games, instead of `window`.",
+            refers=True,
         ),
         "judge_games": Field(
             Integer(2, GAMES_MAX), "Games that each new model plays against the best one; 40 when left out."
@@ -86,7 +94,8 @@ class Loop:
     simulations: int | None
     first_simulations: int | None
     epochs: int | None
-    window: int | None
+    window: Mapping[str, int]
+    """The window's size, as in an item's ``game_dataset``."""
     judge_games: int
     final_games: int
     judge: Judge
@@ -107,7 +116,7 @@ class Loop:
             simulations,
             game.description.option(config, "first_simulations", stage="selfplay"),
             game.description.option(config, "epochs", stage="train"),
-            config.get("window"),
+            _window_of(config),
             judge_games,
             config.get("final_games", 200),
             Judge.of(config, game, gate, games_per_item, simulations),
@@ -116,6 +125,13 @@ class Loop:
         # A training is added in the same step as a generation's games.
         check_step(1, max(loop.games + loop.games_per_item, loop.judge_games, loop.final_games), loop.games_per_item)
         return loop
+
+
+def _window_of(config: Mapping[str, Any]) -> dict[str, int]:
+    for name in ("window_games", "window"):
+        if name in config:
+            return {name: config[name]}
+    return {"window": WINDOW, "window_games": config.get("num_games", 200)}
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -153,7 +169,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
         "generations": loop.generations,
         "step": config.get("step", "play"),
         "best": config.get("best"),
-        "files": len(config.get("files", ())),
+        "files": config.get("window_files", len(config.get("files", ()))),
         "history": list(config.get("history", ())),
         **{key: config[key] for key in ("first_error", "warning") if config.get(key)},
         **({"files_left_out": config["files_left_out"]} if "files_left_out" in config else {}),
@@ -202,16 +218,14 @@ def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str
 
 def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Select the training files and start the first training."""
-    window = _updated_window(loop, config, _of_part(done, name, "g0.play"))
+    window = _updated_window(config, _of_part(done, name, "g0.play"))
     if isinstance(window, str):
         return _failed(loop, config, window)
     return _begin_training(loop, name, config | window[0] | {"played": window[1], "tries": 0})
 
 
-def _updated_window(
-    loop: Loop, config: Mapping[str, Any], played: Mapping[str, FinishedItem]
-) -> tuple[dict[str, Any], int] | str:
-    """Add the self-play items' files to the training window.
+def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem]) -> tuple[dict[str, Any], int] | str:
+    """Count the games of the self-play items. Without a dataset, also add their files to the loop's own list.
 
     Return the config's new fields and the number of games, or an error message if no item has a file.
     """
@@ -224,11 +238,19 @@ def _updated_window(
         games += games_played(each.result, each.config) if own else 0
     if played and not files:
         return f"no game finished: {min(played)}: {played[min(played)].fault('a file of games')}"
-    window = loop.window or min(WINDOW_MAX, max(WINDOW, len(files)))
+    has_dataset = config.get(CLUSTER_FIELD, {}).get("has_dataset") or needs_dataset(config)
+    if "window_files" in config or (has_dataset and "files" not in config):
+        return {"window_files": config.get("window_files", len(files))}, games
+    window = min(WINDOW_MAX, config.get("window") or max(WINDOW, len(files)))
     known = list(dict.fromkeys([*config.get("files", ()), *files]))
     kept = known[-window:] if files else known
     left_out = config.get("files_left_out", 0) + len(set(files).difference(kept))
     return {"files": kept, **({"files_left_out": left_out} if left_out else {})}, games
+
+
+def needs_dataset(config: Mapping[str, Any]) -> bool:
+    """Whether a loop asks for a window that it could not list itself."""
+    return "window_games" in config or config.get("window", 0) > WINDOW_MAX
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
@@ -238,13 +260,15 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
     """
     generation, tries = config.get("generation", 0), config["tries"]
     fields = {
-        "files": config["files"],
+        "files": config.get("files"),
         "epochs": loop.epochs,
         "seed": derived_seed(loop.seed, "train", generation, bits=53),
     }
     items = [
         _with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", fields), config.get("best"))
     ]
+    if "window_files" in config:
+        items[0]["game_dataset"] = dict(loop.window)
     if tries == 0 and generation + 1 < loop.generations:
         items += _games(loop, name, generation + 1, config.get("best"))
     return _next_step(loop, name, config, "judge", (*items, *extra)[:STEPS_MAX])
@@ -253,12 +277,14 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Add the new model's gate games."""
     generation = config.get("generation", 0)
-    window = _updated_window(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
+    window = _updated_window(config, _of_part(done, name, f"g{generation + 1}.play"))
     if isinstance(window, str):
         return _failed(loop, config, window)
     config |= window[0] | {"ahead": config.get("ahead", 0) + window[1]}
     training = f"{name}.g{generation}.train.{config['tries']}"
     ended = done.get(training) or FinishedItem("gone")
+    if ended.window is not None:
+        config["window_files"] = ended.window["files"]
     model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
     if model is None:
         if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:

@@ -34,6 +34,8 @@ class FinishedItem:
     error: str | None = None
     artifacts: Any = None
     config: Any = None
+    window: Mapping[str, int] | None = None
+    """For a training: the size of its window."""
 
     @property
     def tally(self) -> Tally | None:
@@ -58,7 +60,8 @@ class FinishedItem:
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> FinishedItem:
         """Convert an item in the API's format."""
-        return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"), item.get("config"))
+        result, error, artifacts, config = map(item.get, ("result", "error", "artifacts", "config"))
+        return cls(item["state"], result, error, artifacts, config, (item.get("game_dataset") or {}).get("window"))
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ringraft.client import ApiError
 from ringraft.games.description import Description, players_of
+from ringraft.games.manifest import TOTALS
 from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.worker.executors import Resolved
@@ -41,8 +42,9 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
         some = names[start : start + READS_AT_ONCE]
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
     variant = game.variant(config)
-    models = await _get(cluster, f"/models/{variant}") if variant else {}
+    models = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else {}
     known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
+    known["has_dataset"] = models.get("has_dataset", False)
     return Resolved({**config, CLUSTER_FIELD: known}, {"dependencies": found, "best": models.get("model")})
 
 
@@ -57,15 +59,20 @@ async def selfplay(cluster: Cluster, item: Item) -> Resolved:
 async def training(cluster: Cluster, item: Item) -> Resolved:
     """Default ``files`` to the newest games and ``model`` to the best model.
 
-    An item that lists ``files`` gets a default model only if the game's items take the best one.
+    An item that lists ``files`` gets a default model only if the game's items take the best one. So does an item
+    with a window, whose files the worker provides. The dataset's totals are added.
     """
-    config = item["config"]
-    if "files" not in config or ("model" not in config and catalog.of_item(item).items_take_best):
+    config, window = item["config"], (item.get("game_dataset") or {}).get("window")
+    if ("files" not in config and not window) or ("model" not in config and catalog.of_item(item).items_take_best):
         known = await _models(cluster, item)
         config = {"files": known.get("files"), "model": known.get("model"), **config}
-    if not config["files"]:
-        raise ArgumentError(NO_GAMES.format(_variant_of(item)))
-    return Resolved(_without_null(config))
+    if window:
+        config = {"files": (await _models(cluster, item)).get("files"), **config}
+    elif not config["files"]:
+        raise ArgumentError(NO_GAMES.format(_key_of(item)))
+    elif item.get("game"):
+        window = (await _get(cluster, f"/datasets/{_key_of(item)}")).get("window")
+    return Resolved(_without_null({**config, **{name: (window or {}).get(name) for name in TOTALS}}))
 
 
 async def evaluation(cluster: Cluster, item: Item) -> Resolved:
@@ -126,9 +133,14 @@ def _variant_of(item: Item) -> str:
     return _variant(catalog.of_item(item), item["config"])
 
 
+def _key_of(item: Item, variant: str = "") -> str:
+    """The key of the item's dataset and models."""
+    return str((item.get("game_dataset") or {}).get("dataset") or variant or _variant_of(item))
+
+
 async def _models(cluster: Cluster, item: Item) -> Mapping[str, Any]:
     """Fetch the models and the newest self-play files of the item's game. Empty before its first self-play."""
-    return await _get(cluster, f"/models/{_variant_of(item)}")
+    return await _get(cluster, f"/models/{_key_of(item)}")
 
 
 async def _agents(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> list[str]:

@@ -7,10 +7,12 @@ import os
 import secrets
 import stat
 import tarfile
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
+
+from pathspec import GitIgnoreSpec
 
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
@@ -19,6 +21,8 @@ from ringraft.worker.task import PAYLOAD_BYTES_MAX
 FILES_MAX: Final = 100_000
 """The maximum number of files in one attempt's output."""
 OVERFLOW_ENTRY_BYTES: Final = 256
+DATA_FILE: Final = "data-patterns.txt"
+"""If the run directory has this file, only the artifacts that match its patterns are training data."""
 
 
 class BadArtifacts(StoreError):
@@ -70,11 +74,31 @@ def find_artifacts(listed: list[Any], sources: Sources) -> Found:
             named = {one.entry["name"] for one in found.artifacts if one.path and "path" not in one.entry}
             collected = _walk(sources.output, "", sources, found.notes)
             found.artifacts += [one for one in collected if one.entry["name"] not in named]
+        if sources.collect and os.path.lexists(sources.run / DATA_FILE):
+            found.artifacts = _with_data_marked(found.artifacts, sources)
         if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
     except OSError as error:
         raise NoSuchFile(str(error)) from error
     return found
+
+
+def data_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
+    """Return the test whether a relative path matches ``patterns``, which are as in .gitignore. Raises ValueError."""
+    return GitIgnoreSpec.from_lines((one.removeprefix("./") for one in patterns), backend="simple").match_file
+
+
+def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artifact]:
+    """Mark the files that are not training data with ``"data": false``."""
+    with open_plain(sources.run / DATA_FILE, sources.uid) as file:
+        try:
+            is_data = data_matcher(file.read(PAYLOAD_BYTES_MAX).decode().split("\n"))
+        except ValueError as error:
+            raise BadArtifacts(f"{DATA_FILE} has an invalid pattern ({error}); do not write to it") from None
+    return [
+        one if one.path is None or is_data(one.entry["name"]) else replace(one, entry=one.entry | {"data": False})
+        for one in artifacts
+    ]
 
 
 def _listed(entry: Any, sources: Sources, notes: list[str]) -> list[Artifact]:
@@ -150,8 +174,12 @@ def _entry_bytes(artifact: Artifact) -> int:
 
 
 def _pack_overflow(found: Found, sources: Sources) -> None:
-    """Keep the files that the result names, and the largest others. Pack the rest into one tar archive."""
-    room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES
+    """Keep the files that the result names, and the largest others. Pack the rest into a tar archive.
+
+    Files that are not training data get an archive of their own.
+    """
+    has_others = any(one.path is not None and one.entry.get("data") is False for one in found.artifacts)
+    room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES * (1 + has_others)
     packed: list[Artifact] = []
     for artifact in sorted(found.artifacts, key=lambda one: (not one.is_listed, -one.size_bytes)):
         room -= _entry_bytes(artifact)
@@ -159,6 +187,16 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
             raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
         if room < 0:
             packed.append(artifact)
+    gone = set(map(id, packed))
+    found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
+    for mark in ({}, {"data": False}):
+        if some := [one for one in packed if one.entry.get("data") is mark.get("data")]:
+            entry = {"name": OVERFLOW_NAME, "packed": len(some), **mark}
+            found.artifacts.append(Artifact(entry, _archive(some, sources)))
+    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
+
+
+def _archive(packed: list[Artifact], sources: Sources) -> Path:
     path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"
     with path.open("xb") as file, tarfile.open(fileobj=file, mode="w") as archive:
         for artifact in packed:
@@ -169,7 +207,4 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
                 archive.addfile(member, content)
         if sources.uid is not None:
             os.fchown(file.fileno(), sources.uid, -1)
-    gone = set(map(id, packed))
-    found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
-    found.artifacts.append(Artifact({"name": OVERFLOW_NAME, "packed": len(packed)}, path))
-    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}, which 'work download' unpacks")
+    return path
