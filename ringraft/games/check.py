@@ -284,7 +284,8 @@ class _Trial:
         ending = asyncio.run(self._attempt(item, declared, context))
         try:
             if isinstance(ending, Finished):
-                self._keep(name, find_artifacts([], context.sources))
+                # A warm process takes an empty run directory back, and removes it when it ends.
+                self._keep(name, find_artifacts([], context.sources) if context.run.exists() else Found())
         except StoreError as error:
             ending = AttemptFailure(str(error), False)
         if isinstance(ending, Finished):

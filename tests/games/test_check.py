@@ -122,6 +122,13 @@ def test_check_warns_of_a_match_that_repeats_its_games(cli, tmp_path, script, se
     assert [words in warning for warning in report["warnings"]] == ([True] if words else [])
 
 
+def test_a_warm_stage_without_files_passes_the_check(cli, tmp_path):
+    (tmp_path / "tune.sh").write_text("""while read -r line; do echo '{"fitness": 1}'; done""")
+    (tmp_path / "game.yaml").write_text("name: g\ntune: {command: sh tune.sh, warm: true}")
+    code, out, _ = cli("check", tmp_path, "--json")
+    assert (code, json.loads(out)["steps"][-1]["result"]["fitness"]) == (0, 1)
+
+
 def test_check_gives_stages_the_same_environment_as_a_worker(cli, tmp_path, monkeypatch):
     monkeypatch.setenv("ONLY_IN_MY_SHELL", "1")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3")
