@@ -4,9 +4,14 @@
     python -m bench.tasks --peers-python VENV/bin/python   with the peers of another virtual environment
     python -m bench.tasks --peer xargs --json
 
-A program is ``/bin/true``, and a function is an empty Python function in a warm executor. A rate counts from the first
-submission until the caller has every result. ringraft runs three voters that sync every step, with default settings.
-The peers keep their tasks in the memory of one process. The systems run one after the other.
+A command is ``/bin/true`` through ``ringraft run --array --wait``, timed from that command's start to its exit, and
+also with a ``--workdir`` of ten small files. A program is ``/bin/true`` as a declared executor, and a function is an
+empty Python function in a warm executor. Their rates count from the first submission until the caller has every result.
+A generation is one of a default training loop whose stages only write a file or print a score. It is compared with the
+time that xargs takes for as many commands.
+
+ringraft runs three voters that sync every step, with default settings. The peers keep their tasks in the memory of one
+process, and each of the first three rows shows their figure for ``/bin/true``. The systems run one after the other.
 """
 
 from __future__ import annotations
@@ -15,11 +20,14 @@ import argparse
 import asyncio
 import itertools
 import json
+import secrets
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -43,14 +51,59 @@ EXECUTORS = {
         "environment": {"PYTHONPATH": str(Path(__file__).parent)},
     },
 }
+GAME = {
+    "name": "empty",
+    "selfplay": {"command": ["sh", "-c", "echo {seed} > {out}/games"]},
+    "train": {"command": ["sh", "-c", "echo {seed} > {out}/model"]},
+    "match": {"command": ["echo", '{{"wins": {num_games}, "draws": 0, "losses": 0}}']},
+}
+WORKDIR_FILES = 10
+RATES = {
+    "command": "commands a second",
+    "workdir": "  with a --workdir",
+    "program": "programs a second",
+    "function": "functions a second",
+}
 
 
 class Driver:
     """Submits items to a ringraft cluster and collects their results."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, directory: Path, target: tuple[str, ...]) -> None:
+        """``target`` are the flags that point a command at the cluster."""
         self._client = client
+        self._target = target
         self._groups = itertools.count()
+        self._workdir = directory / "code"
+        self._workdir.mkdir()
+        (self._workdir / "game.yaml").write_text(json.dumps(GAME))
+        for number in range(1, WORKDIR_FILES):
+            (self._workdir / f"module{number}.py").write_text("pass\n" * 200)
+
+    async def array(self, kind: str, count: int) -> float:
+        """Return the seconds that ``ringraft run`` takes to add ``count`` items and wait for them."""
+        workdir = ("--workdir", str(self._workdir)) if kind == "workdir" else ()
+        begun_s = time.perf_counter()
+        await self._command("run", *self._target, *workdir, "--array", f"1-{count}", "--wait", "--", PROGRAM)
+        return time.perf_counter() - begun_s
+
+    async def loop(self, generations: int) -> dict[str, float]:
+        """Return the seconds and the items of one generation, from the command's start to its exit."""
+        await self._command("game", "add", str(self._workdir), *self._target)
+        begun_s = time.perf_counter()
+        fields = ("board_type=empty", f"generations={generations}", "final_games=40")
+        await self._command("loop", "start", *fields, "--wait", *self._target)
+        took_s = time.perf_counter() - begun_s
+        groups = (await self._client.get("/work/groups", params={"limit": BATCH_ITEMS}))["items"]
+        items = sum(sum(one["by_state"].values()) for one in groups if one["group"].startswith("loop"))
+        return {"s": took_s / generations, "items": items / generations}
+
+    async def _command(self, *arguments: str) -> None:
+        command = [sys.executable, "-m", "ringraft", *arguments]
+        run = partial(subprocess.run, capture_output=True, text=True, check=False, cwd=Path(__file__).parent.parent)
+        done = await asyncio.to_thread(run, command)
+        if done.returncode:
+            raise SystemExit(f"ringraft {arguments[0]} failed:\n{done.stderr[-2000:]}")
 
     async def single(self, kind: str) -> float:
         """Return the seconds from adding one item until its result arrives."""
@@ -102,25 +155,43 @@ def cpu_s(cluster: LocalCluster) -> dict[str, float]:
     }
 
 
-async def measure_ringraft(options: argparse.Namespace) -> dict[str, Any]:
+async def measure_rate(
+    cluster: LocalCluster, run_items: Callable[[int], Awaitable[float]], options: argparse.Namespace
+) -> dict[str, Any]:
+    await run_items(min(WARM_UP_ITEMS, options.items))
+    before, count = cpu_s(cluster), options.items * options.rounds
+    per_s = [options.items / await run_items(options.items) for _ in range(options.rounds)]
+    cpu_ms = {name: 1000 * (used - before[name]) / count for name, used in cpu_s(cluster).items()}
+    return {"per_s": per_s, "cpu_ms": cpu_ms}
+
+
+async def measure_ringraft(directory: Path, options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {}
-    settings = {"worker.slots": str(options.slots), "worker.executors": json.dumps(EXECUTORS)}
-    with tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
-        cluster = LocalCluster(Path(directory), voters=3, workers=1, worker_assignments=settings)
-        await cluster.start()
-        try:
-            async with Client(cluster.urls(), timeout_s=30) as client:
-                driver = Driver(client)
-                for kind in KINDS:
-                    await driver.many(kind, WARM_UP_ITEMS)
-                    before = cpu_s(cluster)
-                    per_s = [options.items / await driver.many(kind, options.items) for _ in range(options.rounds)]
-                    count = options.items * options.rounds
-                    cpu_ms = {name: 1000 * (used - before[name]) / count for name, used in cpu_s(cluster).items()}
-                    single_s = [await driver.single(kind) for _ in range(options.singles)]
-                    found[kind] = {"per_s": per_s, "single_s": single_s, "cpu_ms": cpu_ms}
-        finally:
-            await cluster.stop()
+    secret = directory / "secret"
+    secret.touch(0o600)
+    secret.write_text(token := secrets.token_hex(24))
+    settings = {"slots": str(options.slots), "executors": json.dumps(EXECUTORS), "allow_code": "true"}
+    cluster = LocalCluster(
+        directory,
+        voters=3,
+        workers=1,
+        assignments={"auth.secret_file": str(secret)},
+        worker_assignments={f"worker.{name}": value for name, value in settings.items()},
+    )
+    await cluster.start()
+    try:
+        async with Client(cluster.urls(), token=token, timeout_s=30) as client:
+            driver = Driver(client, directory, ("--addr", ",".join(cluster.urls()), "--token-file", str(secret)))
+            for kind in options.only or (*RATES, "generation"):
+                if kind == "generation":
+                    found[kind] = await driver.loop(options.generations)
+                elif kind in KINDS:
+                    found[kind] = await measure_rate(cluster, partial(driver.many, kind), options)
+                    found[kind]["single_s"] = [await driver.single(kind) for _ in range(options.singles)]
+                else:
+                    found[kind] = await measure_rate(cluster, partial(driver.array, kind), options)
+    finally:
+        await cluster.stop()
     return found
 
 
@@ -147,14 +218,21 @@ def measure_peer(peer: str, options: argparse.Namespace) -> dict[str, Any]:
 
 def medians(found: dict[str, dict[str, Any]]) -> dict[str, dict[str, float]]:
     """Return the table's rows, each with the median of every system that was measured for it."""
-    rows = {}
-    for figure, label, scale in (("per_s", "{}s a second", 1), ("single_s", "one {} alone, ms", 1000)):
-        for kind in KINDS:
-            rows[label.format(kind)] = {
+    rows: dict[str, dict[str, float]] = {}
+    wanted = [(label, kind, "per_s", 1) for kind, label in RATES.items()]
+    wanted += [(f"one {kind} alone, ms", kind, "single_s", 1000) for kind in KINDS]
+    for label, kind, figure, scale in wanted:
+        if kind in found["ringraft"]:
+            rows[label] = {
                 name: round(scale * statistics.median(values), 1)
                 for name, system in found.items()
-                if (values := system.get(kind, {}).get(figure))
+                if (values := system.get(kind if kind in KINDS or name == "ringraft" else "program", {}).get(figure))
             }
+    if generation := found["ringraft"].get("generation"):
+        rows["one generation, ms"] = {"ringraft": round(1000 * generation["s"], 1)}
+        if "xargs" in found:
+            per_s = statistics.median(found["xargs"]["program"]["per_s"])
+            rows["one generation, ms"]["xargs"] = round(1000 * generation["items"] / per_s, 1)
     return rows
 
 
@@ -165,9 +243,12 @@ def print_table(found: dict[str, dict[str, Any]]) -> None:
         cells = [f"{row[name]:g}" if name in row else "" for name in found]
         ratios = ", ".join(f"{row['ringraft'] / row[name]:.2f} × {name}" for name in row if name != "ringraft")
         print(f"{label:24}" + "".join(f"{cell:>18}" for cell in cells) + f"   {ratios}")
-    for kind in KINDS:
-        parts = ", ".join(f"{name} {ms:.2f}" for name, ms in found["ringraft"][kind]["cpu_ms"].items())
-        print(f"ringraft's CPU time for each {kind}, ms: {parts}")
+    for kind, measured in found["ringraft"].items():
+        if kind == "generation":
+            print(f"a generation has {measured['items']:.1f} items")
+        else:
+            parts = ", ".join(f"{name} {ms:.2f}" for name, ms in measured["cpu_ms"].items())
+            print(f"ringraft's CPU time for each item ({kind}), ms: {parts}")
 
 
 def main() -> None:
@@ -178,12 +259,15 @@ def main() -> None:
     parser.add_argument("--items", type=int, default=2000, help="items in each round")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--singles", type=int, default=50, help="items that are timed alone")
+    parser.add_argument("--generations", type=int, default=20)
+    parser.add_argument("--only", action="append", choices=(*RATES, "generation"), help="may be repeated; default: all")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if min(options.slots, options.items, options.rounds, options.singles) < 1:
-        parser.error("--slots, --items, --rounds and --singles must be at least 1")
+    if min(options.slots, options.items, options.rounds, options.singles, options.generations) < 1:
+        parser.error("--slots, --items, --rounds, --singles and --generations must be at least 1")
     with Console(stderr=True).status("measuring ringraft") as status:
-        found = {"ringraft": asyncio.run(measure_ringraft(options))}
+        with tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
+            found = {"ringraft": asyncio.run(measure_ringraft(Path(directory), options))}
         for peer in options.peer or PEERS:
             status.update(f"measuring {peer}")
             found[peer] = measure_xargs(options) if peer == "xargs" else measure_peer(peer, options)
