@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -63,7 +64,7 @@ async def wait_all(
     """
     final: dict[str, Item] = {}
     waiting = deque(work_ids)
-    now_s = asyncio.get_running_loop().time
+    now_s, live_before = asyncio.get_running_loop().time, math.inf
     while waiting:
         try:
             live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
@@ -73,14 +74,24 @@ async def wait_all(
             live = len(waiting)  # A cluster of the previous release does not count groups.
         if progress is not None:
             progress(len(work_ids) - min(live, len(waiting)), len(work_ids))
-        if not live and len(waiting) > SINGLE_READS_MAX:
+        # While items finish quickly, a request for each would slow the cluster down. The last one tells when to read.
+        is_quick, live_before = live_before - live > SINGLE_READS_MAX, live
+        if len(waiting) > SINGLE_READS_MAX and (is_quick or not live):
+            if live and (await _read(client, waiting[-1]))["state"] not in FINAL:
+                continue
             final |= {
                 item["work_id"]: dict(item) for item in await group_items(client, group) if item["state"] in FINAL
             }
             waiting = deque(work_id for work_id in waiting if work_id not in final)
         until_s = now_s() + POLL_S
         while waiting and now_s() < until_s:
-            item = await client.get(f"/work/item/{waiting[0]}", params={"wait_s": f"{POLL_S:g}"}, wait_s=POLL_S)
+            item = await _read(client, waiting[0])
             if item["state"] in FINAL:
                 final[waiting.popleft()] = item
     return [final[work_id] for work_id in work_ids]
+
+
+async def _read(client: Client, work_id: str) -> Item:
+    """Return an item as soon as it has finished, or after ``POLL_S``."""
+    item: Item = await client.get(f"/work/item/{work_id}", params={"wait_s": f"{POLL_S:g}"}, wait_s=POLL_S)
+    return item

@@ -1,5 +1,6 @@
 """``ringraft run`` and ``Queue.run`` on a real cluster with a secret, tokens, and three kinds of worker."""
 
+import asyncio
 import json
 import signal
 import sqlite3
@@ -11,7 +12,7 @@ import pytest
 import yaml
 
 from ringraft.base.run_config import RUN_TYPE
-from ringraft.client import ApiError, Client, SyncQueue
+from ringraft.client import ApiError, Client, SyncQueue, batches
 from ringraft.client.runs import LARGE_INPUT_BYTES
 from tests import forking
 from tests.integration.cluster import Cluster, eventually, files_containing, fresh
@@ -150,6 +151,21 @@ def test_an_input_stays_executable_and_a_large_one_is_uploaded_once(queue, tmp_p
     )
     assert queue.wait_all(job, wait_s=END_S)[0].result == {"size": LARGE_INPUT_BYTES + 1}
     assert totals["bundle"] < LARGE_INPUT_BYTES < totals["input data.bin"]
+
+
+def test_a_quick_array_is_read_in_pages_and_not_item_by_item(cluster, queue, monkeypatch):
+    monkeypatch.setattr(batches, "SINGLE_READS_MAX", 4)
+    monkeypatch.setattr(batches, "POLL_S", 30)
+    job, reads = queue.run(["echo", '{"n": {index}}'], array=range(8), target_node="code"), []
+
+    async def wait():
+        async with Client([cluster.nodes["n1"].url], token=SECRET, timeout_s=END_S) as client:
+            get = client.get
+            monkeypatch.setattr(client, "get", lambda path, **options: reads.append(path) or get(path, **options))
+            return await batches.wait_all(client, job.group, job.work_ids, None)
+
+    assert [item["result"]["n"] for item in asyncio.run(wait())] == list(range(8))
+    assert sum(path.startswith("/work/item/") for path in reads) < 8
 
 
 def test_an_id_that_is_in_use_adds_nothing_and_says_so(queue):
