@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
+import errno
 import logging
 import os
 import secrets
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -18,7 +18,7 @@ logger = logging.getLogger(__name__)
 LINK_DIRECTORIES: Final = (Path("/tmp"), Path("/var/tmp"), Path("/dev/shm"))
 """The directories to try for a short link, in order."""
 LINK_PREFIX: Final = "ringraft-run-"
-SMALL_ENTRIES_MAX: Final = 16
+SMALL_ENTRIES_MAX: Final = 48
 SMALL_BYTES_MAX: Final = 1 << 20
 DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 T = TypeVar("T")
@@ -73,27 +73,34 @@ def has_entries(directory: Path) -> bool:
 
 
 def remove_if_small(path: Path) -> bool:
-    """Remove a directory that holds only small files and empty directories. Returns whether it is gone.
+    """Remove a directory that holds only a few small files and directories. Returns whether it is gone.
 
     This is quick enough for the event loop. After False, ``remove_tree`` removes the rest.
     """
     try:
-        directory = os.open(path, DIRECTORY_FLAGS)
-    except OSError as error:
-        return isinstance(error, FileNotFoundError)
+        _remove_small(None, str(path), iter(range(SMALL_ENTRIES_MAX)))
+    except OSError:
+        return not os.path.lexists(path)
+    return True
+
+
+def _remove_small(parent: int | None, name: str, allowance: Iterator[int]) -> None:
+    directory = os.open(name, DIRECTORY_FLAGS, dir_fd=parent)
     try:
         with os.scandir(directory) as entries:
-            for entry in itertools.islice(entries, SMALL_ENTRIES_MAX):
+            for entry, _ in zip(entries, allowance, strict=False):
                 if entry.is_dir(follow_symlinks=False):
-                    os.rmdir(entry.name, dir_fd=directory)
+                    try:
+                        os.rmdir(entry.name, dir_fd=directory)
+                    except OSError as error:
+                        if error.errno != errno.ENOTEMPTY:  # A mount point gives EBUSY, so it is never entered.
+                            raise
+                        _remove_small(directory, entry.name, allowance)
                 elif entry.stat(follow_symlinks=False).st_size <= SMALL_BYTES_MAX:
                     os.unlink(entry.name, dir_fd=directory)
-        os.rmdir(path)
-    except OSError:
-        return False
     finally:
         os.close(directory)
-    return True
+    os.rmdir(name, dir_fd=parent)
 
 
 def remove_tree(path: Path) -> bool:

@@ -19,6 +19,7 @@ COPIED_BYTES_MAX: Final = 64 << 20
 """Files created by a setup are copied for each attempt, smallest first, up to this total size."""
 COPIED_ENTRIES_MAX: Final = 1000
 """A directory created by a setup is shared if it has more entries than this."""
+SMALL_BYTES_MAX: Final = 64 << 10
 FICLONE: Final = 0x40049409
 """The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl.FICLONE`` exists only from Python 3.12."""
 
@@ -93,16 +94,18 @@ def populate(workdir: Path, directory: Path, shared: Collection[str]) -> None:
                     (workdir / name).mkdir()
                     pending.append(f"{name}/")
                 elif entry.is_file():
-                    copy_file(Path(entry), workdir / name, found.st_mode & 0o777)
-                    # The make tool compares mtimes.
-                    os.utime(workdir / name, ns=(found.st_atime_ns, found.st_mtime_ns))
+                    copy_file(entry.path, target := f"{workdir}/{name}", found.st_mode & 0o777)
+                    os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))  # The make tool compares mtimes.
 
 
-def copy_file(source: Path, target: Path, mode: int) -> None:
-    """Copy a file, as a copy-on-write clone if the file system supports that."""
-    try:
-        with source.open("rb") as original, target.open("xb") as copy:
-            fcntl.ioctl(copy, FICLONE, original.fileno())
-    except OSError:
-        shutil.copyfile(source, target)
-    target.chmod(mode)
+def copy_file(source: Path | str, target: Path | str, mode: int) -> None:
+    """Copy a file to a new one. A large file becomes a copy-on-write clone if the file system supports that."""
+    with open(source, "rb") as original, open(target, "xb") as copy:
+        if os.fstat(original.fileno()).st_size <= SMALL_BYTES_MAX:
+            copy.write(original.read())
+        else:
+            try:
+                fcntl.ioctl(copy, FICLONE, original.fileno())
+            except OSError:
+                shutil.copyfile(source, target)
+        os.fchmod(copy.fileno(), mode)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import pwd
 import re
@@ -14,6 +15,7 @@ from ringraft.worker.executors import Executor
 from ringraft.worker.inherited import inherited, search_path
 from ringraft.worker.machine.user import User
 from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
 from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PROGRESS_FILE
 
@@ -38,11 +40,11 @@ def environment(
     ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
     short path to ``context.run``.
     """
-    from_worker = inherited(context.passed_variables)
+    from_worker, path = _of_worker(context.launcher, context.passed_variables)
     return {
         **from_worker,
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
-        "PATH": search_path(),
+        "PATH": path,
         "HOME": str(context.home),
         **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
         "PWD": str(context.scratch),
@@ -56,6 +58,12 @@ def environment(
         **executor.environment,
         "PYTHONPATH": python_path(executor.environment, from_worker),
     }
+
+
+@functools.lru_cache(maxsize=1)
+def _of_worker(launcher: Launcher, passed: tuple[str, ...]) -> tuple[dict[str, str], str]:
+    """The inherited variables and ``PATH``. They are read once for each worker, which has one launcher."""
+    return inherited(passed), search_path()
 
 
 def file_variables(context: RunContext) -> dict[str, str]:
