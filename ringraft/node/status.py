@@ -102,7 +102,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
         worker = node.worker.status()
         gauges |= {
             "worker_slots": float(worker["slots"]),
-            "worker_running": float(len(worker["running"])),
+            "worker_running": float(sum(one["has_slot"] for one in worker["running"])),
             "worker_spooled_reports": float(worker["spooled"]),
             "worker_held_reports": float(len(worker["held_reports"])),
         }

@@ -25,7 +25,9 @@ from ringraft.worker.attempt.leftovers import end_leftovers
 from ringraft.worker.bundles.cache import Bundles
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import ExecutorError, Executors
+from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.output_cleanup import tidy
+from ringraft.worker.files.prefetch import prefetch_models
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.leases.claims import Claims
 from ringraft.worker.leases.registration import Registration
@@ -170,6 +172,8 @@ class Worker:
             logs=Logs(self._data_dir / "work-logs"),
             uploader=Uploader(node_id, client),
             staging=self._staging,
+            # Like every name with a dot there, the directory is removed at the next start.
+            input_copies=InputCopies(self._runs_dir / "inputs.copies", lambda token: self._slots.has_slot(token)),
             gpus=gpus,
             bundles=bundles,
             failover=SetupFailover(node_id, client),
@@ -321,10 +325,15 @@ class Worker:
                 self._slots.attempts, self._node, self._reports, every_s=self._renew_s, orphan_s=self._config.orphan_s
             )
             group.create_task(renewing, name="renew")
+            group.create_task(self._services.input_copies.run(), name="input-copies")
             group.create_task(self._tidy_loop(), name="tidy")
+            prefetching = prefetch_models(
+                self._slots.selfplay_inputs, self._node.cluster, self._staging, every_s=self._node.poll_s
+            )
             self._claiming = [
                 group.create_task(self._node.watch_gpus(), name="gpus"),
                 group.create_task(self._node.announce_games(), name="games"),
+                group.create_task(prefetching, name="prefetch"),
                 group.create_task(self._claims.run(), name="claim"),
             ]
 

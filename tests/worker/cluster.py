@@ -42,6 +42,8 @@ class FakeCluster:
         """Accepted reports by verb."""
         self.capable: list[dict[str, Any]] = []
         """The workers that could run any item."""
+        self.models: list[dict[str, Any]] = []
+        """The rows of ``GET /models``."""
         self.progress: dict[str, Any] = {}
         self.streamed: list[tuple[str, dict[str, Any]]] = []
         """The calls that came over the WebSocket stream. They are in ``calls`` too."""
@@ -85,6 +87,8 @@ class FakeCluster:
         self.calls.append((path, {}))
         if self.is_unreachable:
             raise Unreachable("nobody there", "not_applied")
+        if path == "/models":
+            return {"items": self.models}
         if path == "/peers":
             return [{"node_id": "w1", "addresses": ["127.0.0.1:1"]}]
         if path.startswith("/work/capable/"):

@@ -8,6 +8,7 @@ import logging
 import signal
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,6 +40,7 @@ from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing
 from ringraft.worker.files.checkpoints import Checkpoints
+from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
 from ringraft.worker.machine.gpus import Gpus
@@ -68,6 +70,14 @@ REPLICATE_RETRY_S: Final = 1.0
 BATCHED_S_MAX: Final = 1.0
 """An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
+AWAITED_TYPES: Final = frozenset({"training", "evaluation", "plan"})
+"""Items whose completion makes the next step of a loop ready.
+
+They keep their slot until they have reported, like any item that adds others. Otherwise self-play would take the slot
+first, and the next step would wait for it.
+"""
+RESOURCES: Final = frozenset({"gpu", "cpus", "memory_gb"})
+"""The requirements that the cluster counts against a node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +90,7 @@ class Services:
     logs: Logs
     uploader: Uploader
     staging: Staging
+    input_copies: InputCopies
     gpus: Gpus
     bundles: Bundles
     failover: SetupFailover
@@ -102,25 +113,30 @@ class Attempt:
         *,
         is_short: bool,
         safe_until_s: float,
+        on_slot_free: Callable[[int], None],
     ) -> None:
-        """An item that ``is_short`` is reported in a batch. Until ``safe_until_s`` the lease cannot have expired."""
+        """An item that ``is_short`` is reported in a batch. Until ``safe_until_s`` the lease cannot have expired.
+
+        ``on_slot_free`` is called with the token if the attempt gives up its slot before it is done.
+        """
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
         self.token: int = item["lease"]["token"]
         self.state = State(item.get("grace_s", executor and executor.grace_s), bool(executor and executor.inline))
-        self.took_s = 0.0
-        """The time from the start to the outcome."""
+        self.is_selfplay = self.work_type in TRAINING_DATA_TYPES
+        self.inputs: list[str] = []
+        """The hashes of the input files."""
         output = None if executor is not None and executor.collect else services.output_dir / self.work_type
         self._context = services.context(f"{self.work_id}.{self.token}", output)
         self.directory = self._context.run
         self._item, self._offered, self._services = item, executor, services
-        self._is_short, self._safe_until_s = is_short, safe_until_s
+        self._is_short, self._safe_until_s, self._on_slot_free = is_short, safe_until_s, on_slot_free
         self._bundle = None if executor is None else executor.bundle
         """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
         if item.get("game") and not (executor is not None and executor.is_declared):
             self._bundle = item["game"]["bundle"]
         self._loop = asyncio.get_running_loop()
-        self._claimed_s = self._started_s = self._loop.time()
+        self._claimed_s = self.started_s = self._loop.time()
         self._progress = Progress(self.work_id, services.staging)
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
@@ -136,6 +152,7 @@ class Attempt:
             "work_type": self.work_type,
             "token": self.token,
             "phase": self.state.phase.name.lower(),
+            "has_slot": self.state.has_slot,
             "pid": self._process.pid if self._process and self.state.phase is Phase.RUNNING else None,
             "since_s": round(self._loop.time() - self._claimed_s, 3),
             "progress": self._progress.last_sent,
@@ -162,8 +179,10 @@ class Attempt:
                     self._abort.reschedule(0)
                 case Do.HOLD_ITEM:
                     self._checkpoints.hold()
-                case Do.REPEAT_START:
-                    self._until_report.callback(asyncio.create_task(self._repeat_start()).cancel)
+                case Do.SEND_START:
+                    self._until_report.callback(asyncio.create_task(self._start_in_background()).cancel)
+                case Do.FREE_SLOT:
+                    self._free_slot()
 
     async def run(self) -> None:
         """Perform the steps until the attempt is done, within the item's trace. Cancellation kills the program."""
@@ -259,19 +278,23 @@ class Attempt:
         return None
 
     async def _start(self) -> Outcome | None:
-        """A short item does not wait for the answer, unless its lease may have expired or an earlier one was lost.
+        """Short items and self-play do not wait for the answer, unless the lease may have expired.
 
-        Such an item may be crashing its workers, and only a started attempt counts against ``max_attempts``.
+        An item that has lost a lease before does wait. It may be crashing its workers, and only a started attempt
+        counts against ``max_attempts``.
         """
         is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
-        if self._is_short and is_new and self._loop.time() < self._safe_until_s:
+        may_run_ahead = is_new and self._loop.time() < self._safe_until_s
+        if may_run_ahead and self._is_short:
             self._services.batches.start(self.work_id, self.token, lambda: self.handle(Notice.START_UNCONFIRMED))
+        elif may_run_ahead and self.is_selfplay and not self._item.get("gang"):
+            self.handle(Notice.START_UNCONFIRMED)
         elif not await self._send_start():
             return NO_REPORT
-        self._started_s = self._loop.time()
+        self.started_s = self._loop.time()
         return None
 
-    async def _repeat_start(self) -> None:
+    async def _start_in_background(self) -> None:
         if not await self._send_start():
             self.handle(Notice.START_REFUSED)
 
@@ -307,8 +330,9 @@ class Attempt:
         if self._resolved.completion is not None:
             return Outcome("complete", self._resolved.completion)
         self._gpus = await services.gpus.visible(item, executor)
-        if (files := executor.files(self._resolved.config)) or item.get("progress"):
-            await self._stage_inputs(files)
+        self.inputs = executor.files(self._resolved.config)
+        if self.inputs or item.get("progress"):
+            await self._stage_inputs(self.inputs)
         await self._checkpoints.restore()
         if item.get("gang"):
             variables = await gang_variables(services.cluster, item, note)
@@ -328,7 +352,9 @@ class Attempt:
             # Without its checkpoint the item starts from the beginning.
             logger.warning("cannot fetch a checkpoint action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
         if not self.state.is_inline:
-            self._context = replace(self._context, inputs=await staging.stage(files, self.directory / INPUTS_DIRECTORY))
+            reuse = partial(self._services.input_copies.place, self.token) if self.is_selfplay else None
+            inputs = await staging.stage(files, self.directory / INPUTS_DIRECTORY, reuse)
+            self._context = replace(self._context, inputs=inputs)
 
     async def _run_inline(self) -> Outcome:
         assert self._executor.inline is not None
@@ -369,24 +395,48 @@ class Attempt:
         if not has_artifacts and context.collects and ending.artifacts is None:
             ending = replace(ending, artifacts=[])
         has_checkpoint = was_signalled and checkpoints.has_files()
-        return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint)
+        # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
+        slot_until = Phase.STORING if ending.artifacts else Phase.RUNNING
+        if self.work_type in AWAITED_TYPES or ending.spawn or ending.then:
+            slot_until = Phase.DONE
+        return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint, slot_until)
 
-    async def _store(self) -> Outcome:
+    def _free_slot(self) -> None:
+        assert self._process is not None
+        self._process.release()
+        if self.state.phase is not Phase.REPORTING and not RESOURCES.isdisjoint(self._item.get("requirements") or ()):
+            self._until_report.callback(asyncio.create_task(self._announce_exit()).cancel)
+        self._on_slot_free(self.token)
+
+    async def _announce_exit(self) -> None:
+        """Let the cluster grant this item's resources to the next. If that fails, the report frees them."""
+        leases = [{"work_id": self.work_id, "token": self.token, "has_exited": True}]
+        with contextlib.suppress(ClientError):
+            await self._services.cluster.post(
+                "/work/renew", {"node_id": self._item["lease"]["node_id"], "leases": leases}
+            )
+
+    async def _store(self) -> Outcome | None:
         assert self._process is not None
         staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
         await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
         try:
-            kept = await staging.keep(body.get("artifacts"), sources, self._log.note)
-            while True:
-                try:
-                    await staging.send(kept.files, is_training_data=self.work_type in TRAINING_DATA_TYPES)
-                    return Outcome("complete", body | {"artifacts": kept.artifacts})
-                except TransferFailed as error:
-                    message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
-                    logger.warning(message, self.work_id, error)
-                await asyncio.sleep(REPLICATE_RETRY_S)
+            self._stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
         except StoreError as error:
             return Outcome("fail", storage_failure(error))
+        return None
+
+    async def _upload(self) -> Outcome:
+        while True:
+            try:
+                await self._services.staging.send(self._stored.files, is_training_data=self.is_selfplay)
+                return Outcome("complete", {**self.state.outcome.body, "artifacts": self._stored.artifacts})
+            except StoreError as error:
+                return Outcome("fail", storage_failure(error))
+            except TransferFailed as error:
+                message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                logger.warning(message, self.work_id, error)
+            await asyncio.sleep(REPLICATE_RETRY_S)
 
     async def _save(self) -> None:
         fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self._code)
@@ -396,11 +446,10 @@ class Attempt:
     async def _report(self) -> None:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
         services, capture, verb = self._services, self._capture, self.state.outcome.verb
-        self.took_s = self._loop.time() - self._started_s
         await capture.finish_metrics()
         self._until_report.close()
         is_reused = self._process is not None and self._process.release()
-        is_batched = self._is_short and self.took_s <= BATCHED_S_MAX
+        is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
         body = self._redactor.report(dict(self.state.outcome.body))
         if verb is not None and is_batched:
             after = capture.close if capture.has_content else None
@@ -422,6 +471,7 @@ STEPS: Final[dict[Phase, Callable[[Attempt], Awaitable[Outcome | None]]]] = {
     Phase.INLINE: Attempt._run_inline,
     Phase.SPAWNING: Attempt._spawn,
     Phase.STORING: Attempt._store,
+    Phase.UPLOADING: Attempt._upload,
     Phase.SAVING: Attempt._save,
     Phase.REPORTING: Attempt._report,
 }

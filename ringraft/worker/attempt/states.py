@@ -2,12 +2,14 @@
 
 ::
 
-    CHECKING ─▶ SETTING_UP ─▶ STARTING ─▶ FETCHING ─▶ SPAWNING ─▶ RUNNING ─▶ STORING or SAVING ─▶ REPORTING ─▶ DONE
-                                              └─────▶ INLINE
+    CHECKING ─▶ SETTING_UP ─▶ STARTING ─▶ FETCHING ─▶ SPAWNING ─▶ RUNNING ─▶ STORING ─▶ UPLOADING ─▶ REPORTING ─▶ DONE
+                                              └─▶ INLINE             └─▶ SAVING
 
 The driver performs one step in each phase, and the event that ends the step selects the next phase. A step that
 decides the outcome leads straight to REPORTING. All other events come from outside at any moment. They never change
 the phase: they are recorded in the state, and their instructions make the current step end sooner.
+
+An attempt normally gives up its slot when its program exits, so the next program runs during the later phases.
 """
 
 from __future__ import annotations
@@ -40,7 +42,9 @@ class Phase(IntEnum):
     RUNNING = auto()
     """Wait for the program to exit."""
     STORING = auto()
-    """Store and replicate the artifacts of a program that has finished, however long that takes."""
+    """Copy the artifacts of a program that has finished into this node's store."""
+    UPLOADING = auto()
+    """Replicate the artifacts, however long that takes."""
     SAVING = auto()
     """Store the checkpoint and the last progress of a program that has not finished."""
     REPORTING = auto()
@@ -48,7 +52,9 @@ class Phase(IntEnum):
     DONE = auto()
 
 
-ABORTABLE: Final = frozenset({Phase.SETTING_UP, Phase.STARTING, Phase.FETCHING, Phase.INLINE, Phase.STORING})
+FINISHED: Final = frozenset({Phase.STORING, Phase.UPLOADING})
+"""The phases in which the result is complete, and counts even if the lease has expired."""
+ABORTABLE: Final = frozenset({Phase.SETTING_UP, Phase.STARTING, Phase.FETCHING, Phase.INLINE, *FINISHED})
 """The phases whose step a stop aborts. SAVING is aborted only by a stop ``at_once``."""
 
 
@@ -81,6 +87,8 @@ class Exited:
     has_artifacts: bool = False
     was_signalled: bool = False
     has_checkpoint: bool = False
+    slot_until: Phase = Phase.RUNNING
+    """The last phase in which the attempt needs its slot."""
 
 
 @record
@@ -117,9 +125,9 @@ class Notice(Enum):
     ORPHANED = auto()
     """The cluster has been unreachable for so long that the item may be running elsewhere."""
     START_UNCONFIRMED = auto()
-    """The start was sent without waiting for the answer, and the cluster has not confirmed it."""
+    """The attempt goes on without waiting for its start to be recorded, and the cluster has not confirmed it."""
     START_REFUSED = auto()
-    """That start was sent again, and the lease is lost."""
+    """The cluster has refused that start, so the lease is lost."""
 
 
 @record
@@ -135,7 +143,10 @@ class Do(Enum):
     ABORT_STEP = auto()
     HOLD_ITEM = auto()
     """Ask the cluster not to grant the item again before its checkpoint is stored."""
-    REPEAT_START = auto()
+    SEND_START = auto()
+    """Send the start in the background, until the cluster answers."""
+    FREE_SLOT = auto()
+    """Let the next item have the slot, the GPUs and the warm process."""
 
 
 Event = StepEnded | Exited | Stop | Drain | LeaseLost | Notice
@@ -152,15 +163,19 @@ class State(NamedTuple):
     """The first stop. Later ones can only make it ``at_once``."""
     is_draining: bool = False
     outcome: Outcome = NO_REPORT
-    """The program's outcome in STORING and SAVING, and the attempt's from REPORTING on."""
+    """The program's outcome once it has exited, and the attempt's from REPORTING on."""
+    slot_until: Phase = Phase.DONE
+
+    @property
+    def has_slot(self) -> bool:
+        return self.phase <= self.slot_until
 
 
 def advance(state: State, event: Event) -> Transition:
     """Apply one event."""
-    if isinstance(event, StepEnded):
-        return _after_step(state, event.outcome), ()
-    if isinstance(event, Exited):
-        return _after_exit(state, event), ()
+    if isinstance(event, StepEnded | Exited):
+        after = _after_exit(state, event) if isinstance(event, Exited) else _after_step(state, event.outcome)
+        return after, (Do.FREE_SLOT,) if state.has_slot and not after.has_slot else ()
     phase = state.phase
     if phase >= Phase.REPORTING:
         return state, ()
@@ -171,14 +186,14 @@ def advance(state: State, event: Event) -> Transition:
             return _drain(state, grace_s)
         case LeaseLost(code) if code not in REQUEUED_CODES:
             return _stop(state, Stop(f"lease_gone:{code}", at_once=code in REPLACED_CODES))
-        case LeaseLost(code) if phase is not Phase.STORING:
+        case LeaseLost(code) if phase not in FINISHED:
             return _stop_and_hold(state, f"lease_gone:{code}")
         case Notice.TIMED_OUT if phase is Phase.RUNNING:
             return _stop_and_hold(state, "timeout")
-        case Notice.ORPHANED if phase is not Phase.STORING:
+        case Notice.ORPHANED if phase not in FINISHED:
             return _stop(state, Stop("orphaned", release=True))
         case Notice.START_UNCONFIRMED:
-            return state, (Do.REPEAT_START,)
+            return state, (Do.SEND_START,)
         case Notice.START_REFUSED if not state.is_draining:
             return _stop(state, Stop("start_refused"))
     return state, ()
@@ -192,7 +207,7 @@ def _after_step(state: State, outcome: Outcome | None) -> State:
         return _report(state, outcome)
     if phase is Phase.SPAWNING:
         return state._replace(phase=Phase.RUNNING)
-    if state.stop is not None or state.is_draining:
+    if state.stop is not None or (state.is_draining and phase is not Phase.STORING):
         return _give_up(state)
     if phase is Phase.SAVING:
         return _report(state, state.outcome)
@@ -203,16 +218,17 @@ def _after_step(state: State, outcome: Outcome | None) -> State:
 
 def _after_exit(state: State, exited: Exited) -> State:
     stop, outcome = state.stop, exited.outcome
+    state = state._replace(outcome=outcome, slot_until=exited.slot_until)
     is_finished = outcome.verb == "complete" and (stop is None or stop.release)
     if is_finished and exited.was_signalled:
         # Many programs also exit with 0 after they have saved on SIGTERM.
         is_finished = not exited.has_checkpoint and (state.grace_s is None or bool(outcome.body.get("result")))
     if not is_finished:
         is_abandoned = stop is not None and stop.at_once
-        return _give_up(state) if is_abandoned else state._replace(phase=Phase.SAVING, outcome=outcome)
+        return _give_up(state) if is_abandoned else state._replace(phase=Phase.SAVING)
     if not exited.has_artifacts:
         return _report(state, outcome)
-    return state._replace(phase=Phase.STORING, outcome=outcome) if stop is None else _give_up(state)
+    return state._replace(phase=Phase.STORING) if stop is None else _give_up(state)
 
 
 def _stop(state: State, stop: Stop) -> Transition:

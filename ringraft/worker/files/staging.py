@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -13,6 +13,7 @@ from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.artifacts import BadArtifacts, Sources, find_artifacts
+from ringraft.worker.files.input_copies import REUSED_BYTES_MIN
 from ringraft.worker.files.output_cleanup import mark
 from ringraft.worker.files.workdir import copy_file
 
@@ -23,6 +24,10 @@ FETCH_RETRY_S: Final = 1.0
 NAMES_SHOWN: Final = 5
 TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
 """Work types whose artifacts are also sent to a trainer as soon as they are stored."""
+
+
+Reuse = Callable[[str, Path, Callable[[Path], None]], None]
+"""``InputCopies.place`` for one attempt."""
 
 
 class Transfer(Protocol):
@@ -57,58 +62,68 @@ class Staging:
         """The store's directory."""
         return self.files.store.root
 
-    async def fetch(self, names: Iterable[str], note: Callable[[str], None]) -> dict[str, str]:
+    async def fetch(self, names: Collection[str], note: Callable[[str], None]) -> dict[str, str]:
         """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
 
         ``note`` receives a message if there is a wait.
         """
-        if self._transfer is None:
-            return {}
         ends_s = asyncio.get_running_loop().time() + self._wait_s
-        missing = await self._fetch(names)
+        missing = await self.try_fetch(names)
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
             message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
             note(f"waiting up to {self._wait_s:g} s for files that no node has: {message}")
         while missing and asyncio.get_running_loop().time() < ends_s:
             await asyncio.sleep(FETCH_RETRY_S)
-            missing = await self._fetch(missing)
+            missing = await self.try_fetch(missing)
         return missing
 
-    async def _fetch(self, names: Iterable[str]) -> dict[str, str]:
+    async def try_fetch(self, names: Collection[str]) -> dict[str, str]:
+        """Like ``fetch``, without waiting for files that no node can provide. Raises OSError."""
         transfer, semaphore, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
-        assert transfer is not None
+        if transfer is None or not names:
+            return {}
+        # Not in the store's threads, where this would wait behind the artifacts of other items.
+        lacking = await asyncio.to_thread(lambda: [name for name in names if not self.files.store.use(name)])
 
         async def fetch(name: str) -> None:
             async with semaphore:
                 try:
                     await transfer.fetch(name)
-                except (TransferFailed, StoreError) as fault:
+                except (TransferFailed, StoreError, OSError) as fault:
                     missing[name] = str(fault)
 
         async with asyncio.TaskGroup() as group:
-            for name in names:
+            for name in lacking:
                 group.create_task(fetch(name))
         return missing
 
-    async def stage(self, names: Iterable[str], directory: Path) -> dict[str, Path]:
+    async def stage(self, names: Iterable[str], directory: Path, reuse: Reuse | None = None) -> dict[str, Path]:
         """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
 
         They are copied because a link would let a program that runs as root, or as the worker's user, modify the store.
+        ``reuse`` places the copies of large files.
         """
-        staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory) for sha256 in names}
+        staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory, reuse) for sha256 in names}
         return {sha256: path for sha256, path in staged.items() if path is not None}
 
-    def _stage(self, sha256: str, directory: Path) -> Path | None:
+    def _stage(self, sha256: str, directory: Path, reuse: Reuse | None) -> Path | None:
         store = self.files.store
         if not store.has(sha256):
             return None
         name = store.name(sha256)
         path = directory / sha256 / (sha256 if name is None else name.text)
-        store.check_room(store.size(sha256), f"the copy of the input {path.name}")
+
+        def copy_to(target: Path) -> None:
+            store.check_room(store.size(sha256), f"the copy of the input {path.name}")
+            copy_file(store.path(sha256), target, 0o444)
+
         directory.parent.mkdir(mode=0o700, exist_ok=True)
         path.parent.mkdir(parents=True)
-        copy_file(store.path(sha256), path, 0o444)
+        if reuse is not None and store.size(sha256) >= REUSED_BYTES_MIN:
+            reuse(sha256, path, copy_to)
+        else:
+            copy_to(path)
         path.parent.chmod(0o555)
         return path
 

@@ -16,6 +16,9 @@ from ringraft.worker.reporting.capture import CLOSE_S
 
 logger = logging.getLogger(__name__)
 
+ATTEMPTS_PER_SLOT: Final = 2
+"""The limit on attempts, including those whose program has exited. Beyond it a slow uplink leaves slots idle."""
+WARN_EVERY_S: Final = 600.0
 REPORT_S_MAX: Final = 3.0 + CLOSE_S
 """Maximum time that a stopping worker waits for a stopped program to end and its report to be spooled."""
 SAVE_S_MAX: Final = 600.0
@@ -40,10 +43,14 @@ class Slots:
         self._renew_s = renew_s
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._releasing: set[asyncio.Task[None]] = set()
+        self._exited: set[int] = set()
+        """The tokens of the attempts that have given up their slot."""
+        self._quiet_until_s = 0.0
 
     @property
     def free(self) -> int:
-        return self.count - len(self.attempts)
+        """The number of items that may start now."""
+        return min(self.count + len(self._exited), ATTEMPTS_PER_SLOT * self.count) - len(self.attempts)
 
     def dispatch(self) -> None:
         """Start claimed items in the free slots."""
@@ -55,11 +62,25 @@ class Slots:
                 self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
             )
             self._begin(
-                Attempt(item, executor, services, is_short=is_short, safe_until_s=claimed.asked_s + self._renew_s)
+                Attempt(
+                    item,
+                    executor,
+                    services,
+                    is_short=is_short,
+                    safe_until_s=claimed.asked_s + self._renew_s,
+                    on_slot_free=self._on_slot_free,
+                )
             )
             level = logging.DEBUG if is_short else logging.INFO
             message = "claimed an item action=claimed work_id=%s token=%d type=%s"
             logger.log(level, message, item["work_id"], item["lease"]["token"], item["work_type"])
+
+    def has_slot(self, token: int) -> bool:
+        attempt = self.attempts.get(token)
+        return attempt is not None and attempt.state.has_slot
+
+    def selfplay_inputs(self) -> set[str]:
+        return {name for attempt in self.attempts.values() if attempt.is_selfplay for name in attempt.inputs}
 
     def recall(self, token: int) -> None:
         """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""
@@ -97,19 +118,38 @@ class Slots:
         self._tasks[attempt.token] = asyncio.create_task(attempt.run(), name=f"run-{attempt.work_id}")
         self._tasks[attempt.token].add_done_callback(lambda _: self._ended(attempt))
 
-    def _ended(self, attempt: Attempt) -> None:
-        del self.attempts[attempt.token]
-        task, outcome = self._tasks.pop(attempt.token), attempt.state.outcome
+    def _on_slot_free(self, token: int) -> None:
+        self._exited.add(token)
+        self._vacate(self.attempts[token])
+        now_s = asyncio.get_running_loop().time()
+        if len(self._exited) == ATTEMPTS_PER_SLOT * self.count and now_s >= self._quiet_until_s:
+            self._quiet_until_s = now_s + WARN_EVERY_S
+            message = "all slots wait until earlier items are uploaded and reported action=uploads_behind items=%d"
+            logger.warning(message, len(self._exited))
+        self._refill()
+
+    def _vacate(self, attempt: Attempt) -> None:
         self._services.gpus.release(attempt.token)
-        self.has_passed_on |= outcome.is_passed_on
-        if outcome.verb == "complete":
-            self.speeds.note(attempt.work_type, attempt.took_s)
-            self.backlog.note_completed(attempt.work_type)
-        if not self.backlog:
-            self._services.batches.flush()  # No further item is waiting that could join the batch.
+        if attempt.state.outcome.verb == "complete":
+            self.speeds.note(attempt.work_type, asyncio.get_running_loop().time() - attempt.started_s)
+
+    def _refill(self) -> None:
         self.dispatch()
         if self.free + self.backlog.wanted() > 0:
             self.has_room.set()
+
+    def _ended(self, attempt: Attempt) -> None:
+        del self.attempts[attempt.token]
+        task, outcome = self._tasks.pop(attempt.token), attempt.state.outcome
+        if attempt.token not in self._exited:
+            self._vacate(attempt)
+        self._exited.discard(attempt.token)
+        self.has_passed_on |= outcome.is_passed_on
+        if outcome.verb == "complete":
+            self.backlog.note_completed(attempt.work_type)
+        if not self.backlog:
+            self._services.batches.flush()  # No further item is waiting that could join the batch.
+        self._refill()
         if not task.cancelled() and task.exception() is not None:
             message = "an attempt failed with an internal error action=run_broke work_id=%s"
             logger.error(message, attempt.work_id, exc_info=task.exception())

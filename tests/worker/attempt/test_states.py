@@ -24,8 +24,8 @@ from ringraft.worker.attempt.states import (
 )
 from tests.breadth import by_tier
 
-CHECKING, SETTING_UP, STARTING, FETCHING, INLINE, SPAWNING, RUNNING, STORING, SAVING, REPORTING, DONE = Phase
-ABORT, HOLD = Do.ABORT_STEP, Do.HOLD_ITEM
+CHECKING, SETTING_UP, STARTING, FETCHING, INLINE, SPAWNING, RUNNING, STORING, UPLOADING, SAVING, REPORTING, DONE = Phase
+ABORT, HOLD, FREE = Do.ABORT_STEP, Do.HOLD_ITEM, Do.FREE_SLOT
 NEXT = StepEnded()
 COMPLETE, SILENT = Outcome("complete", {"result": {"games": 1}}), Outcome("complete", {})
 FAIL = Outcome("fail", {"error": "exit 1", "retryable": True})
@@ -51,9 +51,16 @@ def test_an_item_is_completed_after_its_artifacts_are_stored():
         (NEXT, FETCHING),
         (NEXT, SPAWNING),
         (NEXT, RUNNING),
-        (WITH_ARTIFACTS, STORING),
+        (WITH_ARTIFACTS, STORING, FREE),
+        (NEXT, UPLOADING),
         (StepEnded(COMPLETE), REPORTING),
     )
+
+
+def test_the_slot_is_kept_for_as_long_as_the_driver_needs_it():
+    copied, reported = (Exited(COMPLETE, has_artifacts=True, slot_until=phase) for phase in (STORING, DONE))
+    assert COMPLETE == trace(RUNNING, (copied, STORING), (NEXT, UPLOADING, FREE), (StepEnded(COMPLETE), REPORTING))
+    assert COMPLETE == trace(RUNNING, (reported, STORING), (NEXT, UPLOADING), (StepEnded(COMPLETE), REPORTING))
 
 
 def test_an_inline_executor_starts_no_program_and_may_finish_during_a_drain():
@@ -62,16 +69,16 @@ def test_an_inline_executor_starts_no_program_and_may_finish_during_a_drain():
 
 
 def test_a_failed_program_has_its_checkpoint_saved_before_the_report():
-    assert FAIL == trace(RUNNING, (Exited(FAIL), SAVING), (NEXT, REPORTING))
+    assert FAIL == trace(RUNNING, (Exited(FAIL), SAVING, FREE), (NEXT, REPORTING))
 
 
 def test_a_cancelled_program_gets_its_grace_period_and_reports_nothing_even_if_it_succeeds():
-    lines = (Stop("cancelled"), RUNNING, Signal(30)), (Exited(COMPLETE), SAVING), (NEXT, REPORTING)
+    lines = (Stop("cancelled"), RUNNING, Signal(30)), (Exited(COMPLETE), SAVING, FREE), (NEXT, REPORTING)
     assert NO_REPORT == trace(RUNNING, *lines, grace_s=30)
 
 
 def test_a_stop_while_the_program_is_spawned_reaches_it():
-    lines = (Stop("cancelled"), SPAWNING, Signal(None)), (NEXT, RUNNING), (TERMINATED, SAVING), (NEXT, REPORTING)
+    lines = (Stop("cancelled"), SPAWNING, Signal(None)), (NEXT, RUNNING), (TERMINATED, SAVING, FREE), (NEXT, REPORTING)
     assert NO_REPORT == trace(SPAWNING, *lines)
 
 
@@ -82,17 +89,19 @@ def test_a_drain_releases_an_item_whose_program_has_not_started(phase):
 
 @pytest.mark.parametrize("event", [LeaseLost("preempted"), LeaseLost("wrong_state"), Notice.TIMED_OUT])
 def test_an_item_that_is_back_in_the_queue_is_held_while_its_program_saves(event):
-    assert NO_REPORT == trace(RUNNING, (event, RUNNING, Signal(None), HOLD), (TERMINATED, SAVING), (NEXT, REPORTING))
+    assert NO_REPORT == trace(
+        RUNNING, (event, RUNNING, Signal(None), HOLD), (TERMINATED, SAVING, FREE), (NEXT, REPORTING)
+    )
 
 
 def test_a_replaced_attempt_is_killed_and_saves_nothing():
-    assert NO_REPORT == trace(RUNNING, (LeaseLost("stale_token"), RUNNING, Signal(0)), (TERMINATED, REPORTING))
+    assert NO_REPORT == trace(RUNNING, (LeaseLost("stale_token"), RUNNING, Signal(0)), (TERMINATED, REPORTING, FREE))
 
 
 def test_only_a_stop_at_once_aborts_the_saving_of_a_checkpoint():
     assert NO_REPORT == trace(
         RUNNING,
-        (Exited(FAIL), SAVING),
+        (Exited(FAIL), SAVING, FREE),
         (LeaseLost("wrong_state"), SAVING, HOLD),
         (LeaseLost("stale_token"), SAVING, ABORT),
         (NEXT, REPORTING),
@@ -101,12 +110,19 @@ def test_only_a_stop_at_once_aborts_the_saving_of_a_checkpoint():
 
 @pytest.mark.parametrize("event", [LeaseLost("preempted"), Notice.ORPHANED, Notice.TIMED_OUT, Drain(2)])
 def test_a_finished_result_is_kept_while_it_can_still_count(event):
-    assert COMPLETE == trace(RUNNING, (WITH_ARTIFACTS, STORING), (event, STORING), (StepEnded(COMPLETE), REPORTING))
+    assert COMPLETE == trace(
+        RUNNING,
+        (WITH_ARTIFACTS, STORING, FREE),
+        (event, STORING),
+        (NEXT, UPLOADING),
+        (event, UPLOADING),
+        (StepEnded(COMPLETE), REPORTING),
+    )
 
 
 def test_an_upload_that_outlasts_the_drain_is_aborted_and_its_item_released():
-    lines = (WITH_ARTIFACTS, STORING), (Stop("drained", release=True), STORING, ABORT), (NEXT, REPORTING)
-    assert RELEASED == trace(RUNNING, *lines)
+    lines = (Stop("drained", release=True), UPLOADING, ABORT), (NEXT, REPORTING)
+    assert RELEASED == trace(UPLOADING, *lines)
 
 
 @pytest.mark.parametrize(
@@ -117,7 +133,7 @@ def test_exit_code_0_after_sigterm_completes_the_item_unless_the_program_only_sa
     grace_s, outcome, has_checkpoint, is_finished
 ):
     exited = Exited(outcome, was_signalled=True, has_checkpoint=has_checkpoint)
-    lines = [(exited, REPORTING)] if is_finished else [(exited, SAVING), (NEXT, REPORTING)]
+    lines = [(exited, REPORTING, FREE)] if is_finished else [(exited, SAVING, FREE), (NEXT, REPORTING)]
     reported = trace(RUNNING, (Drain(2), RUNNING, Signal(2)), *lines, grace_s=grace_s)
     assert reported == (outcome if is_finished else RELEASED)
 
@@ -125,9 +141,9 @@ def test_exit_code_0_after_sigterm_completes_the_item_unless_the_program_only_sa
 def test_an_unconfirmed_start_is_repeated_and_its_refusal_stops_the_program():
     assert NO_REPORT == trace(
         RUNNING,
-        (Notice.START_UNCONFIRMED, RUNNING, Do.REPEAT_START),
+        (Notice.START_UNCONFIRMED, RUNNING, Do.SEND_START),
         (Notice.START_REFUSED, RUNNING, Signal(None)),
-        (TERMINATED, SAVING),
+        (TERMINATED, SAVING, FREE),
         (NEXT, REPORTING),
     )
 
@@ -147,10 +163,16 @@ def end_of_step(state, is_aborted, rng):
     phase, is_told = state.phase, state.stop is not None or state.is_draining
     if phase is RUNNING:
         flags = (rng.random() < 0.5 for _ in range(3))
-        return Exited(rng.choice([COMPLETE, SILENT, FAIL]), next(flags), is_told and next(flags), next(flags))
+        return Exited(
+            rng.choice([COMPLETE, SILENT, FAIL]),
+            next(flags),
+            is_told and next(flags),
+            next(flags),
+            rng.choice([RUNNING, STORING, DONE]),
+        )
     if phase in (SAVING, REPORTING) or (is_aborted and rng.random() < 0.7):
         return NEXT
-    if phase in (STORING, INLINE):
+    if phase in (UPLOADING, INLINE):
         return StepEnded(rng.choice([COMPLETE, FAIL]))
     return StepEnded(rng.choice([FAIL, PASSED_ON])) if rng.random() < 0.05 else NEXT
 
@@ -166,7 +188,10 @@ def test_any_sequence_of_events_keeps_the_rules():
             state, instructions = advance(before, event)
             phase, where = state.phase, (seed, before, event)
             seen.add(phase)
-            assert phase == before.phase if is_outside else phase > before.phase and not instructions, where
+            assert phase == before.phase if is_outside else phase > before.phase, where
+            # The slot is given up once, and only after the program has exited.
+            assert (FREE in instructions) == (before.has_slot != state.has_slot), where
+            assert state.has_slot <= before.has_slot and (state.has_slot or phase > RUNNING), where
             is_aborted = is_outside and (is_aborted or ABORT in instructions)
             is_signalled |= any(isinstance(one, Signal) for one in instructions)
             # An instruction applies only to what exists in this phase.
