@@ -53,6 +53,8 @@ class Session:
         """The log of the current item. Output between items is dropped."""
         self.has_printed = False
         """True if the current item has written to its log."""
+        self.output_bytes = 0
+        """The size of the current item's standard output, if it may have answers."""
         self.on_exit: Callable[[], None] | None = None
         self._directory = directory
         self._is_warm = is_warm
@@ -129,7 +131,7 @@ class Session:
     def send(self, line: bytes, log: ItemLog) -> None:
         """Send an item's JSON line to a warm process."""
         assert self._requests is not None
-        self.log, self.has_printed = log, False
+        self.log, self.has_printed, self.output_bytes = log, False, 0
         self._items += 1
         self._requests.send(line)
 
@@ -217,6 +219,7 @@ class Session:
         return streams if has_answers else [*streams, streams[1]]
 
     def _read_output(self, data: bytes) -> None:
+        self.output_bytes += len(data)
         if not self._is_warm:
             self._write_log(data)
         self._answers.feed(data)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -20,14 +21,14 @@ from typing import Any, Final, TypeVar
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, WrongResult, raised
 from ringraft.data.store import StoreError
 from ringraft.worker.executors import Executor
-from ringraft.worker.files.scratch import in_thread
+from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import populate
 from ringraft.worker.machine.gpu_detection import given_gpus
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import Command, Output, Steps
 from ringraft.worker.process.answers import TOO_LONG, interpret
 from ringraft.worker.process.environment import environment, file_variables, input_variables, traced
-from ringraft.worker.process.fork_server import CANNOT_EXECUTE, CANNOT_START, ITEM_FILE
+from ringraft.worker.process.fork_server import CANNOT_EXECUTE, CANNOT_START, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import (
     Finished,
@@ -47,6 +48,8 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 LAST_LINE_CHARS_MAX: Final = 1000
+SHORT_OUTPUT_BYTES_MAX: Final = 4096
+"""A result within this much standard output is checked on the event loop."""
 
 
 class Program:
@@ -99,7 +102,8 @@ class Program:
             await prepare_item(executor, self._item, context, surroundings)
             is_empty = bundle is not None and (self._warm is None or self._warm.session is None)
             if is_empty or executor.plan is not None:
-                await self._follow_plan(partial(self._begin, is_empty=is_empty))
+                has_files = bundle is not None or bool(context.inputs)
+                await self._follow_plan(partial(self._begin, is_empty=is_empty), may_block=has_files)
             if self._outcome is None:
                 await self._launch()
         except BaseException:
@@ -120,7 +124,8 @@ class Program:
             if self._steps is None:
                 self._outcome = self._declared_outcome(code, answer)
                 break
-            await self._follow_plan(partial(self._resume, code, answer, self._last_line()))
+            step = partial(self._resume, code, answer, self._last_line())
+            await self._follow_plan(step, may_block=self._has_much_to_read())
             if self._outcome is None:
                 await self._launch_again()
         return code
@@ -250,10 +255,18 @@ class Program:
         has_printed = self._session is not None and self._session.has_printed
         return self._log.last_line(ERROR_CHARS_MAX - 100) if has_printed else ""
 
-    async def _follow_plan(self, step: Callable[[], Command | Finished | AttemptFailure | None]) -> None:
+    def _has_much_to_read(self) -> bool:
+        assert self._session is not None
+        is_long = self._session.output_bytes > SHORT_OUTPUT_BYTES_MAX
+        return is_long or has_entries(self.context.output) or os.path.lexists(f"{self.context.run}/{RESULT_FILE}")
+
+    async def _follow_plan(
+        self, step: Callable[[], Command | Finished | AttemptFailure | None], *, may_block: bool
+    ) -> None:
         """Run one step of the plan, and take its next command or the outcome."""
         try:
-            found = await self._as_user(step)
+            # A thread costs more than a step without files. The loop's own thread never acts as another user.
+            found = await self._as_user(step) if may_block or self.context.user is not None else step()
         except (ArgumentError, ProgramFailed, FileMissing, StoreError, OSError) as error:
             found = raised(error)
         except Exception as error:
