@@ -29,6 +29,7 @@ from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
 from ringraft.worker.files.staging import Staging
+from ringraft.worker.files.window import Windows
 from ringraft.worker.leases.claims import Claims
 from ringraft.worker.leases.registration import Registration
 from ringraft.worker.leases.renewals import renew_leases
@@ -172,6 +173,7 @@ class Worker:
             logs=Logs(self._data_dir / "work-logs"),
             uploader=Uploader(node_id, client),
             staging=self._staging,
+            windows=Windows(self._staging, client),
             # Like every name with a dot there, the directory is removed at the next start.
             input_copies=InputCopies(self._runs_dir / "inputs.copies", lambda token: self._slots.has_slot(token)),
             gpus=gpus,

@@ -152,3 +152,15 @@ def test_training_gets_selfplay_files_that_were_packed_into_an_archive(cli, tmp_
     report = json.loads(cli("check", tmp_path, "--json")[1])
     assert any("ringraft-artifacts.tar" in warning for warning in report["warnings"])
     assert [step["result"]["games"] for step in report["steps"] if step["name"] == "train"] == [700]
+
+
+def test_check_trains_on_the_data_files_with_the_totals_and_warns_of_unused_patterns_and_missing_rows(cli, tmp_path):
+    (tmp_path / "play.sh").write_text('echo $1 > "$2/a.npz"; echo log > "$2/log"')
+    (tmp_path / "train.sh").write_text('[ "$(xargs -n1 basename < $1) $2 $3" = "a.npz 4 0" ] && echo m > "$4/m"')
+    (tmp_path / "game.yaml").write_text(
+        "name: g\nselfplay: {command: 'sh play.sh {seed} {out}', data: ['*.npz', '*.npy']}\n"
+        "train: {command: 'sh train.sh {files_list} {total_games} {total_rows} {out}'}"
+    )
+    report = json.loads(cli("check", tmp_path, "--json")[1])
+    warnings = "\n".join(report["warnings"])
+    assert report["ok"] and "'*.npy' in selfplay.data matches no file" in warnings and "reports no rows" in warnings

@@ -184,3 +184,9 @@ def test_an_edited_file_is_read_or_refused_and_never_crashes(start, length, inse
         assert parse((FULL[:start] + inserted + FULL[start + length :]).encode()).stages
     except ManifestError as error:
         assert all(fault.startswith("game.yaml: ") for fault in error.faults)
+
+
+@pytest.mark.parametrize("data", ['"{out}/*.npz"', '"*.{npz,bin}"', "../x", '"a\\nb"', "[]", "{a: b}", '["!"]'])
+def test_a_data_pattern_that_cannot_match_is_refused(data):
+    with pytest.raises(ManifestError, match=r'selfplay\.data.*"\*\*/\*\.npz"'):
+        parse(f"name: g\nselfplay:\n  command: [p]\n  data: {data}\n".encode())

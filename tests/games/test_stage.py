@@ -1,14 +1,17 @@
 """Stages under the supervisor, with real processes."""
 
 import asyncio
+import contextlib
 import hashlib
 import json
+import tarfile
 from types import SimpleNamespace
 
 import pytest
 
 from ringraft.games import check, stage
 from ringraft.worker.executors import Executor
+from ringraft.worker.files.artifacts import find_artifacts
 from ringraft.worker.files.workdir import Prepared
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX
 from ringraft.worker.process.run_context import RunContext
@@ -17,6 +20,7 @@ from ringraft.worker.reporting.logs import ItemLog
 from tests.worker.kit import alive, until
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
+TOTALS_AND_LIST = ("{files_list}", "{total_games}", "{total_rows}")
 PAIR = {"candidate": "greedy", "opponent": "random"}
 CONFIGS = {"training": {"files": [A]}, "evaluation": PAIR | {"num_games": 4}, "cmaes": {"weights": [1]}}
 
@@ -287,3 +291,39 @@ def test_no_interpreter_stands_between_the_launcher_and_the_command(task):
     made = task("selfplay", 'tr "\\0" " " < /proc/$PPID/cmdline > "$out/args"')
     run(made)
     assert "fork_server.py" in lines(made)[0]
+
+
+def test_only_files_that_match_selfplay_data_are_training_data_also_in_the_archive_of_excess_files(task):
+    script = "mkdir $out/t; for n in $(seq 700); do echo a$n > $out/t/$n.npz; echo b$n > $out/$n.sgf; done"
+    made = task("selfplay", script + """; echo '{"rows": 5.0}'""", selfplay={"data": ["./t/*.npz", "!t/1.npz"]})
+    assert run(made).result["rows"] == 5
+    names = {True: [], False: []}
+    for one in find_artifacts([], made.context.sources).artifacts:
+        with tarfile.open(one.path) if "packed" in one.entry else contextlib.nullcontext() as archive:
+            names[one.entry.get("data", True)] += archive.getnames() if archive else [one.entry["name"]]
+    assert sorted(names[True]) == sorted(f"t/{n}.npz" for n in range(2, 701)) and len(names[False]) == 701
+
+
+def test_selfplay_whose_data_matches_nothing_or_whose_rows_are_needed_and_wrong_fails_with_the_fix(task):
+    ending = run(task("selfplay", "touch $out/a.npy", selfplay={"data": "*.npz"}))
+    assert not ending.retryable and "'a.npy'" in ending.error and "correct selfplay.data" in ending.error
+    script = """touch $out/a; echo '{"rows": "many"}'"""
+    assert run(task("selfplay", script)).result["rows"] == "many"
+    assert "rows = 'many'" in run(task("selfplay", script, train={"command": ["t", "{total_rows}"]})).error
+
+
+def test_training_gets_a_list_of_its_files_and_the_totals(task):
+    config = {"files": [B, A], "total_games": 9, "total_rows": 80}
+    made = task("training", '{ cat "$1"; echo $2 $3; } > $out/args', *TOTALS_AND_LIST, config=config)
+    run(made)
+    assert lines(made) == [str(made.inputs[B]), str(made.inputs[A]), "9 80"]
+    assert "until every voter runs" in run(task("training", "", *TOTALS_AND_LIST)).error
+
+
+@pytest.mark.parametrize(("count", "fits"), [(5000, True), (50_000, False)])
+def test_files_that_do_not_fit_a_command_line_fail_with_the_fix(task, count, fits):
+    made = task("training", "echo $# > $out/args", "{files}", config={})
+    made.context.run.mkdir()
+    (made.context.run / "window.txt").write_text("".join(f"/{number:0120d}\n" for number in range(count)))
+    ending = run(made)
+    assert lines(made) == [str(count)] if fits else "use {files_list}" in ending.error and not ending.retryable

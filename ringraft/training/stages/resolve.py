@@ -67,7 +67,7 @@ async def training(cluster: Cluster, item: Item) -> Resolved:
         known = await _models(cluster, item)
         config = {"files": known.get("files"), "model": known.get("model"), **config}
     if window:
-        config = {"files": (await _models(cluster, item)).get("files"), **config}
+        config = {**config, "files": None}
     elif not config["files"]:
         raise ArgumentError(NO_GAMES.format(_key_of(item)))
     elif item.get("game"):

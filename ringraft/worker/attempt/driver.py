@@ -43,6 +43,7 @@ from ringraft.worker.files.checkpoints import Checkpoints
 from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
+from ringraft.worker.files.window import Windows
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
@@ -61,7 +62,7 @@ from ringraft.worker.reporting.logs import Logs
 from ringraft.worker.reporting.metrics import MetricsReader
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
-from ringraft.worker.task import METRICS_FILE, ArgumentError
+from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
 
 logger = logging.getLogger(__name__)
 
@@ -90,6 +91,7 @@ class Services:
     logs: Logs
     uploader: Uploader
     staging: Staging
+    windows: Windows
     input_copies: InputCopies
     gpus: Gpus
     bundles: Bundles
@@ -333,6 +335,9 @@ class Attempt:
         self.inputs = executor.files(self._resolved.config)
         if self.inputs or item.get("progress"):
             await self._stage_inputs(self.inputs)
+        # A declared executor reads the files that the config lists, if it lists any.
+        if (item.get("game_dataset") or {}).get("window") and "files" not in item["config"]:
+            await self._stage_window()
         await self._checkpoints.restore()
         if item.get("gang"):
             variables = await gang_variables(services.cluster, item, note)
@@ -355,6 +360,17 @@ class Attempt:
             reuse = partial(self._services.input_copies.place, self.token) if self.is_selfplay else None
             inputs = await staging.stage(files, self.directory / INPUTS_DIRECTORY, reuse)
             self._context = replace(self._context, inputs=inputs)
+
+    async def _stage_window(self) -> None:
+        item, context = self._item, self._context
+        missing = await self._services.windows.stage(
+            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report
+        )
+        if self._executor.is_declared:
+            path = str(self.directory.absolute() / WINDOW_FILE)
+            self._context = replace(context, variables={**context.variables, "RINGRAFT_FILES_LIST": path})
+        else:
+            self._item = {**item, "config": {**item["config"], "files_missing": missing}}
 
     async def _run_inline(self) -> Outcome:
         assert self._executor.inline is not None

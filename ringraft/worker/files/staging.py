@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
+import os
+import time
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -20,6 +22,8 @@ from ringraft.worker.files.workdir import copy_file
 PROGRESS_FILES_MAX: Final = 8
 TRANSFERS_MAX: Final = 4
 """The number of concurrent transfers for one item. A training item names hundreds of small files."""
+STAGED_AT_ONCE: Final = 32
+"""Files that one call of a thread copies."""
 FETCH_RETRY_S: Final = 1.0
 NAMES_SHOWN: Final = 5
 TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
@@ -80,34 +84,44 @@ class Staging:
 
     async def try_fetch(self, names: Collection[str]) -> dict[str, str]:
         """Like ``fetch``, without waiting for files that no node can provide. Raises OSError."""
-        transfer, semaphore, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
+        transfer, missing = self._transfer, {}
         if transfer is None or not names:
             return {}
         # Not in the store's threads, where this would wait behind the artifacts of other items.
         lacking = await asyncio.to_thread(lambda: [name for name in names if not self.files.store.use(name)])
+        left = iter(lacking)
 
-        async def fetch(name: str) -> None:
-            async with semaphore:
+        async def fetch() -> None:
+            for name in left:
                 try:
                     await transfer.fetch(name)
                 except (TransferFailed, StoreError, OSError) as fault:
                     missing[name] = str(fault)
 
         async with asyncio.TaskGroup() as group:
-            for name in lacking:
-                group.create_task(fetch(name))
+            for _ in lacking[:TRANSFERS_MAX]:
+                group.create_task(fetch())
         return missing
 
-    async def stage(self, names: Iterable[str], directory: Path, reuse: Reuse | None = None) -> dict[str, Path]:
+    async def stage(self, names: Sequence[str], directory: Path, reuse: Reuse | None = None) -> dict[str, Path]:
         """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
 
         They are copied because a link would let a program that runs as root, or as the worker's user, modify the store.
-        ``reuse`` places the copies of large files.
+        ``reuse`` places the copies of large files. The others get modification times in the order of ``names``.
         """
-        staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory, reuse) for sha256 in names}
-        return {sha256: path for sha256, path in staged.items() if path is not None}
+        staged: dict[str, Path] = {}
+        begun_ms = time.time_ns() // 1_000_000 - len(names)
 
-    def _stage(self, sha256: str, directory: Path, reuse: Reuse | None) -> Path | None:
+        def stage(first: int) -> None:
+            for time_ms, sha256 in enumerate(names[first : first + STAGED_AT_ONCE], begun_ms + first):
+                if (path := self._stage(sha256, directory, reuse, time_ms * 1_000_000)) is not None:
+                    staged[sha256] = path
+
+        for first in range(0, len(names), STAGED_AT_ONCE):
+            await asyncio.to_thread(stage, first)
+        return staged
+
+    def _stage(self, sha256: str, directory: Path, reuse: Reuse | None, time_ns: int) -> Path | None:
         store = self.files.store
         if not store.has(sha256):
             return None
@@ -124,6 +138,7 @@ class Staging:
             reuse(sha256, path, copy_to)
         else:
             copy_to(path)
+            os.utime(path, ns=(time_ns, time_ns))
         path.parent.chmod(0o555)
         return path
 

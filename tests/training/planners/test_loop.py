@@ -318,3 +318,20 @@ def test_a_model_that_cannot_play_never_becomes_the_best(generation):
     queue, report = run_own(play, gate=False)
     assert report["state"] == "failed" and report["why"].endswith("cannot read the model")
     assert queue.best == (content("loop-1.g0.train.0") if generation else None)
+
+
+@pytest.mark.parametrize(
+    ("body", "size"),
+    [
+        ({}, {"window": 60, "window_games": 200}),
+        ({"window": 9}, {"window": 9}),
+        ({"window_games": 7}, {"window_games": 7}),
+    ],
+)
+def test_with_a_dataset_no_step_or_training_lists_files(body, size):
+    queue = PlanQueue(lambda item: plain_programs(item | {"config": {"files": [], **item["config"]}}))
+    queue.cluster["has_dataset"] = True
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop", **body}))
+    queue.run(repeats=True)
+    assert queue.last()["state"] == "done" and not any("files" in item["config"] for item in queue.items.values())
+    assert [item["game_dataset"] for item in queue.items.values() if item["work_type"] == "training"] == [size] * 3

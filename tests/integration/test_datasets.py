@@ -1,0 +1,132 @@
+"""Datasets on a real cluster: a loop's windows through a killed leader, and export and import."""
+
+import json
+import os
+
+import pytest
+
+from tests import forking
+from tests.integration.cluster import Cluster, eventually
+
+pytestmark = pytest.mark.timeout(300)
+
+SECRET = "s" * 32
+SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
+GAME = """
+name: toy
+selfplay: {command: [sh, play.sh, "{seed}", "{num_games}", "{out}"], data: "**/*.bin"}
+train: {command: [sh, train.sh, "{files_list}", "{files_dir}", "{total_games}", "{total_rows}", "{out}"]}
+match: {command: [sh, match.sh, "{num_games}"]}
+"""
+SCRIPTS = {
+    "play.sh": """mkdir "$3/t"; echo "a$1" > "$3/t/a.bin"; echo "b$1" > "$3/t/b.bin"; echo "log$1" > "$3/log.txt"
+echo "{\\"rows\\": $(($2 * 10))}" """,
+    "train.sh": """{ echo "$3 $4 $(ls "$2" | wc -l)"; xargs stat -c '%.3Y %i %n' < "$1"; } > "$5/model" """,
+    "match.sh": """echo "{\\"wins\\": $1, \\"draws\\": 0, \\"losses\\": 0}" """,
+}
+SUMS = ("games", "rows", "files", "bytes")
+
+
+def cli(cluster, *words):
+    addresses = ",".join(node.url for name, node in cluster.nodes.items() if name.startswith("n"))
+    environment = forking.clean_environment() | {"RINGRAFT_ADDR": addresses, "RINGRAFT_TOKEN": SECRET}
+    return forking.run("ringraft", *map(str, words), environment=environment, timeout_s=120)
+
+
+def answer(cluster, *words):
+    ran = cli(cluster, *words, "--json")
+    assert ran.returncode == 0, ran.stderr
+    return json.loads(ran.stdout)
+
+
+def tree(directory):
+    files = (path for path in directory.rglob("*") if path.is_file() and path.name != "dataset.json")
+    return {str(path.relative_to(directory)): path.read_bytes() for path in files}
+
+
+@pytest.fixture(scope="module")
+def toy(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory.mktemp("toy"), environment=SECURED)
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    try:
+        (game := cluster.directory / "game").mkdir()
+        for name, text in {"game.yaml": GAME, **SCRIPTS}.items():
+            (game / name).write_text(text)
+        cluster.start().worker("w1", "--set", "worker.allow_code=true", environment=SECURED)
+        answer(cluster, "game", "add", game)
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def trained(cluster, work_id):
+    """What a training saw: (total games, total rows, files in files_dir), and (mtime, inode, path) of each file."""
+    path = cluster.directory / work_id
+    answer(cluster, "data", "get", cluster.item(work_id)["result"]["model"], "--to", path)
+    head, *files = (line.split() for line in path.read_text().splitlines())
+    return tuple(map(int, head)), files
+
+
+def test_a_loop_and_then_a_campaign_train_on_windows_of_one_dataset_through_a_killed_leader(toy):
+    sizes = {"num_games": 6, "games_per_item": 2, "judge_games": 2, "final_games": 2, "rating_share": 0}
+    name = toy.post("n1", "/loop/start", {"board_type": "toy", "generations": 2, "window_games": 7, **sizes}).ok()["id"]
+    eventually(lambda: toy.get("n1", "/datasets/toy").ok()["games"])
+    leader = toy.nodes[toy.leader()]
+    leader.kill()
+    leader.start().wait_ready()
+    status = f"/loop/status?id={name}"
+    report = eventually(lambda: (found := toy.get("n1", status).body).get("state") in ("done", "failed") and found, 200)
+    assert (report["state"], report["files"]) == ("done", 8), report
+    (first_totals, first), (totals, second) = (trained(toy, f"{name}.g{number}.train.0") for number in (0, 1))
+    assert (first_totals, totals) == ((6, 60, 6), (12, 120, 8))
+    assert [os.path.basename(path) for _, _, path in second] == ["a.bin", "b.bin"] * 4
+    times = [float(time) for time, _, _ in second]
+    assert times == sorted(set(times))
+    assert second[:2] == first[-2:], "the files that stay in the window are the same copies"
+    assert "files" not in toy.item(f"{name}.g1.train.0")["config"]
+    views = [toy.get(node, "/datasets/toy/items").ok() for node in ("n1", "n2", "n3")]
+    assert views[0] == views[1] == views[2] and len(views[0]["items"]) == 6
+
+    training = ("training", "board_type=toy", "judge=null", "--target", 1, "--min-games", 12, "--window-games", 100)
+    campaign = answer(toy, "campaign", "create", *training)["campaign_id"]
+    eventually(lambda: toy.get("n1", f"/campaigns/{campaign}").ok()["state"] == "DONE")
+    [item] = [one for one in toy.get("n1", "/work/items?work_type=training").ok()["items"] if "campaign" in one]
+    assert trained(toy, item["work_id"])[0] == (12, 120, 12)
+
+
+def test_an_import_adds_its_games_once_and_its_export_gives_the_same_dataset(toy, tmp_path):
+    for name in ("old/x", "state/deep"):
+        (tmp_path / name).mkdir(parents=True)
+    for number, name in enumerate(("old/z.bin", "old/x/z.bin", "old/ä b.bin")):
+        (tmp_path / name).write_text(f"imported {number}")
+        os.utime(tmp_path / name, (1000 + number, 1000 + number))
+    (tmp_path / "state/deep/adam").write_bytes(os.urandom(200_000))
+    (tmp_path / "state/steps").write_text("7")
+    (tmp_path / "net.pt").write_text("net")
+    given = (
+        tmp_path / "old",
+        "--games",
+        10,
+        "--rows",
+        99,
+        "--model",
+        tmp_path / "net.pt",
+        "--state",
+        tmp_path / "state",
+    )
+    assert [answer(toy, "dataset", "import", "toy", *given, "--name", "a")["games"] for _ in range(2)] == [10, 0]
+
+    answer(toy, "dataset", "export", "toy", "--name", "a", "--to", tmp_path / "a")
+    exported = tree(tmp_path / "a")
+    assert [exported[name] for name in sorted(exported) if "games/" in name] == [b"imported %d" % n for n in range(3)]
+    assert tree(tmp_path / "a" / "state") == tree(tmp_path / "state")
+    assert "already has the games" in cli(toy, "dataset", "import", "toy", tmp_path / "a", "--name", "a").stderr
+    answer(toy, "dataset", "import", "toy_2p", tmp_path / "a", "--name", "b")
+    answer(toy, "dataset", "export", "toy", "--name", "b", "--to", tmp_path / "b")
+    assert tree(tmp_path / "b") == exported
+    shown = [answer(toy, "dataset", "show", "toy", "--name", name) for name in "ab"]
+    assert [[one[key] for key in (*SUMS, "model")] for one in shown] == [[10, 99, 3, 30, shown[0]["model"]]] * 2
+    assert shown[0]["model"] and shown[0]["state"]["bytes"] == 200_001
+
+    missing = cli(toy, "dataset", "import", "toy", tmp_path / "gone", "--games", 1)
+    assert missing.returncode == 2 and "gone does not exist; give a file of games" in missing.stderr

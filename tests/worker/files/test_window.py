@@ -1,0 +1,96 @@
+"""A trainer's copy of the window."""
+
+import contextlib
+import io
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from ringraft.base.filenames import OVERFLOW_NAME, FileName
+from ringraft.data.files import Files
+from ringraft.data.store import Store
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files import window
+from ringraft.worker.files.staging import Staging
+from ringraft.worker.task import WINDOW_FILE, ArgumentError
+
+
+class Trainer:
+    """A worker's windows, with a dataset of one file an item on another node."""
+
+    def __init__(self, root):
+        self.root, self.items, self.fetched = root, [], []
+        self.remote, self.files = Store(root / "remote", free_bytes_min=0), Files(Store(root / "own", free_bytes_min=0))
+        self.windows = window.Windows(Staging(self.files, self), self)
+
+    def play(self, content, name="games.bin"):
+        sha256 = self.remote.put([content], len(content), name, FileName(name)).sha256
+        self.items.append({"time_ms": 1000 * (len(self.items) + 1), "files": [{"sha256": sha256}]})
+        return sha256
+
+    async def get(self, path, params):
+        first, end = int(params["first"]), int(params["end"])
+        return {"items": self.items[first : min(end, first + 2)], "next": first + 2 if first + 2 < end else None}
+
+    async def fetch(self, sha256):
+        self.fetched.append(sha256)
+        if not self.remote.has(sha256):
+            raise TransferFailed("no node has it")
+        self.files.store.put([self.remote.path(sha256).read_bytes()], 1, "file", self.remote.name(sha256))
+
+    async def stage(self, first, end, until=None):
+        dataset = {"dataset": "toy_2p", "window": {"first": first, "end": end, "born": 1, "files": end - first}}
+        with contextlib.ExitStack() as own:
+            self.missing = await self.windows.stage(dataset, self.root / "run", None, lambda _: None, until or own)
+        return [Path(line) for line in (self.root / "run" / WINDOW_FILE).read_text().splitlines()]
+
+
+@pytest.fixture
+def trainer(tmp_path):
+    made = Trainer(tmp_path)
+    yield made
+    made.files.close()
+
+
+async def test_only_new_files_are_fetched_and_a_copy_that_a_program_changed_is_replaced(trainer):
+    hashes = [trainer.play(b"%d" % number) for number in range(5)]
+    first = await trainer.stage(0, 3)
+    inode = first[2].stat().st_ino
+    first[1].chmod(0o644)
+    first[1].write_text("damaged")
+    trainer.fetched.clear()
+    second = await trainer.stage(1, 5)
+    assert [path.read_text() for path in second] == ["1", "2", "3", "4"] and second[1].stat().st_ino == inode
+    assert [path.stat().st_mtime for path in second] == [2, 3, 4, 5] and {one.name for one in second} == {"games.bin"}
+    assert hashes[2] not in trainer.fetched and trainer.files.store.path(hashes[1]).read_text() == "1"
+
+
+async def test_copies_go_when_they_leave_the_window_but_not_while_a_training_reads_them(trainer, monkeypatch):
+    monkeypatch.setattr(window, "WINDOWS_KEPT", 1)
+    for number in range(3):
+        trainer.play(b"%d" % number)
+    with contextlib.ExitStack() as running:
+        [oldest] = await trainer.stage(0, 1, running)
+        await trainer.stage(1, 2)
+        assert oldest.exists()
+    await trainer.stage(2, 3)
+    assert len(list(oldest.parents[1].iterdir())) == 1
+
+
+async def test_an_archive_of_excess_artifacts_is_unpacked_in_order_and_a_lost_file_is_named(trainer):
+    with tarfile.open(fileobj=(packed := io.BytesIO()), mode="w") as archive:
+        for number in range(12):
+            member = tarfile.TarInfo(f"{number}/game.sgf")
+            member.size = 2
+            archive.addfile(member, io.BytesIO(b"%02d" % number))
+    trainer.play(packed.getvalue(), OVERFLOW_NAME)
+    trainer.remote.remove(lost := trainer.play(b"lost"))
+    for _ in range(2):
+        paths = await trainer.stage(0, 2)
+        assert [int(path.read_text()) for path in paths] == list(range(12)) and trainer.missing == [lost]
+        assert len({path.stat().st_mtime for path in paths}) == 12
+    with pytest.raises(TransferFailed, match="no node has any"):
+        await trainer.stage(1, 2)
+    with pytest.raises(ArgumentError, match="had no games"):
+        await trainer.stage(2, 2)
