@@ -38,7 +38,7 @@ GAIN_ELO: Final = 30.0
 SELFPLAY_GAMES: Final = 200
 """Games for each training: the default of a loop. A campaign's default is ten times that, with more rating games."""
 EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 10
-RUNS: Final = {10: 400, 50: 100, 200: 40}
+RUNS: Final = {10: 200, 50: 100, 200: 60}
 CURVES: Final = ("none", "steady", "stops")
 
 
@@ -202,7 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS))
     parser.add_argument("--runs", type=int, help=f"seeded runs of each case; by default {RUNS} by generations")
     parser.add_argument("--only", default="", help="run the cases whose name contains this")
-    parser.add_argument("--options", type=json.loads, default={}, help='planner fields, such as {"rating_share": 0.2}')
+    parser.add_argument("--options", type=json.loads, default={}, help='planner fields, such as {"rating_share": 0.1}')
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     console = Console(stderr=True)

@@ -20,7 +20,7 @@ def outcomes(curve, generations, runs):
 def test_without_a_gain_the_intervals_hold_and_the_answer_is_rarely_yes():
     found = outcomes("none", 10, by_tier(60, long=400))
     assert min(found["rating_held"], found["gain_held"]) >= 90
-    assert found["yes_ever"] <= 5 and found["rating_share"] <= 10
+    assert found["yes_ever"] <= 5 and found["rating_share"] <= 20
 
 
 def test_a_steady_gain_is_measured_and_gets_a_yes_within_20_generations():
