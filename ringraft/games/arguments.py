@@ -64,7 +64,7 @@ JUDGING_FIELDS: Final[Mapping[str, Field]] = {
     ),
     "rating_share": Field(
         Number(0, 0.5),
-        "The share of all games in which the best model plays earlier ones, to measure the gain; 0.1 when left out.",
+        "The share of all games in which the best model plays earlier ones, to measure the gain; 0.2 when left out.",
     ),
 }
 """The fields that loops and campaigns have in common for judging a model."""

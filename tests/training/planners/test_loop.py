@@ -263,7 +263,7 @@ def matches(queue, part):
     return [item["config"] for name, item in queue.items.items() if f".{part}." in name]
 
 
-@pytest.mark.parametrize(("body", "share"), [({}, 0.1), ({"rating_share": 0.3}, 0.3), ({"rating_share": 0}, 0)])
+@pytest.mark.parametrize(("body", "share"), [({}, 0.2), ({"rating_share": 0.3}, 0.3), ({"rating_share": 0}, 0)])
 def test_rating_games_are_the_stated_share_of_all_games_and_use_no_seed_of_the_gate(body, share):
     queue, report = run(Players(edge=0.9), generations=30, games_per_item=200, **body)
     rating, gate, played = (matches(queue, part) for part in ("rating", "judge", "play"))
