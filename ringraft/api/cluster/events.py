@@ -24,7 +24,7 @@ KEEPALIVE_S = 15.0
 POLL_S = 1.0
 """The interval at which an idle event stream checks whether this node is shutting down."""
 
-WITHOUT_MAX = 16
+WITHOUT_MAX = 32
 """The maximum number of event type prefixes in the query parameter ``without``."""
 
 READERS_MAX = 1024
