@@ -130,7 +130,7 @@ def test_without_a_gate_a_model_still_has_to_play_a_game() -> None:
 
 def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
     first, second = "cd" * 32, "ef" * 32
-    good = evaluator({first: 0.8, second: 0.75}, random.Random(2))
+    good = evaluator({first: 0.8, second: 0.75, "random": 1.0}, random.Random(2))
 
     def play(item: Mapping[str, Any]) -> FinishedItem:
         if item["config"]["opponent"] == first:
