@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
 from typing import Any, Final, NamedTuple
 
-from ringraft.state.model import record
+from ringraft.state.model import Compact, record
 
 REPLACED_CODES: Final = frozenset({"stale_token", "not_found", "forbidden"})
 """Renewal errors which mean that this worker may no longer save the item's checkpoint."""
@@ -52,6 +52,17 @@ class Phase(IntEnum):
     DONE = auto()
 
 
+NEXT: Final = {
+    Phase.CHECKING: Phase.SETTING_UP,
+    Phase.SETTING_UP: Phase.STARTING,
+    Phase.STARTING: Phase.FETCHING,
+    Phase.FETCHING: Phase.SPAWNING,
+    Phase.SPAWNING: Phase.RUNNING,
+    Phase.STORING: Phase.UPLOADING,
+    Phase.SAVING: Phase.REPORTING,
+    Phase.REPORTING: Phase.DONE,
+}
+"""The phase after a step that ends without an outcome, unless the attempt was stopped."""
 FINISHED: Final = frozenset({Phase.STORING, Phase.UPLOADING})
 """The phases in which the result is complete, and counts even if the lease has expired."""
 ABORTABLE: Final = frozenset({Phase.SETTING_UP, Phase.STARTING, Phase.FETCHING, Phase.INLINE, *FINISHED})
@@ -154,7 +165,7 @@ Instruction = Signal | Do
 Transition = tuple["State", tuple[Instruction, ...]]
 
 
-class State(NamedTuple):
+class State(Compact, frozen=True):
     grace_s: float | None = None
     """The grace period that the item, its stage or its executor sets."""
     is_inline: bool = False
@@ -173,9 +184,9 @@ class State(NamedTuple):
 
 def advance(state: State, event: Event) -> Transition:
     """Apply one event."""
-    if isinstance(event, StepEnded | Exited):
+    if isinstance(event, (StepEnded, Exited)):
         after = _after_exit(state, event) if isinstance(event, Exited) else _after_step(state, event.outcome)
-        return after, (Do.FREE_SLOT,) if state.has_slot and not after.has_slot else ()
+        return after, (Do.FREE_SLOT,) if state.phase <= after.slot_until < after.phase else ()
     phase = state.phase
     if phase >= Phase.REPORTING:
         return state, ()
@@ -201,19 +212,12 @@ def advance(state: State, event: Event) -> Transition:
 
 def _after_step(state: State, outcome: Outcome | None) -> State:
     phase = state.phase
-    if phase is Phase.REPORTING:
-        return state._replace(phase=Phase.DONE)
     if outcome is not None:
         return _report(state, outcome)
-    if phase is Phase.SPAWNING:
-        return state._replace(phase=Phase.RUNNING)
-    if state.stop is not None or (state.is_draining and phase is not Phase.STORING):
+    is_leaving = state.stop is not None or (state.is_draining and phase not in FINISHED)
+    if is_leaving and phase not in (Phase.SPAWNING, Phase.REPORTING):
         return _give_up(state)
-    if phase is Phase.SAVING:
-        return _report(state, state.outcome)
-    if phase is Phase.FETCHING:
-        return state._replace(phase=Phase.INLINE if state.is_inline else Phase.SPAWNING)
-    return state._replace(phase=Phase(phase + 1))
+    return state._replace(phase=Phase.INLINE if state.is_inline and phase is Phase.FETCHING else NEXT[phase])
 
 
 def _after_exit(state: State, exited: Exited) -> State:
