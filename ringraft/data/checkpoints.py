@@ -6,10 +6,14 @@ of an artifact or an upload with the same content, and deleting it early affects
 A save refers only to new files and to files of the previous save. So a file is garbage once the item is completed, or
 once the item's checkpoint is at least as new as the file and does not list it. A garbage file never becomes live again,
 so the rule needs no clock, and a stale read of the item is safe.
+
+The files of a trainer's state follow the same rule, with their dataset in place of the item. They are deleted only
+after a delay, because an export or a backup may be copying them.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import re
 import time
@@ -30,6 +34,9 @@ RECHECK_S_MAX: Final = 60.0
 """Maximum interval between two reads of an item. The interval grows while the item's files stay the same."""
 FINAL_RECHECK_S: Final = 3600.0
 """Maximum interval between two reads of a failed or cancelled item, which keeps its checkpoint for a retry."""
+STATE_PREFIX: Final = "trainer-state-"
+REPLACED_STATE_KEPT_S: Final = 900.0
+"""How long the files of a trainer's state stay after a newer state has replaced it."""
 
 
 class Origin(NamedTuple):
@@ -51,7 +58,12 @@ class Origin(NamedTuple):
 
 
 TRAINER_STATE: Final = Origin("trainer-state", 10**16 - 1, 0)
-"""The origin of the files of a dataset's trainer state. No token is that large, so they expire like other files."""
+"""The origin of the files of an imported trainer's state. No token is that large, so they expire like other files."""
+
+
+def state_origin(dataset: str, token: int) -> Origin:
+    """The origin of the files that the attempt with ``token`` adds to the state of ``dataset``."""
+    return Origin(STATE_PREFIX + hashlib.sha256(dataset.encode()).hexdigest()[:32], token, 0)
 
 
 def is_garbage(sha256: str, origin: Origin, item: Mapping[str, Any]) -> bool:
@@ -84,6 +96,8 @@ class CheckpointSweeper:
         self._cluster = cluster
         self._origins: dict[str, Origin] = {}
         self._watches: dict[str, _Watch] = {}
+        self._replaced_s: dict[str, float] = {}
+        """When each file of a trainer's state was first seen to be garbage."""
 
     async def run(self) -> None:
         """Delete obsolete checkpoint files once. A node without checkpoint files sends no request to the cluster."""
@@ -92,6 +106,7 @@ class CheckpointSweeper:
         except OSError as error:
             log.warning("cannot list checkpoint files action=checkpoints_unlisted error=%s", error)
             return
+        self._replaced_s = {name: since_s for name, since_s in self._replaced_s.items() if name in self._origins}
         by_item: dict[str, set[str]] = {}
         for sha256, origin in self._origins.items():
             if origin != TRAINER_STATE:
@@ -103,7 +118,8 @@ class CheckpointSweeper:
         for work_id, watch in self._watches.items():
             if watch.due_s <= time.monotonic():
                 try:
-                    await self._sweep(work_id, by_item[work_id], watch)
+                    sweep = self._sweep_state if work_id.startswith(STATE_PREFIX) else self._sweep
+                    await sweep(work_id, by_item[work_id], watch)
                 except ClientError:
                     return
 
@@ -121,6 +137,20 @@ class CheckpointSweeper:
             if item is not None and is_garbage(sha256, self._origins[sha256], item):
                 await self._files.remove(sha256)
                 log.debug("deleted an old checkpoint file action=checkpoint_removed sha256=%s", sha256)
+
+    async def _sweep_state(self, name: str, files: set[str], watch: _Watch) -> None:
+        now_s, stale = time.monotonic(), {"consistency": "stale"}
+        watch.due_s = now_s + RECHECK_S_MAX
+        keys = (row["dataset"] for row in (await self._cluster.get("/datasets", params=stale))["items"])
+        key = next((key for key in keys if state_origin(key, 0).work_id == name), None)
+        if key is None or not (state := (await self._cluster.get(f"/datasets/{key}", params=stale))["state"]):
+            return
+        for sha256 in files.difference(state["files"]):
+            # An attempt with an older token can no longer replace the state.
+            if self._origins[sha256].token < state["token"]:
+                if now_s - self._replaced_s.setdefault(sha256, now_s) >= REPLACED_STATE_KEPT_S:
+                    await self._files.remove(sha256)
+                    log.debug("deleted a file of a replaced state action=state_removed sha256=%s", sha256)
 
     def _list(self) -> dict[str, Origin]:
         self._files.store.sweep(time.time())

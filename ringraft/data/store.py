@@ -79,7 +79,7 @@ class Store:
         self, root: Path, *, file_bytes_max: int = FILE_BYTES_MAX, free_bytes_min: int = FREE_BYTES_MIN
     ) -> None:
         self.root = root
-        self._file_bytes_max = file_bytes_max
+        self.file_bytes_max = file_bytes_max
         self._free_bytes_min = free_bytes_min
         (root / PARTIAL).mkdir(parents=True, exist_ok=True, mode=0o700)
 
@@ -247,10 +247,8 @@ class Store:
 
     def check_room(self, size_bytes: int, name: str) -> None:
         """Raises NoRoom unless a file of this size may be written."""
-        if size_bytes > self._file_bytes_max:
-            raise NoRoom(
-                f"{name} has {size_bytes} bytes, and the limit is {self._file_bytes_max} (data.file_bytes_max)"
-            )
+        if size_bytes > self.file_bytes_max:
+            raise NoRoom(f"{name} has {size_bytes} bytes, and the limit is {self.file_bytes_max} (data.file_bytes_max)")
         usage = os.statvfs(self.root)
         free = usage.f_bavail * usage.f_frsize
         if free - size_bytes < self._free_bytes_min:

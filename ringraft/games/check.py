@@ -15,7 +15,7 @@ from typing import Any, Final, Literal
 
 from ringraft.base import bundle
 from ringraft.base.endings import AttemptFailure
-from ringraft.data.store import StoreError
+from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import manifest, stage
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.results import COUNTS
@@ -24,6 +24,8 @@ from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.artifacts import Found, data_matcher, find_artifacts
+from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, scan
+from ringraft.worker.files.trainer_state import check_size
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import Finished
@@ -34,6 +36,8 @@ from ringraft.worker.task import artifact
 
 GAMES: Final = 4
 """Games per stage run, so that each of two players moves first twice."""
+TRAININGS_MAX: Final = 4
+"""How often the check plays more games and trains, while ``train`` reports too little new data."""
 GUESSED_WEIGHTS: Final = (0.0,) * 8
 """The weights that ``tune`` is checked with when game.yaml gives no weights."""
 SEEDS_COMPARED: Final = 9
@@ -99,7 +103,8 @@ def check(source: Path, options: Options) -> Report:
         try:
             game = manifest.load(source)
             report.game = game.name
-            report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}"))
+            gate = "" if game.gate else "; no gate"
+            report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}{gate}"))
             packed = bundle.pack(source, root / "bundle.tar")
             bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
             bundle.unpack(root / "bundle.tar", root / "bundle")
@@ -110,7 +115,7 @@ def check(source: Path, options: Options) -> Report:
             report.steps.append(Step("bundle", "failed", str(error)))
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
-        report.warnings += _unused_placeholders(game)
+        report.warnings += (*_unused_placeholders(game), *_gate_warnings(game))
         trial = _Trial(source, root, game, options, report)
         if trial.setup():
             for players in game.players:
@@ -132,6 +137,13 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
         if name in game.stages and not wanted & game.stages[name].placeholders:
             names = " or ".join(f"{{{each}}}" for each in manifest.PLACEHOLDERS[name] if each in wanted)
             yield f"{name}.command has no {names}, so {effect}"
+
+
+def _gate_warnings(game: Manifest) -> Iterator[str]:
+    if not game.gate and "train" not in game.stages:
+        yield "gate has no effect, because there is no train stage; remove it"
+    if not game.gate and "train" in game.stages and "match" not in game.stages:
+        yield "even without a gate, a model must play one game before it becomes the best; add a match stage"
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,19 +201,50 @@ class _Trial:
         model = None
         if "train" in stages and not files:
             self._report.steps.append(Step(self._named("train"), "skipped", "there are no games from selfplay"))
-        elif "train" in stages and (trained := self._run("train", "training", {"files": files, **self._totals})):
-            model = trained["model"]
+        elif "train" in stages and (model := self._first_model(files)):
             more = self._selfplay("selfplay with a model", {"model": model})
             if more == files:
                 self._report.warnings.append(
                     "selfplay wrote identical files in two runs, so it may ignore {seed} and {model}"
                 )
-            if more and "model" in stages["train"].placeholders:
-                self._run("train from a model", "training", {"files": files + more, "model": model, **self._totals})
+            if more and (kept := sorted({"model", "state"} & stages["train"].placeholders)):
+                self._train(f"train from a {kept[0]}", {"files": files + more, "model": model})
         if "match" in stages:
             self._matches(model or agents[-1])
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
+
+    def _first_model(self, files: list[str]) -> str | None:
+        """Train until there is a model, and add the games that this takes to ``files``."""
+        for tries_left in reversed(range(TRAININGS_MAX)):
+            result = self._train("train", {"files": files})
+            if result is None or result["model"] is not None:
+                return None if result is None else str(result["model"])
+            if not tries_left or not (more := self._selfplay(f"selfplay {TRAININGS_MAX - tries_left + 1}", {})):
+                break
+            files += more
+        self._report.warnings.append(
+            f"train had too little data after {self._totals['total_games']} games, so no model was checked; "
+            "check again with a larger --games"
+        )
+        return None
+
+    def _train(self, name: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
+        """Run the train stage on the state that its last run left."""
+        if not self._game.has_state:
+            return self._run(name, "training", {**config, **self._totals})
+        state = self._root.resolve() / f"state-{self._players}"
+        state.mkdir(exist_ok=True)
+        if (result := self._run(name, "training", {**config, **self._totals, "state": str(state)})) is None:
+            return None
+        try:
+            check_size(tree := scan(state, STATE), FILE_BYTES_MAX)
+        except (BadCheckpoint, OSError) as error:
+            self._report.steps[-1] = replace(self._report.steps[-1], state="failed", detail=str(error))
+            return None
+        if not tree and result["model"] is not None:
+            self._report.warnings.append("train left {state} empty, so the next training cannot continue from it")
+        return result
 
     def _matches(self, candidate: str) -> None:
         """Play ``candidate`` against every agent, and warn if the match seems to ignore its seed."""
@@ -381,6 +424,10 @@ async def attempt(
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:
+    if work_type == "training" and result["model"] is None:
+        return "no model: too little new data"
+    if work_type == "training" and "model_files" in result:
+        return f"the model is a directory of {result['model_files']} files, stored as {result['model_name']}"
     return {
         "selfplay": "{games} games",
         "training": "the model is {model_name}",

@@ -50,7 +50,7 @@ PATTERNS_MAX: Final = 64
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "num_games", *_EVERYWHERE),
-    "train": ("model", *WINDOW, *TOTALS, *_EVERYWHERE),
+    "train": ("model", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
     "match": ("candidate", "opponent", "agents", "num_games", *_EVERYWHERE),
     "tune": ("weights", "num_games", *_EVERYWHERE),
 }
@@ -174,6 +174,13 @@ class Manifest:
     stages: Mapping[str, Stage]
     gate: bool = True
     """Whether a new model must beat the best one to replace it."""
+    has_new_fields: bool = False
+    """Whether it has a field or placeholder that workers of release 0.2 refuse."""
+
+    @property
+    def has_state(self) -> bool:
+        """Whether each training leaves a directory to the next."""
+        return "train" in self.stages and "state" in self.stages["train"].placeholders
 
 
 def load(directory: Path) -> Manifest:
@@ -212,6 +219,15 @@ def parse(data: bytes) -> Manifest:
         agents=tuple(fields.get("agents", ["random"])),
         stages={name: _stage(name, fields[name], players) for name in PLACEHOLDERS if name in fields},
         gate=fields.get("gate", True),
+        has_new_fields=_has_new_fields(fields),
+    )
+
+
+def _has_new_fields(game: Mapping[str, Any]) -> bool:
+    train = _command(game["train"]["command"]) if "train" in game else ()
+    names = {name for argument in train for name in commands.placeholders(argument)}
+    return (
+        "gate" in game or "data" in _map_at(game, "selfplay") or not names.isdisjoint(("state", "files_list", *TOTALS))
     )
 
 
@@ -219,7 +235,8 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
     command = _command(fields["command"])
     placeholders = {each for argument in command for each in commands.placeholders(argument)}
     if fields.get("warm"):
-        placeholders |= {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2}
+        # A state makes trainings wait for each other, so a warm command too must ask for it.
+        placeholders |= {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2} - {"state"}
     needs = {key: need for key, need in fields.get("requirements", {}).items() if key != "labels" or need}
     return Stage(
         command=command,

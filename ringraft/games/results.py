@@ -16,10 +16,13 @@ from typing import Any, Final, cast
 
 import msgpack
 
+from ringraft.base.filenames import safe_name
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
-from ringraft.games import repeats
+from ringraft.data.store import StoreError
+from ringraft.games import model_directory, repeats
 from ringraft.worker.files.artifacts import data_matcher
+from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import Note, Output
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX
@@ -31,7 +34,7 @@ NAMES_SHOWN: Final = 5
 COUNTS: Final = ("wins", "draws", "losses")
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
-    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows",
+    *COUNTS, "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -72,10 +75,20 @@ class Run:
         return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
 
     def model(self) -> dict[str, Any]:
-        """Validate a train run, and return its result with ``model`` (the file's SHA-256) and ``model_name``."""
-        expected = 'the model as the only file in {out}, or a result such as {"model": "best.pt"} that names one there'
-        result, files = self._result(expected) or {}, self._files()
-        named = result.get("model")
+        """Validate a train run, and return its result with ``model`` (the file's SHA-256) and ``model_name``.
+
+        Both are None after too little new data. A directory is replaced by its archive, and adds ``model_files``.
+        """
+        expected = (
+            'the model as the only file in {out}, a result such as {"model": "best.pt"} that names a file or a '
+            'directory there, or {"model": null} if there is too little new data'
+        )
+        result = {key: value for key, value in (self._result(expected) or {}).items() if key != "model_files"}
+        if (named := result.get("model", "")) is None:
+            return result | {"model_name": None}
+        if (directory := self._directory_in_out(named)) is not None:
+            return result | self._packed(directory)
+        files, named = self._files(), result.get("model")
         if not files:
             raise self._wrong("left no file in {out}", expected)
         listed = _some(files)
@@ -84,11 +97,34 @@ class Run:
         name = files[0] if named is None else self._name_in_out(named)
         if name is None:
             raise self._wrong(f"named the model {shown(named)}, but {{out}} holds {listed}", expected)
-        with open_own(self.out / name) as file:
-            return result | {
-                "model": hashlib.file_digest(cast(io.BufferedReader, file), "sha256").hexdigest(),
-                "model_name": name,
-            }
+        return result | {"model": _sha256(self.out / name), "model_name": name}
+
+    def _directory_in_out(self, path: object) -> Path | None:
+        """The directory that ``path`` names, if it is ``out`` or has an entry there."""
+        if not isinstance(path, str) or not path or self._name_in_out(path) is not None:
+            return None
+        out = self.out.resolve()
+        for given in filter(os.path.isdir, (out / path, self.directory / path)):
+            for found in (given.resolve(), Path(os.path.normpath(given.parent.resolve() / given.name))):
+                if found.is_relative_to(out):
+                    return found
+        return None
+
+    def _packed(self, directory: Path) -> dict[str, Any]:
+        """Replace a model's directory by its archive."""
+        out, packing = self.out.resolve(), self.result_file.with_name("model-directory.tar")
+        name = "model" if directory == out else safe_name(directory.name)
+        try:
+            files = model_directory.pack(directory, name, packing)
+        except (model_directory.BadModel, StoreError) as error:
+            raise WrongResult(f"{self.stage} named the directory {shown(name)} as its model, but {error}") from None
+        for path in list(out.iterdir()) if directory == out else [directory]:
+            remove_tree(path)
+        archive = out / safe_name(name + model_directory.SUFFIX)
+        while os.path.lexists(archive):
+            archive = out / f"_{archive.name}"
+        packing.rename(archive)
+        return {"model": _sha256(archive), "model_name": archive.name, "model_files": files}
 
     def counts(self, num_games: int | None) -> dict[str, Any]:
         """Validate a match run, and return its result with ``wins``, ``draws``, ``losses`` and ``games``.
@@ -221,6 +257,11 @@ def winners_share(scores: list[float]) -> list[float]:
     """Divide one point among the seats with the highest score."""
     best = max(scores)
     return [(score == best) / scores.count(best) for score in scores]
+
+
+def _sha256(path: Path) -> str:
+    with open_own(path) as file:
+        return hashlib.file_digest(cast(io.BufferedReader, file), "sha256").hexdigest()
 
 
 def _some(files: Sequence[str]) -> str:

@@ -19,7 +19,7 @@ from typing import Any, Final
 from ringraft.base import schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import command, manifest
+from ringraft.games import command, manifest, model_directory
 from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
@@ -139,10 +139,16 @@ class _Item:
         return _derived(seed, *map(self.config.get, ("first_game", "match", "candidate", "opponent", "seats")))
 
     def file(self, sha256: str) -> str:
-        """The path of an input file. Raises FileMissing."""
+        """The path of a model's file or directory. Raises FileMissing, ArgumentError."""
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
-        return str(_kept(path, self.task.directory.parent / "models" / sha256.lower()) if self.stage.warm else path)
+        if not self.stage.warm and not model_directory.is_packed(path):
+            return str(path)
+        models = (self.task.directory.parent if self.stage.warm else self.run_dir) / "models"
+        try:
+            return str(_kept(path, models / sha256.lower()))
+        except model_directory.BadModel as error:
+            raise ArgumentError(f"the model {sha256} cannot be unpacked: {error}") from None
 
     def model(self) -> str:
         return self.file(self.config["model"]) if "model" in self.config else ""
@@ -217,7 +223,10 @@ def _training(item: _Item) -> Result:
         raise ArgumentError(f"{{{unknown[0]}}} is unknown until every voter runs release 0.3 or later; upgrade them")
     window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
     totals = {name: json.dumps(item.config.get(name)) for name in TOTALS}
-    run = yield from item.call({"model": item.model(), **window, **totals})
+    if "state" in used and "state" not in item.config:
+        raise ArgumentError(f"{{state}} was not in {FILE_NAME} when the game was added; run 'ringraft game add' again")
+    state = {"state": item.config["state"]} if "state" in used else {}
+    run = yield from item.call({"model": item.model(), **state, **window, **totals})
     return run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
 
 
@@ -314,8 +323,18 @@ def _derived(*parts: object) -> int:
 
 
 def _kept(staged: Path, directory: Path) -> Path:
-    """Return a model's copy in ``directory``, which outlasts the item, so that a warm command can cache it by path."""
-    if not (path := directory / staged.name).exists():
+    """Return a model's copy in ``directory``, unpacked if it is a directory.
+
+    For a warm command it outlasts the item, so that the command can cache it by path.
+    """
+    if model_directory.is_packed(staged):
+        if not directory.is_dir() or not any(directory.iterdir()):
+            shutil.rmtree(partial := directory.with_suffix(".part"), ignore_errors=True)
+            partial.mkdir(parents=True)
+            model_directory.unpack(staged, partial, is_read_only=True)
+            partial.rename(directory)
+        path = min(directory.iterdir(), key=lambda each: not each.is_dir())
+    elif not (path := directory / staged.name).exists():
         directory.mkdir(parents=True, exist_ok=True)
         copy_file(staged, path, 0o444)
     os.utime(directory, ns=(time.time_ns(), time.time_ns()))

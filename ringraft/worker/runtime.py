@@ -29,6 +29,7 @@ from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
 from ringraft.worker.files.staging import Staging
+from ringraft.worker.files.trainer_state import TrainerStates
 from ringraft.worker.files.window import Windows
 from ringraft.worker.leases.claims import Claims
 from ringraft.worker.leases.registration import Registration
@@ -174,6 +175,7 @@ class Worker:
             uploader=Uploader(node_id, client),
             staging=self._staging,
             windows=Windows(self._staging, client),
+            trainer_states=TrainerStates(self._staging, client),
             # Like every name with a dot there, the directory is removed at the next start.
             input_copies=InputCopies(self._runs_dir / "inputs.copies", lambda token: self._slots.has_slot(token)),
             gpus=gpus,

@@ -126,7 +126,7 @@ def _games(done: dict[str, Any]) -> str:
 @click.option("--games", type=COUNT, help="The number of games in all these files. An export knows its own.")
 @click.option("--rows", type=COUNT, help="The number of training rows in them, for {total_rows}. Default: 0.")
 @with_name
-@click.option("--model", type=click.Path(path_type=Path), metavar="FILE", help="Make this model the best one.")
+@click.option("--model", type=click.Path(path_type=Path), metavar="PATH", help="Make this model the best one.")
 @click.option("--state", type=click.Path(path_type=Path), metavar="DIR", help="The trainer's state.")
 @cluster_command
 async def import_(target: Target, game: str, name: str | None, **given: Any) -> int:

@@ -16,13 +16,14 @@ from typing import Any, Final, NamedTuple
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
+from ringraft.cli.training.model_files import put_model
 from ringraft.client import Client
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
 from ringraft.state.decide.dataset import IMPORT_FILES_MAX
 from ringraft.state.decide.file import MODEL_HISTORY_MAX
-from ringraft.worker.files.checkpoint_files import BadCheckpoint, Changed, Packer, scan
+from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packer, scan
 
 REQUEST_FILES: Final = 200
 """Files per request, and so at most the uploads that an interrupted import repeats."""
@@ -84,10 +85,9 @@ def read_source(
     for path in paths:
         if not path.exists():
             raise _usage(f"{path} does not exist; give a file of games, a directory of them, or an export's directory")
-    if model is not None and not model.is_file():
-        raise _usage(
-            f"--model {model} {'is not a file' if model.exists() else 'does not exist'}; give the model's file"
-        )
+    if model is not None and not (model.is_file() or model.is_dir()):
+        what = "is not a regular file" if model.exists() else "does not exist"
+        raise _usage(f"--model {model} {what}; give the model's file or directory")
     if state is not None and not state.is_dir():
         what = "is not a directory" if state.exists() else "does not exist"
         raise _usage(f"--state {state} {what}; give the directory in which the trainer keeps its state")
@@ -192,8 +192,8 @@ async def upload(client: Client, route: str, source: Source, progress: Callable[
         await _refuse_the_original(client, begun["dataset"], new[0])
     # The model and the state come before the games, which may start a training at once.
     trained = source.trained[-MODEL_HISTORY_MAX:]
-    others: dict[str, Any] = {"window": source.window, "models": [(await put(one))["sha256"] for one in trained]}
-    others["model"] = source.model and (await put(source.model))["sha256"]
+    others: dict[str, Any] = {"window": source.window, "models": [await put_model(client, one) for one in trained]}
+    others["model"] = source.model and await put_model(client, source.model)
     others["state"] = source.state and await _put_state(client, source.state)
     await send(**others)
     for some in _requests(new):
@@ -236,9 +236,9 @@ async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
     """Pack a directory like a checkpoint, and upload its files."""
     with tempfile.TemporaryDirectory(prefix="ringraft-state-") as scratch:
         store, real = Store(Path(scratch), free_bytes_min=0), await asyncio.to_thread(directory.resolve)
-        packer = Packer(store, real, TRAINER_STATE, None, threading.Event())
+        packer = Packer(store, real, TRAINER_STATE, None, threading.Event(), STATE)
         try:
-            packed = await asyncio.to_thread(lambda: packer.pack(scan(real), None))
+            packed = await asyncio.to_thread(lambda: packer.pack(scan(real, STATE), None))
         except Changed:
             raise _usage(f"--state {directory} changed while it was read; stop the trainer first") from None
         except (BadCheckpoint, StoreError) as error:

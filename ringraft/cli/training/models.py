@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+from pathlib import Path
+from urllib.parse import quote
+
 import click
 
 from ringraft.cli.support import completion
@@ -10,6 +15,8 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, print_json
 from ringraft.cli.support.request import Rows, get_command
 from ringraft.cli.support.tables import print_table
+from ringraft.cli.training.model_files import get_model, put_model
+from ringraft.data.store import SHA256
 
 NONE = "none"
 
@@ -49,20 +56,50 @@ model.add_command(
 
 
 @model.command()
+@click.argument("name", metavar="GAME|SHA256", shell_complete=completion.configs)
+@click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", help="The directory to put it in.")
+@cluster_command
+async def download(target: Target, name: str, to: Path) -> int:
+    """Download a model's file or directory, and print its path.
+
+    A game, a variant or GAME:EXPERIMENT stands for its best model.
+
+    \b
+    Examples:
+      ringraft model download hex8 --to best
+    """
+    async with target.client() as client:
+        sha256 = (
+            name.lower() if SHA256.match(name.lower()) else (await client.get(f"/datasets/{quote(name, ':')}"))["model"]
+        )
+        if sha256 is None:
+            raise CommandFailed(ExitCode.NOT_FOUND, f"{name} has no best model yet; see `ringraft model list`")
+        path = await get_model(client, sha256, to)
+    if target.as_json:
+        print_json({"model": sha256, "path": str(path)})
+    else:
+        click.echo(path)
+    return ExitCode.OK
+
+
+@model.command()
 @click.argument("config", shell_complete=completion.configs)
-@click.argument("sha256", metavar="SHA256|none")
+@click.argument("sha256", metavar="SHA256|PATH|none")
 @cluster_command
 async def promote(target: Target, config: str, sha256: str) -> int:
     """Make a model the best one, without evaluating it.
 
-    Use this to go back to an earlier model. With "none", the variant has no best model.
+    Use this to go back to an earlier model. A file or directory is uploaded first. With "none", the variant has no
+    best model.
 
     \b
     Examples:
-      ringraft model promote hex8_2p "$(ringraft data put model.pt)"
+      ringraft model promote hex8_2p model.pt
     """
-    body = {"config": config, "model": None if sha256 == NONE else sha256}
     async with target.client() as client:
+        if sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256):
+            sha256 = await put_model(client, Path(sha256))
+        body = {"config": config, "model": None if sha256 == NONE else sha256}
         done = await client.post("/models", body, key=client.new_key())
     if target.as_json:
         print_json(done)

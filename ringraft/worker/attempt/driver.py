@@ -43,6 +43,7 @@ from ringraft.worker.files.checkpoints import Checkpoints
 from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
+from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
@@ -92,6 +93,7 @@ class Services:
     uploader: Uploader
     staging: Staging
     windows: Windows
+    trainer_states: TrainerStates
     input_copies: InputCopies
     gpus: Gpus
     bundles: Bundles
@@ -143,6 +145,7 @@ class Attempt:
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
+        self._trainer_state: Restored | None = None
         self._until_report = contextlib.ExitStack()
         """The files, timers and tasks that end when the outcome is known."""
         self._until_report.callback(self._progress.close)
@@ -338,6 +341,8 @@ class Attempt:
         # A declared executor reads the files that the config lists, if it lists any.
         if (item.get("game_dataset") or {}).get("window") and "files" not in item["config"]:
             await self._stage_window()
+        if (item.get("game_dataset") or {}).get("has_state") and not executor.is_declared:
+            await self._restore_trainer_state()
         await self._checkpoints.restore()
         if item.get("gang"):
             variables = await gang_variables(services.cluster, item, note)
@@ -371,6 +376,12 @@ class Attempt:
             self._context = replace(context, variables={**context.variables, "RINGRAFT_FILES_LIST": path})
         else:
             self._item = {**item, "config": {**item["config"], "files_missing": missing}}
+
+    async def _restore_trainer_state(self) -> None:
+        item, states = self._item, self._services.trainer_states
+        key = item["game_dataset"]["dataset"]
+        self._trainer_state = await states.restore(key, self._context.user, self._log.note, self._until_report)
+        self._item = {**item, "config": {**item["config"], "state": str(self._trainer_state.directory)}}
 
     async def _run_inline(self) -> Outcome:
         assert self._executor.inline is not None
@@ -410,6 +421,7 @@ class Attempt:
         has_artifacts = bool(ending.artifacts) or (context.collects and has_entries(context.output))
         if not has_artifacts and context.collects and ending.artifacts is None:
             ending = replace(ending, artifacts=[])
+        has_artifacts = has_artifacts or self._trainer_state is not None
         has_checkpoint = was_signalled and checkpoints.has_files()
         # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
         slot_until = Phase.STORING if ending.artifacts else Phase.RUNNING
@@ -435,18 +447,23 @@ class Attempt:
     async def _store(self) -> Outcome | None:
         assert self._process is not None
         staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
-        await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
+        state_files: list[str] = []
         try:
-            self._stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
+            if self._trainer_state is not None:
+                saved = await self._services.trainer_states.save(self._trainer_state, self.token, sources.uid)
+                body["trainer_state"], state_files = saved.field, saved.new_files
+            await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
+            stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
         except StoreError as error:
             return Outcome("fail", storage_failure(error))
+        self._completion, self._files = body | {"artifacts": stored.artifacts}, (*stored.files, *state_files)
         return None
 
     async def _upload(self) -> Outcome:
         while True:
             try:
-                await self._services.staging.send(self._stored.files, is_training_data=self.is_selfplay)
-                return Outcome("complete", {**self.state.outcome.body, "artifacts": self._stored.artifacts})
+                await self._services.staging.send(self._files, is_training_data=self.is_selfplay)
+                return Outcome("complete", self._completion)
             except StoreError as error:
                 return Outcome("fail", storage_failure(error))
             except TransferFailed as error:

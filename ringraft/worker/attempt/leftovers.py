@@ -39,9 +39,10 @@ async def _store_artifacts(leftover: Leftover, services: Services, retry_s: floa
     if not context.output.is_dir():
         context = replace(context, output=services.output_dir)
     kept = await services.staging.keep(leftover.finished.artifacts, context.sources, logger.info)
+    state_files = (leftover.finished.trainer_state or {}).get("files", ())
     while True:
         try:
-            await services.staging.send(kept.files)
+            await services.staging.send((*kept.files, *state_files))
             return kept.artifacts
         except TransferFailed as error:
             if await _is_lost(leftover, services.cluster):

@@ -2,7 +2,7 @@
 
 A checkpoint is one tar archive and up to ``SEPARATE_FILES_MAX`` further files. The archive holds the directories and
 the small files. For each large file it holds an empty member that names the stored copy, so that a large file that has
-not changed is neither copied nor sent again.
+not changed is neither copied nor sent again. A trainer's state is packed in the same way.
 """
 
 from __future__ import annotations
@@ -32,6 +32,20 @@ TEMPORARY_SUFFIXES: Final = (".tmp", ".part")
 """Files and directories with these endings are being written, to be renamed later, and are not stored."""
 STORED_KEY: Final = "ringraft.stored"
 CONTENT_KEY: Final = "ringraft.content"
+
+
+class Kind(NamedTuple):
+    """What a packed directory is for."""
+
+    name: str
+    variable: str
+    """How the program gets the directory's path."""
+    skipped: tuple[str, ...]
+    """The endings of the names that are not stored."""
+
+
+CHECKPOINT: Final = Kind("the checkpoint", "RINGRAFT_CHECKPOINT_DIR", TEMPORARY_SUFFIXES)
+STATE: Final = Kind("the trainer's state", "{state}", ())
 
 
 class BadCheckpoint(Exception):
@@ -85,17 +99,17 @@ class Packed:
         return sum(entry.size for entry in self.tree.values())
 
 
-def scan(directory: Path) -> dict[str, Entry]:
+def scan(directory: Path, kind: Kind = CHECKPOINT) -> dict[str, Entry]:
     """The files, directories and symbolic links below ``directory``. Raises BadCheckpoint, OSError."""
     tree: dict[str, Entry] = {}
     pending = [""]
     if directory.is_symlink():
-        raise BadCheckpoint("RINGRAFT_CHECKPOINT_DIR was replaced by a symbolic link; write into the directory itself")
+        raise BadCheckpoint(f"{kind.variable} was replaced by a symbolic link; write into the directory itself")
     while pending:
         prefix = pending.pop()
         with contextlib.suppress(FileNotFoundError), os.scandir(directory / prefix) as entries:
             for one in entries:
-                if one.name.endswith(TEMPORARY_SUFFIXES):
+                if one.name.endswith(kind.skipped):
                     continue
                 found = one.stat(follow_symlinks=False)
                 if stat.S_ISDIR(found.st_mode):
@@ -106,7 +120,7 @@ def scan(directory: Path) -> dict[str, Entry]:
                     tree[prefix + one.name] = Entry(found.st_mode, found.st_size, found.st_ino, *times)
                 if len(tree) > ENTRIES_MAX:
                     raise BadCheckpoint(
-                        f"the checkpoint has more than {ENTRIES_MAX} files; write fewer, or pack them into one"
+                        f"{kind.name} has more than {ENTRIES_MAX} files; write fewer, or pack them into one"
                     )
     return tree
 
@@ -121,6 +135,7 @@ class Packer:
     uid: int | None
     """The program's user, if that is not the worker's. Files of other users are refused."""
     cancelled: threading.Event
+    kind: Kind = CHECKPOINT
 
     def pack(self, tree: Tree, before: Packed | None) -> Packed:
         """Store the directory as ``tree`` lists it. Raises Changed, BadCheckpoint, StoreError, OSError."""
@@ -132,7 +147,7 @@ class Packer:
             for name in heapq.nlargest(SEPARATE_FILES_MAX, large, key=lambda name: tree[name].size):
                 separate[name] = self._separate(name, tree[name], [*known, *separate.values()])
             size = sum(entry.size + 2048 for name, entry in tree.items() if name not in separate)
-            archive = self.store.put(self._archive(tree, separate), size, "the checkpoint's small files").sha256
+            archive = self.store.put(self._archive(tree, separate), size, f"{self.kind.name}'s small files").sha256
         except BaseException:
             for one in separate.values():
                 if one.stored not in reused:
@@ -194,7 +209,7 @@ class Packer:
                 yield from self._chunks(name, entry)
                 yield bytes(-member.size % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
-        if scan(self.directory) != tree:
+        if scan(self.directory, self.kind) != tree:
             raise Changed
 
     def _link_target(self, name: str) -> str:
@@ -237,8 +252,8 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Pa
                 raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
             (directory / member.name).symlink_to(member.linkname)
         if user is not None:
-            _chown(directory, scan(directory), user)
-        tree = scan(directory)
+            _chown(directory, scan(directory, STATE), user)
+        tree = scan(directory, STATE)
         separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
     except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
         raise BadCheckpoint(f"the checkpoint's archive is not valid: {error!r}") from error

@@ -49,6 +49,7 @@ FINISHED_FILE: Final = "finished.json"
 FILE_BYTES_MAX: Final = 1_000_000
 """The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
+NOTED_FIELDS: Final = frozenset({*ENDING_FIELDS, "trainer_state"})
 UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
 SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
 SAME_START_S: Final = 0.05
@@ -63,10 +64,13 @@ class Finished:
     artifacts: Any = None
     spawn: Any = None
     then: Any = None
+    trainer_state: Any = None
+    """Set by the worker, never by a program."""
 
     def body(self) -> dict[str, Any]:
         """The fields for ``/work/complete``."""
         parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
+        parts["trainer_state"] = self.trainer_state
         return {name: part for name, part in parts.items() if part is not None}
 
 
@@ -277,7 +281,7 @@ def note_finished(directory: Path, finished: Finished) -> None:
 def noted_finish(directory: Path) -> Finished | None:
     """The outcome that ``note_finished`` recorded, or None if there is none or the machine has rebooted since."""
     match read_json(directory / FINISHED_FILE, os.geteuid()):
-        case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
+        case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= NOTED_FIELDS:
             return Finished(**body)
     return None
 

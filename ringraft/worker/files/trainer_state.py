@@ -1,0 +1,172 @@
+"""``{state}``: the directory that each training of a dataset leaves to the next, at ``files/states/<dataset>``.
+
+The directory is a working copy. The state itself is the packed one that the dataset names, and only the log entry that
+completes a training replaces that. So whatever a failed or killed attempt left here is discarded by the next one.
+
+The path is the same for every training, because trainers write absolute paths into their checkpoints.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.client import ApiError
+from ringraft.data.checkpoints import state_origin
+from ringraft.data.store import Store, StoreError
+from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files.artifacts import BadArtifacts
+from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packed, Packer, Tree, scan, unpack
+from ringraft.worker.files.scratch import in_thread, remove_tree
+from ringraft.worker.files.staging import Staging
+from ringraft.worker.machine.user import User
+from ringraft.worker.reporting.reports import Cluster
+
+DIRECTORY: Final = "states"
+UNUSED_S: Final = 7 * 86_400.0
+"""The copy of a state is deleted after this long without a training."""
+ENTRY_BYTES: Final = 2048
+"""What each file adds to the size of a packed state."""
+NAMES_SHOWN: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """A state that an attempt has for itself."""
+
+    key: str
+    directory: Path
+    packed: Packed | None
+    """None if the dataset has no state yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """A state in this node's store."""
+
+    field: dict[str, Any]
+    """The completion's ``trainer_state``."""
+    new_files: list[str]
+    """The files that the restored state did not have."""
+
+
+class TrainerStates:
+    """Restores and saves the state of each training on this worker."""
+
+    def __init__(self, staging: Staging, cluster: Cluster) -> None:
+        self._staging = staging
+        self._cluster = cluster
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._packed: dict[str, Packed] = {}
+        """By dataset, what its directory held when it was last restored or saved."""
+
+    async def restore(
+        self, key: str, user: User | None, note: Callable[[str], None], until: contextlib.ExitStack
+    ) -> Restored:
+        """Make the directory equal to the dataset's state, and reserve it until ``until`` closes.
+
+        Raises ClientError, TransferFailed, StoreError, OSError.
+        """
+        # An attempt that has lost its lease may still be running here.
+        await self._locks[key].acquire()
+        until.callback(self._locks[key].release)
+        root = Path(await asyncio.to_thread(os.path.realpath, self._staging.root / DIRECTORY))
+        directory, files, known = root / _name(key), await self._files_of(key), self._packed.pop(key, None)
+        await in_thread(_prune, root, [_name(one) for one, lock in self._locks.items() if lock.locked()], user)
+        if known is None or known.files[:1] != files[:1] or not await in_thread(_holds, directory, known.tree):
+            if missing := await self._staging.fetch(files, note):
+                raise TransferFailed(
+                    f"the trainer's state cannot be fetched: {next(iter(missing.values()))}. If it is lost, replace it "
+                    f"with 'ringraft dataset import {key} --state DIR'; an empty DIR starts afresh"
+                )
+            known = await in_thread(_unpacked, self._staging.files.store, files, directory, user)
+        if known is not None:
+            self._packed[key] = known
+        return Restored(key, directory, known)
+
+    async def _files_of(self, key: str) -> list[str]:
+        """The files of the dataset's state. The read is linearizable, so it is at least as new as the lease."""
+        try:
+            state = (await self._cluster.get(f"/datasets/{key}"))["state"]
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            return []
+        return list(state["files"]) if state else []
+
+    async def save(self, restored: Restored, token: int, uid: int | None) -> Saved:
+        """Pack the directory into this node's store. Raises StoreError."""
+        store, cancelled = self._staging.files.store, threading.Event()
+        packer = Packer(store, restored.directory, state_origin(restored.key, token), uid, cancelled, STATE)
+        try:
+            tree = await asyncio.to_thread(scan, restored.directory, STATE)
+            check_size(tree, store.file_bytes_max)
+            packed = restored.packed
+            if packed is None or packed.tree != tree:
+                packed = await asyncio.to_thread(packer.pack, tree, packed)
+        except Changed:
+            message = "{state} changed after train had finished; end every process that writes to it first"
+            raise StoreError(message) from None
+        except BadCheckpoint as error:
+            raise BadArtifacts(str(error)) from None
+        except (StoreError, OSError) as error:
+            raise StoreError(f"{{state}}: {error}") from error
+        finally:
+            cancelled.set()
+        self._packed[restored.key] = packed
+        known = restored.packed.files if restored.packed else []
+        new_files = [sha256 for sha256 in packed.files if sha256 not in known]
+        return Saved({"files": packed.files, "bytes": packed.size_bytes}, new_files)
+
+
+def check_size(tree: Tree, limit: int) -> None:
+    """Raise BadCheckpoint if a state is too large."""
+    if (size := sum(entry.size + ENTRY_BYTES for entry in tree.values())) > limit:
+        largest = ", ".join(sorted(tree, key=lambda name: -tree[name].size)[:NAMES_SHOWN])
+        raise BadCheckpoint(
+            f"{{state}} takes {size} bytes, and the limit is {limit}; its largest files are {largest}. Have train "
+            "delete what the next training does not need, or raise data.file_bytes_max on every node"
+        )
+
+
+def _name(key: str) -> str:
+    return key.replace(":", "+")  # Many programs split paths at colons.
+
+
+def _prune(root: Path, in_use: Collection[str], user: User | None) -> None:
+    root.mkdir(mode=0o700, exist_ok=True)
+    if user is not None:
+        user.grant_traverse(root)
+    for path in root.iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if path.name in in_use:
+                os.utime(path, follow_symlinks=False)
+            elif time.time() - path.lstat().st_mtime > UNUSED_S:
+                remove_tree(path)
+
+
+def _holds(directory: Path, tree: Tree) -> bool:
+    try:
+        return directory.is_dir() and scan(directory, STATE) == tree
+    except (BadCheckpoint, OSError):
+        return False
+
+
+def _unpacked(store: Store, files: list[str], directory: Path, user: User | None) -> Packed | None:
+    remove_tree(directory)
+    directory.mkdir(mode=0o700)
+    try:
+        packed = unpack(store, files[0], directory, user) if files else None
+    except BadCheckpoint as error:
+        raise StoreError(f"the trainer's state cannot be restored: {error}; import another with --state") from error
+    if user is not None:
+        os.chown(directory, user.uid, user.gid)
+    return packed
