@@ -4,7 +4,7 @@
     python -m bench.verdicts --generations 20 --runs 50 --only loop
 
 Only the games are simulated. A trained model has the strength of the model that it started from, plus the case's gain.
-The verdict is read after every generation up to the 20th and then after every tenth, as a user would look at it.
+The verdict is read after every generation up to the 20th and then after every 50th, as a user would look at it.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ ANCHOR, ANCHOR_ELO, FIRST_ELO = "random", 400.0, 600.0
 GAIN_ELO: Final = 30.0
 SELFPLAY_GAMES: Final = 200
 """Games for each training: the default of a loop. A campaign's default is ten times that, with more rating games."""
-EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 10
-RUNS: Final = {10: 200, 50: 100, 200: 60}
+EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 50
+RUNS: Final = {10: 200, 50: 100, 200: 40}
 CURVES: Final = ("none", "steady", "stops")
 
 

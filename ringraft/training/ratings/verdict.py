@@ -12,8 +12,11 @@ from typing import Final
 from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.statistics import Z_95, Interval
 
-FALSE_ALARMS: Final = 0.05
-"""The most that runs without a gain are ever called gaining, even if someone looks after every generation."""
+FALSE_ALARMS: Final = 0.025
+"""The share of runs without a gain that are ever called gaining, if someone looks after every generation.
+
+It is half of the promised 5 %, because a dashboard also looks while a generation's games are still coming in.
+"""
 RECENT_MIN: Final = 10
 RECENT_MAX: Final = 50
 RECENT_SHARE: Final = 1 / 3
