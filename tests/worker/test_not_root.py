@@ -13,7 +13,7 @@ from tests.worker.kit import HERE
 
 FILES = (
     "process/test_programs.py", "process/test_process.py", "files/test_files.py", "files/test_artifacts.py",
-    "bundles/test_bundles.py", "reporting/test_output.py", "reporting/test_spool.py",
+    "bundles/test_bundles.py", "files/test_output_cleanup.py", "reporting/test_spool.py",
 )  # fmt: skip
 """The test files that depend on file modes."""
 WRAPPERS = (
