@@ -113,11 +113,14 @@ async def test_an_item_whose_start_is_refused_is_stopped(start, cluster, tmp_pat
     assert [body["work_id"] for reports in cluster.reports.values() for body in reports] == ["q0"]
 
 
-async def test_an_item_that_was_lost_before_does_not_run_until_its_start_is_recorded(start, cluster):
+@pytest.mark.parametrize(
+    "fields", [{"history": [{"outcome": "expired", "node_id": "w2", "reason": None}]}, {"max_attempts": 1}]
+)
+async def test_an_item_that_was_lost_before_or_has_one_attempt_waits_for_its_start(start, cluster, fields):
     worker = await start(1)
     # The type counts as short only once the first run has ended, which is after its report.
     await until(lambda: cluster.reports["complete"] and not worker.status()["running"])
-    cluster.add("again", "quick", history=[{"outcome": "expired", "node_id": "w2", "reason": None}])
+    cluster.add("again", "quick", **fields)
     await until(lambda: cluster.state("again") == "COMPLETED")
     assert [verb for verb, _ in cluster.streamed] == ["complete_batch"]
 

@@ -21,7 +21,6 @@ from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
 from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.states import (
-    ABORTABLE,
     NO_REPORT,
     PASSED_ON,
     RELEASED,
@@ -146,9 +145,12 @@ class Attempt:
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
         self._trainer_state: Restored | None = None
-        self._until_report = contextlib.ExitStack()
-        """The files, timers and tasks that end when the outcome is known."""
-        self._until_report.callback(self._progress.close)
+        self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
+        """They end the files, timers and tasks that last until the outcome is known."""
+        self._is_aborted = False
+        """Whether ``task`` has been cancelled only to end the current step."""
+        self.task = asyncio.create_task(self._run(), name=f"run-{self.work_id}")
+        """Cancelling it kills the program."""
 
     def status(self) -> dict[str, Any]:
         """The attempt's entry in the worker's status."""
@@ -180,17 +182,18 @@ class Attempt:
             match instruction:
                 case Signal(grace_s):
                     self._stopper.stop(GRACE_S if grace_s is None else grace_s)
-                case Do.ABORT_STEP if not self._abort.expired():
-                    self._abort.reschedule(0)
+                case Do.ABORT_STEP if not self._is_aborted:
+                    self._is_aborted = True
+                    self.task.cancel()
                 case Do.HOLD_ITEM:
                     self._checkpoints.hold()
                 case Do.SEND_START:
-                    self._until_report.callback(asyncio.create_task(self._start_in_background()).cancel)
+                    self._closers.append(asyncio.create_task(self._start_in_background()).cancel)
                 case Do.FREE_SLOT:
                     self._free_slot()
 
-    async def run(self) -> None:
-        """Perform the steps until the attempt is done, within the item's trace. Cancellation kills the program."""
+    async def _run(self) -> None:
+        """Perform the steps until the attempt is done, within the item's trace."""
         within, bundles = trace.span_context_of(self._item.get("traceparent")), self._services.bundles
         facts: trace.Attributes = {
             "ringraft.work_id": self.work_id,
@@ -200,29 +203,41 @@ class Attempt:
         span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, context=within)
         trace.serve(span.context)
         try:
-            with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle), self._until_report:
+            with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle):
                 while self.state.phase is not Phase.DONE:
                     self.handle(await self._perform(self.state.phase))
             if self._bundle is not None:
                 await bundles.evict()
         finally:
+            self._close()
             verb, stop = self.state.outcome.verb if self.state.phase is Phase.DONE else None, self.state.stop
             span.end({"ringraft.outcome": verb or (stop.reason if stop else "lost")}, has_failed=verb == "fail")
+
+    def _until_report(self) -> contextlib.ExitStack:
+        self._closers.append((stack := contextlib.ExitStack()).close)
+        return stack
+
+    def _close(self) -> None:
+        while self._closers:
+            self._closers.pop()()
 
     async def _perform(self, phase: Phase) -> StepEnded | Exited:
         if phase is Phase.RUNNING:
             return await self._wait_for_exit()
-        # ``ABORT_STEP`` triggers this timeout, which costs far less than a task for each step.
-        self._abort = asyncio.timeout(None)
         try:
-            async with self._abort if phase in ABORTABLE or phase is Phase.SAVING else contextlib.nullcontext():
-                return StepEnded(await STEPS[phase](self))
+            outcome = await STEPS[phase](self)
+        except asyncio.CancelledError:
+            if not self._is_aborted or self.task.cancelling() > 1:
+                raise
+            outcome = None
         except (ArgumentError, TransferFailed, StoreError, ClientError, OSError) as error:
-            if self._abort.expired():
-                return StepEnded()
             if not Phase.FETCHING <= phase <= Phase.SPAWNING:
                 raise
-            return StepEnded(_outcome_of(error, self.work_id))
+            outcome = _outcome_of(error, self.work_id)
+        if self._is_aborted:
+            self._is_aborted = False
+            self.task.uncancel()
+        return StepEnded(outcome)
 
     async def _check(self) -> Outcome | None:
         item, executor, config = self._item, self._offered, self._item.get("config") or {}
@@ -264,7 +279,8 @@ class Attempt:
 
     async def _set_up(self) -> Outcome | None:
         services = self._services
-        self._log = log = self._until_report.enter_context(services.logs.open(self.work_id, self.token))
+        self._log = log = services.logs.open(self.work_id, self.token)
+        self._closers.append(log.close)
         log.redactor, log.copy = self._redactor, self._capture.write
         if self._bundle is None:
             return None
@@ -285,11 +301,11 @@ class Attempt:
     async def _start(self) -> Outcome | None:
         """Short items and self-play do not wait for the answer, unless the lease may have expired.
 
-        An item that has lost a lease before does wait. It may be crashing its workers, and only a started attempt
-        counts against ``max_attempts``.
+        Only a started attempt counts against ``max_attempts``. So an item with a single attempt does wait, and so does
+        one that has lost a lease before, which may be crashing its workers.
         """
         is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
-        may_run_ahead = is_new and self._loop.time() < self._safe_until_s
+        may_run_ahead = is_new and self._item.get("max_attempts") != 1 and self._loop.time() < self._safe_until_s
         if may_run_ahead and self._is_short:
             self._services.batches.start(self.work_id, self.token, lambda: self.handle(Notice.START_UNCONFIRMED))
         elif may_run_ahead and self.is_selfplay and not self._item.get("gang"):
@@ -323,11 +339,11 @@ class Attempt:
     async def _fetch(self) -> Outcome | None:
         item, executor, services, note = self._item, self._executor, self._services, self._log.note
         if (timeout_s := item.get("timeout_s")) is not None:
-            self._until_report.callback(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
+            self._closers.append(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
         self._checkpoints = Checkpoints(
             item, self.directory, self._context.user, services.staging, services.cluster, note
         )
-        self._until_report.callback(self._checkpoints.close)
+        self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
         if executor.resolve is not None:
             self._resolved = await executor.resolve(services.cluster, item)
@@ -369,7 +385,7 @@ class Attempt:
     async def _stage_window(self) -> None:
         item, context = self._item, self._context
         missing = await self._services.windows.stage(
-            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report
+            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report()
         )
         if self._executor.is_declared:
             path = str(self.directory.absolute() / WINDOW_FILE)
@@ -380,7 +396,7 @@ class Attempt:
     async def _restore_trainer_state(self) -> None:
         item, states = self._item, self._services.trainer_states
         key = item["game_dataset"]["dataset"]
-        self._trainer_state = await states.restore(key, self._context.user, self._log.note, self._until_report)
+        self._trainer_state = await states.restore(key, self._context.user, self._log.note, self._until_report())
         self._item = {**item, "config": {**item["config"], "state": str(self._trainer_state.directory)}}
 
     async def _run_inline(self) -> Outcome:
@@ -398,7 +414,6 @@ class Attempt:
         assert process is not None
         metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor)
         self._capture.follow_metrics(metrics, self._log.note)
-        self._until_report.callback(self._capture.stop_following)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)
         try:
@@ -425,7 +440,8 @@ class Attempt:
         has_checkpoint = was_signalled and checkpoints.has_files()
         # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
         slot_until = Phase.STORING if ending.artifacts else Phase.RUNNING
-        if self.work_type in AWAITED_TYPES or ending.spawn or ending.then:
+        is_reported_at_once = self._is_short and not has_artifacts
+        if is_reported_at_once or self.work_type in AWAITED_TYPES or ending.spawn or ending.then:
             slot_until = Phase.DONE
         return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint, slot_until)
 
@@ -433,7 +449,7 @@ class Attempt:
         assert self._process is not None
         self._process.release()
         if self.state.phase is not Phase.REPORTING and not RESOURCES.isdisjoint(self._item.get("requirements") or ()):
-            self._until_report.callback(asyncio.create_task(self._announce_exit()).cancel)
+            self._closers.append(asyncio.create_task(self._announce_exit()).cancel)
         self._on_slot_free(self.token)
 
     async def _announce_exit(self) -> None:
@@ -480,7 +496,7 @@ class Attempt:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
         services, capture, verb = self._services, self._capture, self.state.outcome.verb
         await capture.finish_metrics()
-        self._until_report.close()
+        self._close()
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
         body = self._redactor.report(dict(self.state.outcome.body))

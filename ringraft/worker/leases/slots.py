@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.states import Drain, Phase, Stop
-from ringraft.worker.executors import Executors
+from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
 from ringraft.worker.process.stopping import GRACE_S
@@ -41,7 +41,6 @@ class Slots:
         self._executors = executors
         self._services = services
         self._renew_s = renew_s
-        self._tasks: dict[int, asyncio.Task[None]] = {}
         self._releasing: set[asyncio.Task[None]] = set()
         self._exited: set[int] = set()
         """The tokens of the attempts that have given up their slot."""
@@ -58,22 +57,7 @@ class Slots:
         items = [(claimed.item, self._executors.for_item(claimed.item)) for claimed in taken]
         services.gpus.admit(items)
         for claimed, (item, executor) in zip(taken, items, strict=True):
-            is_short = (
-                self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
-            )
-            self._begin(
-                Attempt(
-                    item,
-                    executor,
-                    services,
-                    is_short=is_short,
-                    safe_until_s=claimed.asked_s + self._renew_s,
-                    on_slot_free=self._on_slot_free,
-                )
-            )
-            level = logging.DEBUG if is_short else logging.INFO
-            message = "claimed an item action=claimed work_id=%s token=%d type=%s"
-            logger.log(level, message, item["work_id"], item["lease"]["token"], item["work_type"])
+            self._begin(item, executor, claimed.asked_s + self._renew_s)
 
     def has_slot(self, token: int) -> bool:
         attempt = self.attempts.get(token)
@@ -91,16 +75,15 @@ class Slots:
         self.backlog.release_all()
         for attempt in self.attempts.values() if at_once else ():
             attempt.handle(Stop("drained", release=True, at_once=True))
-        ending = (self._end(attempt, self._tasks[token], drain_s, at_once) for token, attempt in self.attempts.items())
-        await asyncio.gather(*ending)
+        await asyncio.gather(*(self._end(attempt, drain_s, at_once) for attempt in self.attempts.values()))
 
     async def released(self) -> None:
         """Wait until the releases of items that never started are in the spool."""
         await asyncio.gather(*self._releasing)
 
-    async def _end(self, attempt: Attempt, task: asyncio.Task[None], drain_s: float, at_once: bool) -> None:
+    async def _end(self, attempt: Attempt, drain_s: float, at_once: bool) -> None:
         """An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends."""
-        grace_s, left_s = attempt.state.grace_s, drain_s
+        task, grace_s, left_s = attempt.task, attempt.state.grace_s, drain_s
         if grace_s is None:
             grace_s = left_s = min(GRACE_S, drain_s / 2)
             await asyncio.wait({task}, timeout=drain_s - grace_s)
@@ -113,10 +96,18 @@ class Slots:
         if attempt.state.phase is Phase.SAVING:
             await asyncio.wait({task}, timeout=SAVE_S_MAX)
 
-    def _begin(self, attempt: Attempt) -> None:
+    def _begin(self, item: dict[str, Any], executor: Executor | None, safe_until_s: float) -> None:
+        services = self._services
+        is_short = self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
+        attempt = Attempt(
+            item, executor, services, is_short=is_short, safe_until_s=safe_until_s, on_slot_free=self._on_slot_free
+        )
         self.attempts[attempt.token] = attempt
-        self._tasks[attempt.token] = asyncio.create_task(attempt.run(), name=f"run-{attempt.work_id}")
-        self._tasks[attempt.token].add_done_callback(lambda _: self._ended(attempt))
+        attempt.task.add_done_callback(lambda _: self._ended(attempt))
+        message = "claimed an item action=claimed work_id=%s token=%d type=%s"
+        logger.log(
+            logging.DEBUG if is_short else logging.INFO, message, attempt.work_id, attempt.token, attempt.work_type
+        )
 
     def _on_slot_free(self, token: int) -> None:
         self._exited.add(token)
@@ -140,7 +131,7 @@ class Slots:
 
     def _ended(self, attempt: Attempt) -> None:
         del self.attempts[attempt.token]
-        task, outcome = self._tasks.pop(attempt.token), attempt.state.outcome
+        task, outcome = attempt.task, attempt.state.outcome
         if attempt.token not in self._exited:
             self._vacate(attempt)
         self._exited.discard(attempt.token)

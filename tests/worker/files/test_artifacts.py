@@ -105,7 +105,7 @@ async def test_a_finished_command_is_completed_by_the_next_start_of_the_worker(m
     first = make(config, transfer=transfer)
     await first.start()
     await until(lambda: transfer.asked)
-    for task in (first._task, *first._slots._tasks.values()):
+    for task in (first._task, *(attempt.task for attempt in first._slots.attempts.values())):
         task.cancel()
     await until(lambda: not first.status()["running"])
     transfer.is_stuck = False
