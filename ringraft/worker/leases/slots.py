@@ -113,10 +113,10 @@ class Slots:
         self._exited.add(token)
         self._vacate(self.attempts[token])
         now_s = asyncio.get_running_loop().time()
-        if len(self._exited) == ATTEMPTS_PER_SLOT * self.count and now_s >= self._quiet_until_s:
-            self._quiet_until_s = now_s + WARN_EVERY_S
-            message = "all slots wait until earlier items are uploaded and reported action=uploads_behind items=%d"
-            logger.warning(message, len(self._exited))
+        if len(self._exited) > self.count and now_s >= self._quiet_until_s:
+            if uploads := sum(attempt.state.phase is Phase.UPLOADING for attempt in self.attempts.values()):
+                self._quiet_until_s = now_s + WARN_EVERY_S
+                logger.warning("slots wait until earlier items are uploaded action=uploads_behind uploads=%d", uploads)
         self._refill()
 
     def _vacate(self, attempt: Attempt) -> None:

@@ -64,7 +64,7 @@ class Gpus:
         self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
         for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
             self.reserve(*_request(item))
-        for item, executor in items:
+        for item, executor in items if self._offered else ():
             held = {name for hold in self._holds.values() for name in hold.ids} | {*self._lent.values()}
             free = [name for name in self._offered if name not in held]
             if free and not self._waiting and self._borrows(item, executor):
@@ -151,7 +151,9 @@ class Gpus:
             self._freed.set()
 
     def _choose(self, wanted: Wanted, shared_gpu: int | None, *, is_gang: bool) -> tuple[str, ...] | None:
-        fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
+        if wanted is None:
+            return ()
+        fitting = [name for name, gpu in self._offered.items() if fits_gpu(wanted, gpu)]
         count = min(max(1, int(gpu_count(wanted))), len(fitting))
         # Claims exclude lent GPUs, so another GPU is about to be free. Gangs are placed on all registered GPUs.
         not_lent = [name for name in fitting if name not in self._lent.values()]
