@@ -25,6 +25,7 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
     executor = Executor(
         RUN_TYPE,
         plan=program.plan,
+        is_plan_light=True,
         arguments=run_config.CHECKER,
         inputs=("inputs",),
         collect=True,

@@ -97,6 +97,8 @@ class Executor:
     command: tuple[str, ...] | None = None
     entry_point: str | None = None
     plan: Plan | None = None
+    is_plan_light: bool = False
+    """If True, the plan touches only the item's inputs and result. While those are small, it needs no thread."""
     arguments: schema.Checker | None = None
     """The schema of ``config``. None accepts any object."""
     environment: Mapping[str, str] = field(default_factory=dict)

@@ -3,7 +3,7 @@
 A plan is a generator. It yields each ``Command`` to run, receives that command's ``Output`` once it has succeeded, and
 returns the item's result. The code before a ``yield`` places the command's files, and the code after it reads them.
 
-That code may block on the disk, because the supervisor runs it in a thread unless there is no file to place or to read.
+That code may block on the disk, because the supervisor runs it in a thread (but see ``Executor.is_plan_light``).
 It has the file permissions of the program's user. It reads a program's files with ``user.open_own``, and must import
 nothing, because that user may be unable to read this package.
 """

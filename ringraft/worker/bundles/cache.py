@@ -114,7 +114,8 @@ class Bundles:
         for entry in sorted(self._root.glob("*"), key=lambda path: path.lstat().st_mtime):
             record = read_json(entry / READY_FILE) if (entry / READY_FILE).is_file() else None
             if isinstance(record, dict) and record.get("valid_for") == self._valid_for(entry):
-                self._ready[entry.name] = Prepared(entry / CODE, tuple(record["shared"]), record["size_bytes"])
+                shared, is_small = tuple(record["shared"]), record.get("is_small", False)
+                self._ready[entry.name] = Prepared(entry / CODE, shared, record["size_bytes"], is_small)
             else:
                 remove_tree(entry)
 
@@ -228,7 +229,7 @@ class Bundles:
     def _finish(self, entry: Path, unpacked: set[str]) -> Prepared:
         prepared = choose_shared(entry / CODE, unpacked, ENVIRONMENT_MARKERS)
         record = {"valid_for": self._valid_for(entry), "shared": prepared.shared, "size_bytes": prepared.size_bytes}
-        (entry / READY_FILE).write_text(json.dumps(record))
+        (entry / READY_FILE).write_text(json.dumps(record | {"is_small": prepared.is_small}))
         return prepared
 
     async def evict(self) -> None:

@@ -19,7 +19,9 @@ COPIED_BYTES_MAX: Final = 64 << 20
 """Files created by a setup are copied for each attempt, smallest first, up to this total size."""
 COPIED_ENTRIES_MAX: Final = 1000
 """A directory created by a setup is shared if it has more entries than this."""
-SMALL_BYTES_MAX: Final = 64 << 10
+SMALL_ENTRIES_MAX: Final = 32
+SMALL_BYTES_MAX: Final = 256 << 10
+"""A bundle or a file within these limits is copied in about a millisecond."""
 FICLONE: Final = 0x40049409
 """The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl.FICLONE`` exists only from Python 3.12."""
 
@@ -32,6 +34,8 @@ class Prepared:
     shared: tuple[str, ...]
     """The relative paths that are linked instead of copied."""
     size_bytes: int
+    is_small: bool = False
+    """True if copying it is quick enough for the event loop."""
 
 
 def list_tree(directory: Path) -> dict[str, os.stat_result]:
@@ -73,7 +77,9 @@ def choose_shared(directory: Path, unpacked: Collection[str], markers: Collectio
         copied_bytes += size
         if copied_bytes > COPIED_BYTES_MAX:
             shared.append(name)
-    return Prepared(directory, tuple(sorted(shared)), sum(found.st_size for found in tree.values()))
+    size_bytes = sum(found.st_size for found in tree.values())
+    is_small = len(tree) <= SMALL_ENTRIES_MAX and size_bytes <= SMALL_BYTES_MAX
+    return Prepared(directory, tuple(sorted(shared)), size_bytes, is_small)
 
 
 def populate(workdir: Path, directory: Path, shared: Collection[str]) -> None:

@@ -102,7 +102,7 @@ class Program:
             await prepare_item(executor, self._item, context, surroundings)
             is_empty = bundle is not None and (self._warm is None or self._warm.session is None)
             if is_empty or executor.plan is not None:
-                has_files = bundle is not None or bool(context.inputs)
+                has_files = bool(context.inputs) or (bundle is not None and not bundle.is_small)
                 await self._follow_plan(partial(self._begin, is_empty=is_empty), may_block=has_files)
             if self._outcome is None:
                 await self._launch()
@@ -265,8 +265,9 @@ class Program:
     ) -> None:
         """Run one step of the plan, and take its next command or the outcome."""
         try:
-            # A thread costs more than a step without files. The loop's own thread never acts as another user.
-            found = await self._as_user(step) if may_block or self.context.user is not None else step()
+            # A thread costs more than a step with little to do. The loop's own thread never acts as another user.
+            is_quick = self._executor.is_plan_light and not may_block and self.context.user is None
+            found = step() if is_quick else await self._as_user(step)
         except (ArgumentError, ProgramFailed, FileMissing, StoreError, OSError) as error:
             found = raised(error)
         except Exception as error:
