@@ -347,12 +347,14 @@ def _link_all(files: Iterable[Path], directory: Path) -> None:
     """Put ``files`` into one new directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``."""
     directory.mkdir()
     numbers: dict[str, int] = {}
+    taken: set[str] = set()
     for path in files:
         name, dot = path.name, (path.name + ".").index(".", 1)
-        while os.path.lexists(directory / name):
+        while name in taken:
             numbers[path.name] = numbers.get(path.name, 1) + 1
             name = f"{path.name[:dot]}-{numbers[path.name]}{path.name[dot:]}"
+        taken.add(name)
         try:
-            os.link(path.resolve(), directory / name)
+            os.link(path, f"{directory}/{name}")
         except OSError:  # Another file system, or another user's file.
             (directory / name).symlink_to(path.absolute())

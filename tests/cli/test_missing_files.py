@@ -20,7 +20,8 @@ LINES = [
     "status --token-file nope", "status --ca-file nope", "doctor --config nope", "node --config nope",
     "node --token-file nope --worker", "node --node-id n1 --tls nope",
     "context add lab --addr 127.0.0.1:1 --token-file nope", "context add lab --addr 127.0.0.1:1 --ca-file nope",
-    "fleet status --hosts nope", "fleet build --key nope",
+    "fleet status --hosts nope", "fleet build --key nope", "dataset import hex8 nope --games 1",
+    "dataset import hex8 --model nope", "dataset import hex8 --state nope",
     *(f"fleet deploy {HOSTS} --{name} nope" for name in DEPLOY),
     f"fleet deploy {HOSTS} --release hosts.yaml --release-key nope",
 ]  # fmt: skip

@@ -129,4 +129,4 @@ def test_an_import_adds_its_games_once_and_its_export_gives_the_same_dataset(toy
     assert shown[0]["model"] and shown[0]["state"]["bytes"] == 200_001
 
     missing = cli(toy, "dataset", "import", "toy", tmp_path / "gone", "--games", 1)
-    assert missing.returncode == 2 and "gone does not exist; give a file of games" in missing.stderr
+    assert missing.returncode == 2 and "gone is missing; give a file of games" in missing.stderr

@@ -92,7 +92,7 @@ async def show(target: Target, game: str, name: str | None) -> int:
 async def export(target: Target, game: str, to: Path, name: str | None) -> int:
     """Download the files of games, the models and the trainer's state.
 
-    Run the command again to resume it, or to add what is new. `dataset import` reads the directory.
+    Run the command again to resume it, or to add what is new. "dataset import" reads the directory.
 
     \b
     Examples:
@@ -132,7 +132,7 @@ def _games(done: dict[str, Any]) -> str:
 async def import_(target: Target, game: str, name: str | None, **given: Any) -> int:
     """Add games that were played elsewhere, to continue a run.
 
-    A PATH is a file of games, a directory of such files, or a directory that `dataset export` wrote. Files are ordered
+    A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
     by their modification times. Run the command again to resume it; no game is added twice.
 
     \b
@@ -162,9 +162,9 @@ async def import_(target: Target, game: str, name: str | None, **given: Any) -> 
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @cluster_command
 async def delete(target: Target, game: str, name: str | None, yes: bool) -> int:
-    """Forget the games and the trainer's state, so that their files expire.
+    """Forget the games and the trainer's state.
 
-    The models and ratings stay. Cancel the dataset's loops and campaigns first.
+    Their files then expire. The models and ratings stay. Cancel the dataset's loops and campaigns first.
 
     \b
     Examples:

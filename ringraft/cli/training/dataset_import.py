@@ -84,12 +84,12 @@ def read_source(
     """Check the arguments and list the files, before anything is uploaded. Raises CommandFailed, OSError."""
     for path in paths:
         if not path.exists():
-            raise _usage(f"{path} does not exist; give a file of games, a directory of them, or an export's directory")
+            raise _usage(f"{path} is missing; give a file of games, a directory of them, or an export's directory")
     if model is not None and not (model.is_file() or model.is_dir()):
-        what = "is not a regular file" if model.exists() else "does not exist"
+        what = "is not a regular file" if model.exists() else "is missing"
         raise _usage(f"--model {model} {what}; give the model's file or directory")
     if state is not None and not state.is_dir():
-        what = "is not a directory" if state.exists() else "does not exist"
+        what = "is not a directory" if state.exists() else "is missing"
         raise _usage(f"--state {state} {what}; give the directory in which the trainer keeps its state")
     if not (paths or model or state):
         raise _usage("there is nothing to import; give the files of games, --model or --state")
@@ -148,7 +148,7 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
         if "\0" in name or not os.path.realpath(directory / name).startswith(root + os.sep):
             raise _usage(f"the export in {directory} names {name!r}, which is outside it; {again}")
         if not (directory / name).exists():
-            raise _usage(f"{directory / name} does not exist; {again}")
+            raise _usage(f"{directory / name} is missing; {again}")
         return directory / name
 
     items = []

@@ -1,8 +1,8 @@
-"""A trainer's copy of the windows of games: ``files/windows/<dataset>/<time>-<sha256>/<original name>``.
+"""A trainer's copy of the windows of games: ``files/windows/<dataset>/<time>-<sha256>-<bytes>/<name>``.
 
 A file is copied out of the store once and then serves every training whose window has it. It cannot be a link into the
 store, because its modification time gives the order of play, and because a program may be able to change it. A copy
-whose time has changed is made again.
+whose time or size has changed is made again. That also covers a power cut, so copies are not synced.
 """
 
 from __future__ import annotations
@@ -71,10 +71,11 @@ class Windows:
         async with self._locks[key]:
             self._recent[key].append(files[0][1])
             in_use = {name for name, starts in self._running.items() if starts}
-            await in_thread(_prune, directory, min(*self._running[key], *self._recent[key]), in_use, user)
+            oldest_ms = min(*self._running[key], *self._recent[key])
+            sizes = await in_thread(_prune, directory, oldest_ms, in_use, user)
             paths: dict[str, list[str]] = {}
             for some in _steps(files):
-                paths |= await in_thread(_intact, directory, some)
+                paths |= await in_thread(_intact, directory, some, sizes)
             new = [file for file in files if file[0] not in paths]
             note(f"the window has {len(files)} files, of which {len(new)} are new to this worker")
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note)
@@ -111,8 +112,12 @@ def _steps(files: Files) -> Iterator[Files]:
     return (files[first : first + STEP_FILES] for first in range(0, len(files), STEP_FILES))
 
 
-def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> None:
-    """Delete the dataset's copies from before ``oldest_ms``, unfinished copies, and datasets that are out of use."""
+def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> dict[str, str]:
+    """Delete the dataset's copies from before ``oldest_ms``, unfinished copies, and datasets that are out of use.
+
+    Returns the size in the name of each remaining copy, by the rest of that name.
+    """
+    sizes = {}
     for level in (directory.parent, directory):
         level.mkdir(mode=0o700, exist_ok=True)
         if user is not None:
@@ -122,30 +127,37 @@ def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None)
         time_ms = name.partition("-")[0]
         if not time_ms.isdecimal() or int(time_ms) < oldest_ms:
             remove_tree(directory / name)
+        else:
+            start, _, size = name.rpartition("-")
+            sizes[start] = size
     for other in directory.parent.iterdir():
         with contextlib.suppress(FileNotFoundError):
             if other.name not in in_use and time.time() - other.stat().st_mtime > UNUSED_S:
                 remove_tree(other)
+    return sizes
 
 
-def _intact(directory: Path, files: Files) -> dict[str, list[str]]:
+def _intact(directory: Path, files: Files, sizes: Mapping[str, str]) -> dict[str, list[str]]:
     """The paths of the copies that exist and are unchanged, by SHA-256."""
     found = {}
     for sha256, time_ms in files:
-        with contextlib.suppress(OSError):
-            times = sorted(_times(f"{directory}/{time_ms}-{sha256}"))
-            if times and [each for each, _ in times] == _times_of(time_ms, len(times)):
-                found[sha256] = [path for _, path in times]
+        if (size := sizes.get(f"{time_ms}-{sha256}")) is None:
+            continue
+        with contextlib.suppress(OSError, ValueError):
+            times, lengths, paths = zip(*sorted(_listed(f"{directory}/{time_ms}-{sha256}-{size}")), strict=True)
+            if list(times) == _times_of(time_ms, len(times)) and sum(lengths) == int(size):
+                found[sha256] = list(paths)
     return found
 
 
-def _times(directory: str) -> Iterator[tuple[int, str]]:
+def _listed(directory: str) -> Iterator[tuple[int, int, str]]:
+    """(modification time in ns, bytes, path) of each file below ``directory``."""
     with os.scandir(directory) as entries:
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                yield from _times(entry.path)
+                yield from _listed(entry.path)
             else:
-                yield entry.stat(follow_symlinks=False).st_mtime_ns, entry.path
+                yield (found := entry.stat(follow_symlinks=False)).st_mtime_ns, found.st_size, entry.path
 
 
 def _times_of(time_ms: int, count: int) -> list[int]:
@@ -159,7 +171,7 @@ def _copied(store: Store, directory: Path, files: Files) -> dict[str, list[str]]
     for sha256, time_ms in files:
         if not store.has(sha256):
             continue
-        partial, whole = directory / f"partial-{sha256}", directory / f"{time_ms}-{sha256}"
+        partial = directory / f"partial-{sha256}"
         name = store.name(sha256) or FileName(sha256)
         try:
             store.check_room(store.size(sha256), f"the window's copy of {name.text}")
@@ -171,12 +183,9 @@ def _copied(store: Store, directory: Path, files: Files) -> dict[str, list[str]]
         else:
             copy_file(store.path(sha256), (paths := [partial / name.text])[0], 0o444)
             os.utime(paths[0], ns=(time_ms * MS, time_ms * MS))
-        for path in paths:
-            # After a power cut, a copy with the right time must have the right content.
-            with path.open("rb") as file:
-                os.fsync(file.fileno())
-            path.parent.chmod(0o555)
-        partial.chmod(0o555)
+        for folder in {partial, *(path.parent for path in paths)}:
+            folder.chmod(0o555)
+        whole = directory / f"{time_ms}-{sha256}-{sum(path.stat().st_size for path in paths)}"
         remove_tree(whole)
         partial.rename(whole)
         found[sha256] = [str(whole / path.relative_to(partial)) for path in paths]
