@@ -65,7 +65,8 @@ def audit(directory: Path, items: Iterable[Item]) -> Audit:
             accepted[seed] += completions(item)
             owner[seed] = item
     found: dict[FileKind, Counter[int]] = {kind: Counter() for kind in FileKind}
-    files = sorted(directory.rglob("*.npz"))
+    # A trainer's window holds copies of stored files, not further games.
+    files = sorted(set(directory.rglob("*.npz")).difference(directory.glob("*/files/windows/**/*.npz")))
     for path in files:
         seeds = seeds_in(path)
         owners = {id(item): item for item in (owner.get(seed) for seed in seeds)}
