@@ -191,6 +191,15 @@ data:
   link_bytes_per_s: 10485760 # 10 MiB/s; bandwidth limit of background replication between two nodes
   output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted
   wait_s: 300              # how long an item waits for an input that no node can provide; long enough for a node to restart
+  store: null              # s3://bucket/prefix: keep files in an object store (the extra s3) instead of on the voters; only voters read this
+  store_endpoint: null     # https://host of a store other than AWS; null: AWS_ENDPOINT_URL
+  store_region: null       # null: AWS_REGION, else us-east-1
+  store_credentials_file: null # an AWS credentials file, reloaded when it changes; null: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  store_adopts: []         # folders in the store of the lost clusters that this one was restored from; it then deletes their expired files too
+
+backup:
+  every_s: 3600            # how often the leader writes a backup to data.store; 0: never
+  keep: 24                 # backups kept in the store; the files that they refer to are not deleted
 
 relay:
   mode: auto               # a worker keeps a relay connection to a voter: auto (if no voter can connect to it), always or never

@@ -61,6 +61,7 @@ __all__ = [
     "Secret",
     "Settings",
     "WorkerSettings",
+    "aws_variables",
     "default_files",
     "defaults_text",
     "environment_with",
@@ -160,6 +161,11 @@ def defaults_text() -> str:
 def failpoint() -> str | None:
     """Return the fault that a test injects by an environment variable, as ``name:count:action``, or None."""
     return os.environ.get(ENV_FAILPOINT)
+
+
+def aws_variables() -> dict[str, str]:
+    """Return this process's ``AWS_`` variables, which give access to an object store."""
+    return {name: value for name, value in os.environ.items() if name.startswith("AWS_")}
 
 
 def environment_with(**more: str) -> dict[str, str]:

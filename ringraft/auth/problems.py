@@ -56,6 +56,7 @@ KINDS: Mapping[str, Kind] = {
     "no_quorum": Kind(503, "A majority of the voters is unreachable", retryable=True),
     "shutting_down": Kind(503, "This node is shutting down", retryable=True),
     "disk_full": Kind(503, "The disk is full", retryable=True),
+    "store_unavailable": Kind(503, "The object store fails", retryable=True),
     "starting": Kind(503, "This node is starting", retryable=True),
     "upgrading": Kind(503, "Not all voters are upgraded to support this request", retryable=True),
     "unreachable": Kind(503, "The target node is unreachable", retryable=True),

@@ -17,6 +17,7 @@ from typing import BinaryIO, Final
 from urllib.parse import urlencode
 
 from ringraft.base.filenames import HEADER, FileName, name_header
+from ringraft.client import presigned
 from ringraft.client.cluster import Answer, Client
 from ringraft.client.errors import ApiError, ClientError, TransferError
 
@@ -103,9 +104,12 @@ def hash_file(file: BinaryIO) -> str:
 
 
 async def put_file(client: Client, path: Path, progress: Progress | None = None) -> str:
-    """Upload a file to one node, have that node replicate it, and return its SHA-256."""
+    """Upload a file to the object store, or else to one node that replicates it. Returns its SHA-256."""
     with await asyncio.to_thread(_open_regular, path) as file:
         before = os.fstat(file.fileno())
+        if await presigned.has_store(client):
+            with contextlib.suppress(presigned.NoStore):
+                return await _put_in_store(client, path, file, progress)
         sha256 = await asyncio.to_thread(hash_file, file)
         transfer, name = _Transfer(client), FileName.of(path.name)
         furthest = -1
@@ -124,14 +128,30 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None)
                 if await _replicate(transfer, sha256, name):
                     return sha256
             except ClientError as error:
-                now = os.fstat(file.fileno())
-                if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
-                    raise TransferError(f"{path} changed during the upload; upload it when it is complete") from None
+                _check_unchanged(path, file, before)
                 code = error.code if isinstance(error, ApiError) else None
                 if isinstance(error, TransferError) or code in ("disk_full", "too_large"):
                     transfer.drop_address(error)
                 else:
                     await transfer.failed(error, same_address=code == "conflict")
+
+
+async def _put_in_store(client: Client, path: Path, file: BinaryIO, progress: Progress | None) -> str:
+    before = os.fstat(file.fileno())
+    sending = await asyncio.to_thread(presigned.Sending.of, file)
+    sending.name = FileName.of(path.name, renames=True)
+    try:
+        await presigned.upload(client, file, sending, progress)
+    except ClientError:
+        _check_unchanged(path, file, before)
+        raise
+    return sending.sha256
+
+
+def _check_unchanged(path: Path, file: BinaryIO, before: os.stat_result) -> None:
+    now = os.fstat(file.fileno())
+    if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
+        raise TransferError(f"{path} changed during the upload; upload it when it is complete") from None
 
 
 def _open_regular(path: Path) -> BinaryIO:
@@ -188,7 +208,7 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
     partial = (to if is_directory else to.parent) / f".ringraft-{sha256}.part"
     with await _lock_partial(partial) as file:
         try:
-            name = await _download_verified(client, sha256, file, progress or (lambda done, total: None))
+            name = await _get_verified(client, sha256, file, progress or (lambda done, total: None))
         except BaseException:
             if not os.fstat(file.fileno()).st_size:
                 partial.unlink()
@@ -222,6 +242,41 @@ def _is_directory(to: Path) -> bool:
     if to.exists() and not to.is_dir() and not to.is_file():
         raise TransferError(f"{to} is a device or a pipe; download to a regular file")
     return to.is_dir()
+
+
+async def _get_verified(client: Client, sha256: str, file: BinaryIO, progress: Progress) -> FileName | None:
+    """Download from the object store. Nodes are asked if the store lacks the file, fails or has a damaged copy."""
+    fault: ClientError | None = None
+    try:
+        if await presigned.has_store(client) and (source := await presigned.locate(client, sha256)) is not None:
+            is_resumed = file.seek(0, os.SEEK_END) > 0
+            for _ in range(1 + is_resumed):
+                if await _download_stored(source, file, progress):
+                    return source.name
+                file.truncate(0)
+            await presigned.report_damage(client, sha256)
+            fault = TransferError(f"file {sha256} does not match its hash: the copy in the object store is damaged")
+    except (presigned.NoStore, presigned.Vanished):
+        pass
+    except ClientError as error:
+        fault = error
+    try:
+        return await _download_verified(client, sha256, file, progress)
+    except ClientError as error:
+        raise fault or error from None
+
+
+async def _download_stored(source: presigned.Source, file: BinaryIO, progress: Progress) -> bool:
+    """Append the bytes that ``file`` lacks, and return whether it matches its hash."""
+    # The last byte is fetched again, because the file's name arrives only in a response.
+    offset = max(0, min(file.seek(0, os.SEEK_END), source.size_bytes) - 1)
+    file.truncate(offset)
+    async with contextlib.aclosing(source.pieces(offset, PIECE_BYTES_MAX)) as pieces:
+        async for piece in pieces:
+            await asyncio.to_thread(_append, file, piece)
+            offset += len(piece)
+            progress(offset, source.size_bytes)
+    return await asyncio.to_thread(hash_file, file) == source.sha256
 
 
 async def _download_verified(client: Client, sha256: str, file: BinaryIO, progress: Progress) -> FileName | None:

@@ -8,7 +8,7 @@ any do. This module does no I/O and takes the time as an argument.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -249,6 +249,7 @@ def files_of(
     now_s: float,
     *,
     has_one_voter: bool = False,
+    is_stored: Callable[[str], bool] = lambda sha256: False,
 ) -> list[File]:
     """Convert catalog rows to the planner's input.
 
@@ -263,6 +264,7 @@ def files_of(
             now_s - (known.since_s if has_one_voter or known.voter_since_s is None else known.voter_since_s),
             known.holders,
             in_transit.get(sha256, nobody),
+            is_stored(sha256),
         )
         for sha256, known in rows
     ]

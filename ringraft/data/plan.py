@@ -30,6 +30,8 @@ class ReplicationRules:
     """Free space to preserve. A node with less receives no copies, and deletes its surplus ones."""
     link_bytes: int
     """The byte budget of a link for one plan. Files are not split, so the last one may exceed the budget."""
+    has_store: bool = False
+    """Workers upload to an object store. Only the files that voters have yet to move there are replicated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,8 @@ class File:
     holders: frozenset[str]
     in_transit: frozenset[str] = frozenset()
     """Nodes that have an order to fetch the file."""
+    is_stored: bool = False
+    """The object store has the file, so every copy on a node is surplus."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +112,7 @@ def plan(
     """
     placer = _Placer(sites, rules, links)
     live = [file for file in files if file.age_s <= rules.retention_s or (kept is not None and file.sha256 in kept)]
-    lacking = [file for file in live if placer.lacks(file, file.holders)]
+    lacking = [file for file in live if placer.is_replicated(file, kept) and placer.lacks(file, file.holders)]
     lacking.sort(key=lambda file: (len(file.holders), file.age_s, file.sha256))
     copies: list[Copy] = []
     waiting = 0
@@ -134,6 +138,12 @@ class _Placer:
         self._voters = {name for name, site in sites.items() if site.is_voter}
         self._copies = min(rules.copies, len(sites))
         self._voter_copies = min(rules.copies, VOTER_COPIES_MIN, len(self._voters))
+
+    def is_replicated(self, file: File, kept: Set[str] | None) -> bool:
+        """Whether nodes must keep copies of the file."""
+        if not self._rules.has_store:
+            return True
+        return not file.is_stored and (not self._voters.isdisjoint(file.holders) or file.sha256 in (kept or ()))
 
     def lacks(self, file: File, holders: Set[str]) -> bool:
         """Whether the file needs more copies than those on ``holders``."""
@@ -206,7 +216,7 @@ def _surplus(
     for file in sorted(files, key=lambda file: (file.sha256 in kept, -file.age_s, file.sha256)):
         present = {name for name in file.holders if name in sites and sites[name].is_up}
         for name in sorted(present & short.keys()):
-            if short[name] > 0 and has_enough_copies(present - {name}, sites, rules):
+            if short[name] > 0 and (file.is_stored or has_enough_copies(present - {name}, sites, rules)):
                 present.discard(name)
                 short[name] -= file.size_bytes
                 yield Removal(file.sha256, file.size_bytes, name, "surplus")

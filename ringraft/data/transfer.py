@@ -60,6 +60,10 @@ class TransferFailed(Exception):
     """No peer could send or accept the file. The message lists each peer's error."""
 
 
+class StoreUnavailable(TransferFailed):
+    """The object store fails, or no voter can sign for it. The file may well exist, so wait and try again."""
+
+
 @dataclass(frozen=True, slots=True)
 class Piece:
     """A part of a file, received from a peer."""

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.data.catalog import Catalog, by_copies, files_of
+from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import Plan, Removal, ReplicationRules, StorageNode, has_enough_copies, plan
 from ringraft.duties.file_references import referenced
 from ringraft.duties.gpu_throughput import speeds, vram_gb
@@ -82,7 +83,14 @@ class FileReplicator:
         self.last_s: float | None = None
         self.by_copies: Mapping[str, int] = {}
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
-        self._rules = ReplicationRules(settings.copies, settings.retention_s, settings.spare_bytes, link_bytes)
+        self._rules = ReplicationRules(
+            settings.copies,
+            settings.retention_s,
+            settings.spare_bytes,
+            link_bytes,
+            has_store=settings.store is not None,
+        )
+        self.objects: ObjectStore | None = None
 
     @property
     def catalog(self) -> Catalog:
@@ -140,12 +148,15 @@ class FileReplicator:
         has_one_voter = len(self._replica.machine.tables.voters) < 2
 
         def make() -> tuple[Plan, Mapping[str, int]]:
-            files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter)
+            files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter, is_stored=self._is_stored)
             return plan(files, sites, self._rules, links=links, kept=in_use), by_copies(rows)
 
         # Planning a million files takes seconds, so it runs in a thread.
         found, self.by_copies = await asyncio.to_thread(make)
         return found
+
+    def _is_stored(self, sha256: str) -> bool:
+        return self.objects is not None and self.objects.size(sha256) is not None
 
     async def _referenced(self, after_seq: int = -1) -> set[str] | None:
         """Return the referenced files, or None if this node cannot confirm that its state is current.
@@ -165,6 +176,8 @@ class FileReplicator:
 
     def has_settled(self) -> bool:
         """Return True if every live node has announced its files, or has had enough time to do so."""
+        if self.objects is not None and not self.objects.is_listed and self.objects.fault is None:
+            return False
         catalog = self.catalog
         announced = {name.lower() for name, each in catalog.nodes.items() if each.is_all}
         is_up = {name.lower() for name, member in self._members().items() if member.state is MemberState.ALIVE}
@@ -227,6 +240,7 @@ class FileReplicator:
                 for name, announced in sorted(catalog.nodes.items())
             ],
             "faults": list(reversed(catalog.faults)),
+            "store": None if self.objects is None else self.objects.status(),
         }
 
     def _is_removable(self, removals: Sequence[Removal], in_use: Set[str]) -> list[str]:
@@ -240,7 +254,8 @@ class FileReplicator:
             one.sha256
             for one in removals
             if (
-                has_enough_copies(self.catalog.remaining_holders(one.sha256) & is_up, sites, self._rules)
+                self._is_stored(one.sha256)
+                or has_enough_copies(self.catalog.remaining_holders(one.sha256) & is_up, sites, self._rules)
                 if one.why == "surplus"
                 else one.sha256 not in in_use
             )

@@ -29,9 +29,11 @@ from ringraft.consensus.voters import LocalNode
 from ringraft.data.announcer import Announcer
 from ringraft.data.checkpoints import SWEEP_S, CheckpointSweeper
 from ringraft.data.files import Files
+from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
@@ -48,6 +50,7 @@ from ringraft.node.membership import MembershipContext, build_detection, build_m
 from ringraft.node.membership_mode import MembershipModeSelector
 from ringraft.node.modes import lease_of
 from ringraft.node.network import Network
+from ringraft.node.object_store import open_store, start_store
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
 from ringraft.node.relay import build_outgoing, listening_at
 from ringraft.node.server import HttpServer, address_of, bind, check_exposure
@@ -110,6 +113,8 @@ class Node:
         self.history = History(settings.node.data_dir / HISTORY_FILE, self.metrics_snapshot, self.rates, self.clock)
         self.voter: Voter | None = None
         self.usage: Usage | None = None
+        self.objects: ObjectStore | None = None
+        self.store_upkeep: StoreUpkeep | None = None
         self._own_client: Client | None = None
         self._app: web.Application
         self._server: HttpServer | None = None
@@ -237,6 +242,7 @@ class Node:
         self._ended = asyncio.get_running_loop().create_future()
         settings = self.settings
         check_exposure(settings)
+        self.objects = open_store(settings, self.clock, lambda: self.identity, lambda: self.voter)
         host, port = split_address(settings.node.bind)
         self._bound = bind(host, port)
         try:
@@ -297,6 +303,8 @@ class Node:
     async def _close(self) -> None:
         """Close everything that is open. This also cleans up after a failed start."""
         await self.loops.stop()
+        if self.store_upkeep is not None:
+            self.store_upkeep.writer.close()
         if self._bound is not None:
             self._bound.close()
         if self.voter is not None:
@@ -416,6 +424,10 @@ class Node:
             self.voter.consensus.meter.report_to(self.metrics)
             self.voter.replica.listen(self._rates.applied)
             start_loops(self._app, self.loops)
+            if self.objects is not None:
+                self.store_upkeep = start_store(
+                    self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops
+                )
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))

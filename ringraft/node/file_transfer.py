@@ -14,7 +14,7 @@ from ringraft.client import Client
 from ringraft.data.announcer import Announcer
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
-from ringraft.data.transfer import Transfers
+from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.membership.base import MemberState
 from ringraft.node.network import Network
 from ringraft.node.relay import listening_at
@@ -48,7 +48,7 @@ def build_announcer(
     announcer: Announcer = Announcer(
         network.node_id,
         files,
-        _build_transfers(network, files, holders, lambda: announcer.trainers),
+        _build_transfers(network, files, client, holders, lambda: announcer.trainers),
         client,
         locate=lambda name: next(iter(_peers(network, [name])), None),
         every_s=network.settings.data.sync_s,
@@ -63,8 +63,12 @@ def _peers(network: Network, names: Iterable[str]) -> list[Peer]:
 
 
 def _build_transfers(
-    network: Network, files: Files, holders: Callable[[str], Iterable[str]], trainers: Callable[[], Iterable[str]]
-) -> Transfers:
+    network: Network,
+    files: Files,
+    client: Client,
+    holders: Callable[[str], Iterable[str]],
+    trainers: Callable[[], Iterable[str]],
+) -> StoreTransfers:
     settings, own_id = network.settings, network.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
     trusted = {network.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
@@ -104,7 +108,7 @@ def _build_transfers(
     def origin(url: str) -> str:
         return network.channel.url(urlsplit(url).netloc)
 
-    return Transfers(
+    return StoreTransfers(
         files,
         network.client,
         nodes=nodes,
@@ -116,4 +120,7 @@ def _build_transfers(
         copies=settings.data.copies,
         is_durable=network.consensus is not None,
         clock=network.clock,
+        cluster=client,
+        node_id=own_id,
+        ask_every_s=settings.data.sync_s,
     )

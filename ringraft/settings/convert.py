@@ -23,6 +23,7 @@ from ringraft.base import schema
 from ringraft.base.address import PORT_MAX, split_address
 from ringraft.base.as_typed import coerce
 from ringraft.base.credentials import CredentialError, parse_value
+from ringraft.base.store_url import parse_store_url
 from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_names
@@ -139,7 +140,7 @@ def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
         word = members.get(str(raw).strip().lower(), raw) if isinstance(raw, str) else raw
         return hint(_valid(schema.Choice(tuple(member.value for member in hint)), word))
     value = _valid({Shape.ID: schema.ID, Shape.NODE_ID: schema.NODE_ID}.get(condition, _TEXT), raw)
-    if check := {Shape.ADDRESS: _address, Shape.NETWORK: _network, Shape.URL: _url}.get(condition):
+    if check := {Shape.ADDRESS: _address, Shape.NETWORK: _network, Shape.URL: _url, Shape.STORE: _store}.get(condition):
         check(value)
     if hint is Path:
         return Path(value).expanduser()
@@ -187,6 +188,13 @@ def _url(value: str) -> None:
     parts = urlsplit(value)
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.username or parts.query:
         raise Fault("must be a URL such as http://localhost:4318, without credentials or a query")
+
+
+def _store(value: str) -> None:
+    try:
+        parse_store_url(value)
+    except ValueError as error:
+        raise Fault(str(error)) from None
 
 
 def _address(value: str) -> str:

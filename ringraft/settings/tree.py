@@ -38,6 +38,7 @@ class Shape(StrEnum):
     ADDRESS = "host:port"
     NETWORK = "network"
     URL = "http(s)://host:port"
+    STORE = "s3://bucket/prefix"
 
 
 Address = Annotated[str, Shape.ADDRESS]
@@ -329,6 +330,19 @@ class DataSettings:
     link_bytes_per_s: Annotated[int, Range(1024, 1 << 40)]
     output_bytes_max: Annotated[int, Range(4 * MIB, 1 << 50)]
     wait_s: Annotated[float, Range(0, DAY_S)]
+    store: Annotated[str, Shape.STORE] | None
+    store_endpoint: Annotated[str, Shape.URL] | None
+    store_region: Annotated[str, Shape.ID] | None
+    store_credentials_file: Path | None
+    store_adopts: tuple[Annotated[str, Shape.ID], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupSettings:
+    """Settings of the backups that the leader writes to the object store."""
+
+    every_s: Annotated[float, Range(0, YEAR_S)]
+    keep: Annotated[int, Range(1, 1000)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -431,6 +445,7 @@ class Settings:
     worker: WorkerSettings
     events: EventSettings
     data: DataSettings
+    backup: BackupSettings
     relay: RelaySettings
     tracing: TracingSettings
     origins: Mapping[str, str]

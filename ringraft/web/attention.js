@@ -9,7 +9,7 @@ const names = (machines) => someOf(machines.map((machine) => machine.node_id));
 
 export function problems({ health, machines, work, quarantine, campaigns, files }) {
   const all = [
-    ...clusterProblems(health),
+    ...clusterProblems(health).filter((one) => !(files?.store?.fault && one.text.endsWith(files.store.fault))),
     ...machineProblems(machines.items),
     ...queueProblems(work, quarantine?.items ?? []),
     ...campaigns
@@ -80,9 +80,10 @@ function queueProblems(work, quarantined) {
   ];
 }
 
-function fileProblems({ waiting, nodes }) {
+function fileProblems({ waiting, nodes, store }) {
   const full = nodes.filter((node) => node.is_short);
   return [
+    store?.fault && problem("red", `Object store: ${store.fault}`, href("files")),
     waiting && problem("amber", `${plural(waiting, "file")} with too few copies cannot be copied now.`, href("files")),
     full.length && problem("amber", `Low on disk space: ${names(full)}`, href("files")),
   ];

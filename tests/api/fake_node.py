@@ -297,6 +297,8 @@ class FakeNode:
     history: Any = None
     files: Any = None
     transfers: Any = None
+    objects: Any = None
+    store_upkeep: Any = None
     book: AddressBook = field(default_factory=lambda: AddressBook(time.monotonic))
     gossip: Any = None
     channel: Channel = CLEAR

@@ -11,7 +11,6 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-import ringraft
 from ringraft.api.server.responses import TEXT
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.archive.store import ArchiveBusy
@@ -19,18 +18,13 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Choice, Field
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.rescue.backup import FORMAT_VERSION, Head, Writer
+from ringraft.rescue.live import backup_frames
 
 log = logging.getLogger(__name__)
 
 CONTENT_TYPE = "application/octet-stream"
-SLICE_S = 0.004
-"""The longest time for which a backup may block the event loop without a pause."""
-PAUSE_S = 0.004
-"""The pause between two time slices."""
 STALL_S = 30.0
 """A client that stops reading a backup for this long is disconnected, because the backup's snapshot holds memory."""
-PAGE_ROWS = 100
 
 
 async def backup(call: Call) -> Reply | web.StreamResponse:
@@ -95,41 +89,10 @@ async def _stream(call: Call) -> web.StreamResponse:
     return response
 
 
-async def _frames(call: Call) -> AsyncGenerator[bytes, None]:
-    archive = call.node.archive if call.query.get("archive", True) else None
-    upto = await archive.newest_row() if archive is not None else 0
-    machine = call.node.replica.machine
-    writer = Writer()
-    chunks = machine.snapshot()
-    yield writer.head(
-        Head(
-            format_version=FORMAT_VERSION,
-            program_version=ringraft.__version__,
-            cluster_id=call.node.identity.cluster_id or "",
-            node_id=call.service.node_id,
-            index=machine.index,
-            log_ms=machine.log_ms,
-            wall_ms=machine.wall_ms,
-            made_wall_ms=time.time_ns() // 1_000_000,
-            generation=machine.epoch.generation,
-            term=machine.epoch.number,
-            digest=machine.digest(),
-            items=len(machine.tables.items),
-            has_archive=archive is not None,
-        )
-    )
-    slice_end_s = time.monotonic() + SLICE_S
-    for chunk in chunks:
-        yield writer.state(chunk)
-        if time.monotonic() >= slice_end_s:
-            await asyncio.sleep(PAUSE_S)
-            slice_end_s = time.monotonic() + SLICE_S
-    after = 0
-    while archive is not None and after < upto:
-        rows, after = await archive.page(after, upto, PAGE_ROWS)
-        if rows:
-            yield writer.archive(rows)
-    yield writer.end()
+def _frames(call: Call) -> AsyncGenerator[bytes, None]:
+    node = call.node
+    archive = node.archive if call.query.get("archive", True) else None
+    return backup_frames(lambda: node.replica.machine, archive, node.identity.cluster_id or "", call.service.node_id)
 
 
 def routes() -> list[Route]:

@@ -73,6 +73,8 @@ def checks(call: Call) -> list[Check]:
         out.append(("machine", not unhealthy, "; ".join(unhealthy) or "healthy"))
         if gpu_problems or notes:
             out.append(("gpus", not gpu_problems, "; ".join([*gpu_problems, *notes])))
+    if (store := call.node.objects) is not None:
+        out.append(("store", store.fault is None, store.fault or store.url))
     faults = call.node.loops.faults()
     out.append(("loops", not faults, "; ".join(faults) or "running"))
     return out
@@ -202,6 +204,7 @@ def cluster_status(call: Call) -> dict[str, Any]:
         "uptime_s": round(time.monotonic() - service.started_s, 3),
         "version": ringraft.__version__,
         "config_version": 0,
+        "store": None if node.objects is None else node.objects.status(),
     }
     if service.has_log:
         body |= _log_fields(call)
@@ -422,6 +425,7 @@ STATUS = shape(
         "uptime_s": NUMBER,
         "version": TEXT,
         "config_version": COUNT,
+        "store": responses.STORE,
     }
 )
 STATUS_EXAMPLE = {
@@ -447,6 +451,7 @@ STATUS_EXAMPLE = {
     "work": {"by_state": {"PENDING": 2}, "by_type": {"selfplay": 2}},
     "drained": [],
     "leases": 0,
+    "store": None,
     "background_loops": {},
     "membership": {"mode": "http", "members": 1, "alive": 1},
     "gossip": {"mode": "push-pull", "interval_s": 30.0, "fanout": 3, "entries": 1, "staleness_s": 0.0},

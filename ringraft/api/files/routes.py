@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Awaitable, Callable
+from functools import partial
 from heapq import nsmallest
 from typing import Any, BinaryIO
 
@@ -21,10 +23,12 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
 from ringraft.base.schema import Boolean, Checker, Field, Integer, Object, String
-from ringraft.data.download import PIECE_BYTES
+from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
+from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
-from ringraft.data.transfer import TransferFailed
+from ringraft.data.transfer import PIECE_TIMEOUT_S, Piece, TransferFailed
 from ringraft.state.commands import Op, PinFile, UnpinFile
 from ringraft.state.decide.file import NOTE_CHARS_MAX
 from ringraft.state.view import rfc3339
@@ -39,6 +43,11 @@ A transfer to an unresponsive node times out sooner.
 """
 SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
+STORE_LABEL = "(store)"
+"""Stands for the object store where a response names the node that served a file."""
+
+Read = Callable[[int, int], Awaitable[Piece]]
+"""Reads a piece of a file, given its offset and length."""
 
 
 class OpenFile(web.FileResponse):
@@ -66,24 +75,45 @@ async def read(call: Call) -> Reply | web.StreamResponse:
             return OpenFile(await files.open(sha256), headers=headers)
     except NoSuchFile:
         pass
-    if not call.query.get("anywhere"):
-        raise Problem("not_found", f"file {sha256} is not on this node")
-    return await _from_another_node(call, sha256, skip)
+    sources: list[Read] = []
+    if call.node.objects is not None and not {STORE_LABEL, call.service.node_id}.intersection(skip):
+        sources.append(_from_store(call.node.objects, sha256))
+    if call.query.get("anywhere"):
+        sources.append(partial(call.node.transfers.read, sha256, skip=skip))
+    problem = Problem("not_found", f"file {sha256} is not on this node")
+    for source in sources:
+        try:
+            return await _proxy(call, sha256, source)
+        except StoreFault as fault:
+            problem = Problem("store_unavailable", str(fault))
+        except TransferFailed as fault:
+            problem = problem if problem.code == "store_unavailable" else Problem("not_found", str(fault))
+    raise problem
+
+
+def _from_store(store: ObjectStore, sha256: str) -> Read:
+    """Read from the object store, for callers that cannot use presigned URLs."""
+
+    async def read_piece(offset: int, length: int) -> Piece:
+        if (file := await store.locate(sha256)) is None:
+            raise TransferFailed(f"file {sha256} is neither on this node nor in the object store")
+        async with store.bucket.within(PIECE_TIMEOUT_S):
+            data = await store.read(file, offset, min(length, PIECE_BYTES))
+        return Piece(data, file.size_bytes, await store.name(file), Peer(STORE_LABEL))
+
+    return read_piece
 
 
 def _headers(sha256: str, name: FileName | None) -> dict[str, str]:
     return {"Content-Type": CONTENT_TYPE, "X-Content-Sha256": sha256, **name_header(name)}
 
 
-async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.StreamResponse:
-    """Proxy the range, or the whole file, from another node without storing it."""
-    transfers, byte_range = call.node.transfers, RANGE.match(call.request.headers.get("Range", ""))
+async def _proxy(call: Call, sha256: str, source: Read) -> web.StreamResponse:
+    """Proxy the range, or the whole file, without storing it. Raises what ``source`` raises for the first piece."""
+    byte_range = RANGE.match(call.request.headers.get("Range", ""))
     first = int(byte_range[1]) if byte_range else 0
     length = int(byte_range[2]) - first + 1 if byte_range and byte_range[2] else PIECE_BYTES
-    try:
-        piece = await transfers.read(sha256, first, max(1, length), skip=skip)
-    except TransferFailed as fault:
-        raise Problem("not_found", str(fault)) from None
+    piece = await source(first, max(1, length))
     headers = _headers(sha256, piece.name)
     call.headers["X-Ringraft-Served-By"] = piece.peer.label
     if byte_range and (not piece.data or length < 1):
@@ -99,8 +129,8 @@ async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.St
         if (first := first + len(piece.data)) >= size:
             break
         try:
-            piece = await transfers.read(sha256, first, PIECE_BYTES, skip=skip)
-        except TransferFailed:
+            piece = await source(first, PIECE_BYTES)
+        except (TransferFailed, StoreFault):
             break
     if first < size:
         response.force_close()  # The caller sees fewer bytes than Content-Length.
@@ -170,11 +200,12 @@ def _file_routes() -> list[Route]:
               answers=[Answer(200, "The whole file.", TEXT, "test", CONTENT_TYPE),
                        Answer(206, "The requested range.", TEXT, "te", CONTENT_TYPE),
                        Answer(416, "The range is not satisfiable.", TEXT, "", CONTENT_TYPE)],
-              doc="`Content-Disposition` has the file's original name, if it has one.",
+              doc="`Content-Disposition` has the file's original name, if it has one. A voter also serves the files in "
+                  "the object store.",
               query={"anywhere": Field(Boolean(), "Read from another node if this one lacks the file. A range then "
                                                   f"returns at most {PIECE_BYTES} bytes."),
                      "skip": Field(String(4096, 1), "Comma-separated ids of nodes whose copies are corrupt.")},
-              problems=("not_found",), path_fields={"sha256": SHA256}, is_local=True),
+              problems=("not_found", "store_unavailable"), path_fields={"sha256": SHA256}, is_local=True),
         Route("PUT", "/data/file/{sha256}", write, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Upload a file, whole or in chunks", "data", takes_bytes=True, is_local=True,
               doc="A chunk gives its position as `Content-Range: bytes FIRST-LAST/SIZE`. A 409 `conflict` has the "

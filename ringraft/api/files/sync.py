@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import EXAMPLE, SHA256
-from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, TEXT, array, enum, shape
+from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, STORE, TEXT, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -65,10 +66,18 @@ async def where(call: Call) -> Reply:
     """Return the nodes that have a file."""
     sha256 = call.params["sha256"]
     found = leader_replicator(call).catalog.holders(sha256)
-    if found is None:
+    store = call.node.objects
+    stored_bytes = None if store is None else store.size(sha256)
+    if found is None and stored_bytes is None:
         raise Problem("not_found", f"no node has announced the file {sha256}")
+    size_bytes, nodes = found or (stored_bytes, frozenset())
     pins = call.node.replica.machine.tables.pins
-    fields = {"sha256": sha256, "size_bytes": found[0], "nodes": sorted(found[1])}
+    fields = {
+        "sha256": sha256,
+        "size_bytes": size_bytes,
+        "nodes": sorted(nodes),
+        "is_in_store": stored_bytes is not None,
+    }
     return Reply({**fields, "is_pinned": bytes.fromhex(sha256) in pins})
 
 
@@ -79,7 +88,10 @@ async def preview(call: Call) -> Reply:
 
 async def execute(call: Call) -> Reply:
     """Compute the file replication plan and execute it."""
-    return Reply(_view(await leader_replicator(call).carry_out(collect_garbage=True)))
+    replicator = leader_replicator(call)
+    if call.node.store_upkeep is not None:
+        call.node.store_upkeep.collect_soon()
+    return Reply(_view(await replicator.carry_out(collect_garbage=True)))
 
 
 async def status(call: Call) -> Reply:
@@ -118,13 +130,14 @@ def routes() -> list[Route]:
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),
-                    "faults": array(fault)})  # fmt: skip
+                    "faults": array(fault), "store": STORE})  # fmt: skip
     status_example = {"is_settled": True, "files": 120, "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
-                      "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": []}  # fmt: skip
+                      "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": [],
+                      "store": None}  # fmt: skip
     answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": array(TEXT),
                       "fetch": array(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),
                       "remove": array(TEXT)})  # fmt: skip
-    located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": array(TEXT), "is_pinned": FLAG})
+    located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": array(TEXT), "is_in_store": FLAG, "is_pinned": FLAG})
     plan_roles, at_leader = (Role.SUBMITTER, Role.WORKER, Role.PEER), Consistency.LEADER
     return [
         Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Announce a node's files to the leader",
@@ -137,7 +150,8 @@ def routes() -> list[Route]:
               doc="Nodes announce automatically every `data.sync_s`. An announcement affects only its own node."),
         Route("GET", "/data/where/{sha256}", where, (Role.READER,), "Locate a file", "data",
               answers=[Answer(200, "The nodes that have announced the file.", located,
-                              {"sha256": EXAMPLE, "size_bytes": 4, "nodes": ["n1", "n2", "w1"], "is_pinned": False})],
+                              {"sha256": EXAMPLE, "size_bytes": 4, "nodes": ["n1", "n2", "w1"], "is_in_store": False,
+                               "is_pinned": False})],
               problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": SHA256}),
         Route("GET", "/sync/plan", preview, (Role.READER,), "Preview planned file copies and removals", "data",
               answers=[Answer(200, "The planned copies and removals. They are not executed.", planned, plan_example)],
@@ -155,4 +169,5 @@ def routes() -> list[Route]:
                               status_shape,
                               status_example)],
               problems=("conflict",), consistency=at_leader),
+        *object_store.routes(),
     ]  # fmt: skip

@@ -12,8 +12,10 @@ from ringraft.archive.usage import Usage
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity
 from ringraft.data.files import Files
+from ringraft.data.objects.service import ObjectStore
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
 from ringraft.reach.address_book import AddressBook
@@ -112,6 +114,16 @@ class ServedNode(Protocol):
     @property
     def replicator(self) -> FileReplicator | None:
         """Plans file replication while this node leads; None unless this node is a voter."""
+        ...
+
+    @property
+    def objects(self) -> ObjectStore | None:
+        """The object store; None unless this node is a voter with ``data.store``."""
+        ...
+
+    @property
+    def store_upkeep(self) -> StoreUpkeep | None:
+        """Changes the object store while this node leads; None without ``objects``."""
         ...
 
     @property

@@ -52,6 +52,14 @@ def ref(name: str) -> Shape:
     return {"$ref": f"#/components/schemas/{name}"}
 
 
+STORE = shape(
+    {"url": TEXT, "folder": TEXT_OR_NULL, "fault": TEXT_OR_NULL, "files": COUNT_OR_NULL, "size_bytes": COUNT_OR_NULL,
+     "unmoved": COUNT, "last_backup": MAP_OR_NULL}
+) | {"type": ["object", "null"]}  # fmt: skip
+STORE_EXAMPLE = {
+    "url": "s3://bucket/prefix", "folder": "5d41402abc4b-7d793037a076", "fault": None, "files": 120,
+    "size_bytes": 360_000_000, "unmoved": 0, "last_backup": None,
+}  # fmt: skip
 QUEUE = shape(
     {name: COUNT for name in ("ready", "leased", "delayed", "blocked", "failed")} | {"oldest_age_s": NUMBER_OR_NULL}
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -13,12 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.store_url import SCHEME
+from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import (
     byte_progress,
     echo,
     echo_err,
+    options,
     plural,
     print_fields,
     print_json,
@@ -36,6 +40,7 @@ STALL_S = 60.0
 INDEX_GAP = 10_000_000
 """The default of ``--index-gap``. It is copied from ``ringraft.rescue``, which is too slow to import for ``--help``."""
 FILE = click.argument("file", type=click.Path(path_type=Path))
+SOURCE = click.argument("source", metavar="FILE")
 GAP = click.option(
     "--index-gap",
     "gap",
@@ -150,12 +155,13 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
 
 
 @backup.command()
-@FILE
+@SOURCE
+@options(STORE_OPTIONS)
 @with_output_options
-def inspect(file: Path, as_json: bool) -> None:
+def inspect(source: str, store_endpoint: str | None, store_credentials_file: Path | None, as_json: bool) -> None:
     """Verify a backup and show its contents.
 
-    Reads the whole file, and checks every checksum and the state's digest.
+    Reads the whole file, and checks every checksum and the state's digest. FILE may be s3://bucket/prefix.
 
     \b
     Examples:
@@ -164,15 +170,14 @@ def inspect(file: Path, as_json: bool) -> None:
     from ringraft.rescue.backup import check
     from ringraft.rescue.restore import machine_of
 
-    require_path(file, code=ExitCode.ERROR)
-    with reported_errors():
+    with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, name):
         verified = check(file)
         work = machine_of(file).work_status()
-    view = _view(file, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
+    view = _view(name, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
     if as_json:
         print_json(view)
         return
-    print_fields([("checksums", "all correct"), *((name, view[name]) for name in _view(file, verified))])
+    print_fields([("checksums", "all correct"), *_view(name, verified).items()])
     for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
         if counts:
             echo()
@@ -180,7 +185,7 @@ def inspect(file: Path, as_json: bool) -> None:
 
 
 @backup.command()
-@FILE
+@SOURCE
 @click.option(
     "--data-dir",
     required=True,
@@ -193,15 +198,18 @@ def inspect(file: Path, as_json: bool) -> None:
 @click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
 @click.option("--cluster-id", metavar="ID", help="A new cluster id, to run a copy while the original runs.")
 @GAP
+@options(STORE_OPTIONS)
 @with_output_options
 def restore(
-    file: Path,
+    source: str,
     data_dir: Path,
     node_id: str,
     peers: str | None,
     bind: str,
     cluster_id: str | None,
     gap: int,
+    store_endpoint: str | None,
+    store_credentials_file: Path | None,
     as_json: bool,
 ) -> None:
     """Create a data directory from a backup.
@@ -209,18 +217,21 @@ def restore(
     With --peers, run this on every voter before starting any, changing only --node-id and --data-dir. The restored
     cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup.
 
+    FILE may be s3://bucket/prefix, for the newest backup in that object store. Start the voters with the same
+    data.store, and they find all files there.
+
     \b
     Examples:
       ringraft backup restore cluster.backup --node-id n1 --data-dir data/n1
+      ringraft backup restore s3://bucket/prefix --node-id n1 --data-dir data/n1
     """
     from ringraft.rescue.restore import restore as write_directory
 
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
-    require_path(file, code=ExitCode.ERROR)
-    with reported_errors():
+    with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, origin):
         done = write_directory(file, data_dir=data_dir, node_id=node_id, voters=voters, cluster_id=cluster_id, gap=gap)
     if as_json:
-        print_json({name: _plain(getattr(done, name)) for name in done.__slots__})
+        print_json({name: _plain(getattr(done, name)) for name in done.__slots__} | {"backup": origin})
         return
     echo_err(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
     echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived items; the log begins at index {done.index}")
@@ -232,10 +243,20 @@ def restore(
     arguments = f"--node-id {done.node_id} --data-dir {done.data_dir}" + (
         f" --peers {peers}" if peers else f" --bind {bind}"
     )
+    if origin.startswith(SCHEME):
+        arguments += f" --set data.store={origin.rsplit('/', 3)[0]}"
+        arguments += f" --set data.store_endpoint={store_endpoint}" if store_endpoint else ""
+        arguments += f" --set data.store_credentials_file={store_credentials_file}" if store_credentials_file else ""
     echo_err(f"next: ringraft-voter {arguments}")
 
 
-def _view(file: Path, verified: VerifiedBackup) -> dict[str, Any]:
+@contextmanager
+def _backup(source: str, endpoint: str | None, credentials_file: Path | None) -> Iterator[tuple[Path, str]]:
+    with tempfile.TemporaryDirectory(prefix="ringraft-backup-") as scratch:
+        yield asyncio.run(local_backup(source, Path(scratch), endpoint, credentials_file))
+
+
+def _view(file: Path | str, verified: VerifiedBackup) -> dict[str, Any]:
     head = verified.head
     return {
         "file": str(file),

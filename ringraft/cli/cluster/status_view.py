@@ -48,6 +48,8 @@ def health(seen: Answer) -> tuple[str, str]:
         left = len(cluster["voters"]) - len(down) - needed
         spare = f"{plural(left, 'more failure')} can be tolerated" if left else "the next failure stops writes"
         return "degraded", f"no answer from {names(down)}; writes work, {spare}"
+    if fault := (cluster.get("store") or {}).get("fault"):
+        return "degraded", fault
     if work["backpressure"]["active"]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]

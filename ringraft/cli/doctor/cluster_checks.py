@@ -32,6 +32,7 @@ HEALTH_FIXES = {
     "loops": "read the node's log, then restart the node",
     "voter": "wait until the node has caught up, or add it with: ringraft node members add",
     "leader": "see the quorum line of this report", "quorum": "see the quorum line of this report",
+    "store": "fix the object store or the voter's data.store settings; files and uploads wait, and then catch up",
     "log": "read the node's log",
     "cluster": "check --join and the network path to the voters",
     "process": "wait until the node is running, or start it",

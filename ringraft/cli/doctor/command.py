@@ -42,6 +42,7 @@ async def doctor(
     """
     from ringraft.cli.doctor.cluster_checks import cluster_findings
     from ringraft.cli.doctor.node_checks import node_findings
+    from ringraft.cli.doctor.store_check import store_findings
     from ringraft.config import ConfigError, default_files, load_settings
 
     found: list[Finding] = []
@@ -50,6 +51,7 @@ async def doctor(
             settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
             has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
             found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
+            found += await store_findings(settings)
         except ConfigError as error:
             fix = "correct the setting, and check it with ringraft config validate"
             found += [fail("settings", "this machine", fault, fix) for fault in error.faults]

@@ -75,7 +75,7 @@ async def where(target: Target, sha256: str) -> int:
     if target.as_json:
         print_json(found)
     else:
-        print("\n".join(found["nodes"]))
+        print("\n".join([*found["nodes"], *["(store)"] * found.get("is_in_store", False)]))
         echo_err(f"{size(found['size_bytes'])}{', pinned' if found['is_pinned'] else ''}")
     return ExitCode.OK
 
@@ -186,6 +186,16 @@ async def status(target: Target) -> int:
         f"{plural(found['files'], 'file')}, {found['lacking']} with fewer than {found['copies']} copies, "
         f"{found['coming']} copies in progress"
     )
+    if store := found.get("store"):
+        held = (
+            "being listed"
+            if store["files"] is None
+            else f"{plural(store['files'], 'file')}, {size(store['size_bytes'])}"
+        )
+        backup = f"last backup {ago(store['last_backup']['made_at'])}" if store["last_backup"] else "no backup yet"
+        echo_err(f"{store['url']}/{store['folder']}: {held}; {store['unmoved']} wait on the leader's disk; {backup}")
+        if store["fault"]:
+            echo_err(store["fault"])
     return ExitCode.OK
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
-from ringraft.data.transfer import TransferFailed
+from ringraft.data.transfer import StoreUnavailable, TransferFailed
 from ringraft.worker.files.artifacts import BadArtifacts, Sources, find_artifacts
 from ringraft.worker.files.input_copies import REUSED_BYTES_MIN
 from ringraft.worker.files.output_cleanup import mark
@@ -69,32 +69,48 @@ class Staging:
     async def fetch(self, names: Collection[str], note: Callable[[str], None]) -> dict[str, str]:
         """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
 
-        ``note`` receives a message if there is a wait.
+        ``note`` receives a message if there is a wait. A failing object store is waited for without a limit.
         """
         ends_s = asyncio.get_running_loop().time() + self._wait_s
-        missing = await self.try_fetch(names)
+        missing = await self.try_fetch(names, note)
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
             message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
             note(f"waiting up to {self._wait_s:g} s for files that no node has: {message}")
         while missing and asyncio.get_running_loop().time() < ends_s:
             await asyncio.sleep(FETCH_RETRY_S)
-            missing = await self.try_fetch(missing)
+            missing = await self.try_fetch(missing, note)
         return missing
 
-    async def try_fetch(self, names: Collection[str]) -> dict[str, str]:
-        """Like ``fetch``, without waiting for files that no node can provide. Raises OSError."""
+    async def try_fetch(self, names: Collection[str], note: Callable[[str], None] | None = None) -> dict[str, str]:
+        """Like ``fetch``, without waiting for files that no node can provide. Raises OSError.
+
+        It waits for a failing object store only with ``note``.
+        """
         transfer, missing = self._transfer, {}
         if transfer is None or not names:
             return {}
         # Not in the store's threads, where this would wait behind the artifacts of other items.
         lacking = await asyncio.to_thread(lambda: [name for name in names if not self.files.store.use(name)])
-        left = iter(lacking)
+        left, has_waited = iter(lacking), False
+
+        async def fetch_patiently(name: str) -> None:
+            nonlocal has_waited
+            while True:
+                try:
+                    return await transfer.fetch(name)
+                except StoreUnavailable as fault:
+                    if note is None:
+                        raise
+                    if not has_waited:
+                        note(f"waiting for the object store: {fault}")
+                    has_waited = True
+                await asyncio.sleep(FETCH_RETRY_S)
 
         async def fetch() -> None:
             for name in left:
                 try:
-                    await transfer.fetch(name)
+                    await fetch_patiently(name)
                 except (TransferFailed, StoreError, OSError) as fault:
                     missing[name] = str(fault)
 

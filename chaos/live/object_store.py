@@ -1,0 +1,160 @@
+"""A real S3 server (SeaweedFS) on loopback, and a proxy in front of it that makes it fail."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import hmac
+import json
+import os
+import shutil
+import socket
+import subprocess
+import threading
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.data.objects.access import REGION, Access
+
+KEY_ID, SECRET_KEY, BUCKET = "test-key-id", "test-secret-key", "runs"
+CREDENTIALS: Final = {"AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+INSTALLED: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ringraft/seaweedfs/bin"
+"""Where ``.ci/run`` installs the server."""
+MISSING: Final = "needs SeaweedFS: put weed on PATH (conda-forge has it as seaweedfs)"
+PORT_FLAGS: Final = tuple(
+    f"{name}.port{grpc}" for name in ("s3", "master", "volume", "filer") for grpc in ("", ".grpc")
+)
+START_S: Final = 120.0
+FAULTS: Final = ("down", "hung", "slow", "full", "refusing")
+SLOW_S: Final = 0.5
+REFUSALS: Final = {"full": (507, "InsufficientStorage"), "refusing": (403, "InvalidAccessKeyId")}
+
+
+def find_weed() -> str | None:
+    return shutil.which("weed") or shutil.which("weed", path=INSTALLED)
+
+
+def access(endpoint: str, prefix: str) -> Access:
+    return Access(BUCKET, prefix, endpoint, REGION, KEY_ID, SECRET_KEY)
+
+
+@contextlib.contextmanager
+def seaweedfs(directory: Path, ports: Sequence[int] = ()) -> Iterator[str]:
+    """Run a server that has the empty bucket ``BUCKET``, and yield its endpoint. ``ports`` are for ``PORT_FLAGS``."""
+    weed = find_weed()
+    assert weed is not None, MISSING
+    ports = ports or _free_ports(len(PORT_FLAGS))
+    directory.mkdir(parents=True, exist_ok=True)
+    identity = {"name": "t", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET_KEY}], "actions": ["Admin"]}
+    (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    command = [
+        weed, "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false",
+        "-master.peers=none", "-s3",
+        "-volume.max=100", "-master.volumeSizeLimitMB=256", "-s3.port.iceberg=0", "-s3.config=s3.json",
+        "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock",
+        *(f"-{flag}={port}" for flag, port in zip(PORT_FLAGS, ports, strict=True)),
+    ]  # fmt: skip
+    with (directory / "weed.log").open("w") as log:
+        server = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    try:
+        host, until_s = f"127.0.0.1:{ports[0]}", time.monotonic() + START_S
+        for path in (f"/{BUCKET}", f"/{BUCKET}/ready"):
+            while not _put(host, path):
+                assert server.poll() is None and time.monotonic() < until_s, f"see {directory}/weed.log"
+                time.sleep(0.1)
+        yield f"http://{host}"
+    finally:
+        server.kill()
+        server.wait()
+        for port in ports:  # The server leaves a socket for each gRPC port.
+            for left in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+                left.unlink(missing_ok=True)
+
+
+def _free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+def _put(host: str, path: str) -> bool:
+    """Send a signed PUT. obstore cannot create a bucket."""
+    at, body = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), b"ready" * (path.count("/") - 1)
+    scope, key = f"{at[:8]}/{REGION}/s3/aws4_request", f"AWS4{SECRET_KEY}".encode()
+    headers = {"host": host, "x-amz-content-sha256": hashlib.sha256(body).hexdigest(), "x-amz-date": at}
+    lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
+    request = f"PUT\n{path}\n\n{lines}\n{';'.join(headers)}\n{headers['x-amz-content-sha256']}"
+    for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{at}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"):
+        key = hmac.digest(key, part.encode(), "sha256")
+    signed = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{scope}, SignedHeaders={';'.join(headers)}, Signature={key.hex()}"
+    headers |= {"authorization": signed, "content-type": "application/octet-stream"}
+    try:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(urllib.request.Request(f"http://{host}{path}", body, headers, method="PUT"), timeout=30):
+            return True
+    except OSError as error:
+        getattr(error, "close", lambda: None)()
+        return False
+
+
+class FaultyProxy:
+    """Passes connections on to a server, on a thread of its own. Set ``fault`` to one of ``FAULTS``, or to None."""
+
+    def __init__(self, endpoint: str) -> None:
+        self.fault: str | None = None
+        self._port = int(endpoint.rpartition(":")[2])
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.endpoint = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self._is_closed = False
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()), daemon=True)
+
+    def __enter__(self) -> FaultyProxy:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: Any) -> None:
+        self._is_closed = True
+        self._thread.join()
+
+    async def _serve(self) -> None:
+        server = await asyncio.start_server(self._connect, sock=self._listener, limit=1 << 20)
+        await self._while(lambda: True)
+        server.close()
+
+    async def _while(self, condition: Any) -> None:
+        while condition() and not self._is_closed:  # noqa: ASYNC110 - another thread changes the condition
+            await asyncio.sleep(0.02)
+
+    async def _connect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
+            answers, requests = await asyncio.open_connection("127.0.0.1", self._port, limit=1 << 20)
+            with contextlib.closing(requests):
+                pumps = [self._pump(reader, requests, writer), self._pump(answers, writer, None)]
+                tasks = [asyncio.create_task(pump) for pump in pumps]
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                for task in tasks:
+                    task.cancel()
+
+    async def _pump(
+        self, source: asyncio.StreamReader, target: asyncio.StreamWriter, client: asyncio.StreamWriter | None
+    ) -> None:
+        """Copy one direction. ``client`` is given for the requests, some of which the proxy answers itself."""
+        with contextlib.suppress(OSError):
+            while (data := await source.read(1 << 20)) and self.fault != "down":
+                await self._while(lambda: self.fault == "hung")
+                method = data[:8].partition(b" ")[0] if client is not None and b" HTTP/1.1\r\n" in data else None
+                if method and self.fault == "slow":
+                    await asyncio.sleep(SLOW_S)
+                elif client and method and (refusal := REFUSALS.get(self.fault or "")):
+                    if method == b"PUT" or self.fault == "refusing":
+                        body = "" if method == b"HEAD" else f"<Error><Code>{refusal[1]}</Code></Error>"
+                        head = f"HTTP/1.1 {refusal[0]} No\r\nConnection: close\r\nContent-Length: {len(body)}"
+                        client.write(f"{head}\r\n\r\n{body}".encode())
+                        while await source.read(1 << 20):
+                            pass
+                        return
+                target.write(data)
+                await target.drain()

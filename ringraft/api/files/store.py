@@ -1,0 +1,140 @@
+"""Routes of the object store: its status, and presigned URLs for uploads and downloads."""
+
+from __future__ import annotations
+
+from ringraft.api.files.routes import EXAMPLE, SHA256
+from ringraft.api.server.responses import COUNT, STORE, STORE_EXAMPLE, TEXT, TEXT_OR_NULL, array, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.filenames import NAME_BYTES_MAX, FileName
+from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Number, Object, String
+from ringraft.client import presigned
+from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.layout import file_key
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.objects.writer import Upload, Writer
+
+STEP_S = 2.0
+"""The longest that a request waits for the store. The sender then asks again."""
+PARTS_MAX = 2049
+"""The parts of a file at the highest ``data.file_bytes_max``."""
+
+HEX_32 = String(32, 32, "^[0-9a-f]{32}$", what="32 hexadecimal digits")
+FILE = Field(SHA256.type, "The content's SHA-256.", required=True)
+UPLOAD = Object(
+    {
+        "sha256": FILE,
+        "size_bytes": Field(Integer(0), required=True),
+        "md5s": Field(Array(HEX_32, PARTS_MAX, 1), "The MD5 of each part.", required=True),
+        "upload": Field(HEX_32, "`upload` from the previous response."),
+        "sent": Field(Integer(0, PARTS_MAX), "The number of parts that were sent for this `upload`."),
+        "new_name": Field(String(NAME_BYTES_MAX), "Replaces the name of a file that is stored already."),
+        "is_checkpoint": Field(Boolean(), "The file belongs to a checkpoint."),
+        "age_s": Field(Number(0), "Seconds since the sender got the file. Default: 0."),
+        "sender": Field(NODE_ID, "The sending node."),
+        "fault": Field(String(presigned.FAULT_CHARS_MAX), "Why the node's last PUT failed. The status shows it."),
+    }
+)
+
+
+def _store(call: Call) -> ObjectStore:
+    if call.node.objects is None:
+        raise Problem("not_found", f"{call.service.node_id} has no object store; use /data/file, or set data.store")
+    return call.node.objects
+
+
+def _writer(call: Call) -> Writer:
+    _store(call)
+    replicator, upkeep = call.node.replicator, call.node.store_upkeep
+    if upkeep is None or replicator is None or not replicator.leads():
+        raise Problem("conflict", "only the leader changes the object store; retry without consistency=stale")
+    return upkeep.writer
+
+
+async def status(call: Call) -> Reply:
+    """Return this voter's view of the store."""
+    return Reply({"store": None if call.node.objects is None else call.node.objects.status()})
+
+
+async def locate(call: Call) -> Reply:
+    """Return the URLs of a stored file's parts."""
+    store, sha256 = _store(call), call.params["sha256"]
+    try:
+        if (file := await store.locate(sha256)) is None:
+            return Reply({"sha256": sha256, "size_bytes": 0, "name": None, "urls": []})
+        parts = range(len(presigned.part_sizes(file.size_bytes)))
+        urls = [await store.bucket.sign("GET", file_key(file.folder, sha256, part)) for part in parts]
+        name = file.new_name if file.size_bytes else await store.name(file)
+    except StoreFault as fault:
+        raise Problem("store_unavailable", str(fault)) from None
+    return Reply({"sha256": sha256, "size_bytes": file.size_bytes, "name": name and name.text, "urls": urls})
+
+
+async def upload(call: Call) -> Reply:
+    """Return the next step of an upload."""
+    writer, store, body = _writer(call), _store(call), call.body
+    size, limit = body["size_bytes"], call.node.settings.data.file_bytes_max
+    if size > limit:
+        raise Problem("too_large", f"the file has {size} bytes, and the limit is {limit} (data.file_bytes_max)")
+    if len(body["md5s"]) != (parts := len(presigned.part_sizes(size))):
+        raise Problem("invalid_field", f"md5s has {len(body['md5s'])} entries, but {size} bytes are {parts} parts")
+    if (sender := body.get("sender")) is not None:
+        call.principal.check_node(sender)
+    asked = Upload(
+        body["sha256"], size, tuple(body["md5s"]), body.get("upload"), body.get("sent") or 0,
+        FileName.of(body.get("new_name") or "") if call.principal.may((Role.SUBMITTER,)) else None,
+        bool(body.get("is_checkpoint")), body.get("age_s") or 0.0,
+    )  # fmt: skip
+    try:
+        store.check_writable()
+        if sender is not None and (body.get("fault") or asked.sent):
+            store.report(sender, body.get("fault"))
+        step = await writer.step(asked, min(STEP_S, call.left_s() / 2))
+    except StoreFault as fault:
+        if store.probe_fault is None:
+            store.report(sender or "a client", str(fault))
+        raise Problem("store_unavailable", str(fault)) from None
+    if step["state"] == "stored":
+        store.report(sender or "a client", None)
+    return Reply({"store": store.url, "upload": None, "part": 0, "url": None, **step})
+
+
+async def verify(call: Call) -> Reply:
+    """Have the leader read a stored file and compare it with its hash."""
+    try:
+        await _writer(call).verify(call.body["sha256"], min(STEP_S, call.left_s() / 2))
+    except StoreFault as fault:
+        raise Problem("store_unavailable", str(fault)) from None
+    return Reply({"sha256": call.body["sha256"]})
+
+
+def routes() -> list[Route]:
+    readers, writers = (Role.READER, Role.WORKER, Role.PEER), (Role.SUBMITTER, Role.WORKER, Role.PEER)
+    url, md5 = "https://s3.example.com/bucket/…", "098f6bcd4621d373cade4e832627b4f6"
+    step = shape({"state": enum("send", "wait", "stored"), "store": TEXT, "upload": TEXT_OR_NULL, "part": COUNT,
+                  "url": TEXT_OR_NULL})  # fmt: skip
+    return [
+        Route("GET", "/data/store", status, readers, "Get the status of the object store", "data",
+              answers=[Answer(200, "`store` is null without `data.store`. Only the leader knows the totals and the "
+                                   "last backup.", shape({"store": STORE}), {"store": STORE_EXAMPLE})]),
+        Route("GET", "/data/store/file/{sha256}", locate, readers, "Get URLs to read a file from the store", "data",
+              answers=[Answer(200, "A presigned URL for each part, or none if the store lacks the file. Without "
+                                   "`name`, the store's `Content-Disposition` has it. Verify what you read.",
+                              shape({"sha256": TEXT, "size_bytes": COUNT, "name": TEXT_OR_NULL, "urls": array(TEXT)}),
+                              {"sha256": EXAMPLE, "size_bytes": 4, "name": None, "urls": [url]})],
+              problems=("not_found", "store_unavailable"), path_fields={"sha256": SHA256}),
+        Route("POST", "/data/store/upload", upload, writers, "Get the next step of an upload to the store", "data",
+              doc=f"A file has parts of {presigned.PART_BYTES} bytes and a last, shorter one, which may be empty. "
+                  "Repeat the request until `state` is `stored`. On `send`, PUT that part to `url`, and repeat it "
+                  "with `upload` and `sent` = `part` + 1.",
+              body=UPLOAD, body_example={"sha256": EXAMPLE, "size_bytes": 4, "md5s": [md5]},
+              answers=[Answer(200, "The next step.", step,
+                              {"state": "send", "store": "s3://bucket/prefix", "upload": md5, "part": 0, "url": url})],
+              problems=("not_found", "conflict", "too_large", "store_unavailable"), consistency=Consistency.LEADER),
+        Route("POST", "/data/store/verify", verify, readers, "Report a stored file that seems damaged", "data",
+              doc="The leader reads the file. If it is damaged, the status says so, and the next upload replaces it.",
+              body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE},
+              answers=[Answer(200, "The verification has started.", shape({"sha256": TEXT}), {"sha256": EXAMPLE})],
+              problems=("not_found", "conflict", "store_unavailable"), consistency=Consistency.LEADER),
+    ]  # fmt: skip

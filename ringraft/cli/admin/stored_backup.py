@@ -1,0 +1,46 @@
+"""Lets a command take its backup from an object store instead of a file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from ringraft.base.store_url import SCHEME
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import echo_err, transfer_bar
+
+STORE_OPTIONS = (
+    click.option("--store-endpoint", metavar="URL", envvar="RINGRAFT_DATA__STORE_ENDPOINT",
+                 help="For s3://…: the store's endpoint. Default: AWS_ENDPOINT_URL."),
+    click.option("--store-credentials-file", type=click.Path(path_type=Path), metavar="FILE",
+                 envvar="RINGRAFT_DATA__STORE_CREDENTIALS_FILE",
+                 help="For s3://…: an AWS credentials file. Default: the AWS_ variables."),
+)  # fmt: skip
+
+
+async def local_backup(
+    source: str, scratch: Path, endpoint: str | None, credentials_file: Path | None, region: str | None = None
+) -> tuple[Path, str]:
+    """Return the backup's file and its exact name. One in a store is downloaded into the directory ``scratch``."""
+    if not source.startswith(SCHEME):
+        require_path(Path(source), code=ExitCode.ERROR)
+        return Path(source), str(Path(source))
+    from ringraft.config import aws_variables
+    from ringraft.data.objects.access import BadAccess, access_of
+    from ringraft.data.objects.backups import download_newest
+    from ringraft.data.objects.bucket import StoreFault
+
+    path = scratch / "cluster.backup"
+    try:
+        access = access_of(source, aws_variables(), endpoint, region, credentials_file)
+        with transfer_bar("downloading the backup") as progress:
+            url, others = await download_newest(access, path, progress)
+    except (BadAccess, StoreFault) as fault:
+        raise CommandFailed(ExitCode.ERROR, str(fault)) from None
+    except OSError as error:
+        raise CommandFailed(ExitCode.ERROR, f"{path}: {error.strerror}; set TMPDIR to a disk with room") from None
+    echo_err(f"the backup is {url}")
+    for other in others:
+        echo_err(f"  another copy of this cluster has an older one: {other}")
+    return path, url

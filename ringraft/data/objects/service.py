@@ -1,0 +1,220 @@
+"""A voter's connection to the store: finds and reads files, and tests whether the store works."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.base.clock import Clock
+from ringraft.base.filenames import FileName
+from ringraft.client import presigned
+from ringraft.data.objects.access import Access, BadAccess
+from ringraft.data.objects.bucket import Bucket, StoreFault
+from ringraft.data.objects.index import Index
+from ringraft.data.objects.layout import USED, file_key, parts_of, relatives_of
+
+log = logging.getLogger(__name__)
+
+ANSWER_S: Final = 10.0
+"""A store that takes longer for a probe or a lookup counts as failing."""
+REPROBE_S: Final = 1.0
+"""The pause between probes while the store fails, and the shortest pause at all."""
+REPORT_S: Final = 60.0
+"""How long another node's report that it cannot upload is shown, unless it is repeated."""
+SHOWN_MAX: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """A file in the store."""
+
+    folder: str
+    sha256: str
+    size_bytes: int
+    new_name: FileName | None
+    """The name that replaces the one with which the file was first uploaded."""
+
+    def key_at(self, offset: int) -> str:
+        return file_key(self.folder, self.sha256, offset // presigned.PART_BYTES)
+
+
+class ObjectStore:
+    """The store as one voter sees it. Methods that ask the store raise StoreFault."""
+
+    def __init__(
+        self, access: Callable[[], Access], *, node_id: str, folder: Callable[[], str | None], clock: Clock
+    ) -> None:
+        """``folder`` returns the cluster's folder, or None before the cluster has formed. Raises BadAccess."""
+        self._access = access
+        try:
+            self.bucket = Bucket(access())
+        except StoreFault as fault:
+            raise BadAccess(str(fault)) from None
+        self.url = self.bucket.access.url
+        self.clock = clock
+        self._node_id = node_id
+        self._folder = folder
+        self._relatives: list[str] | None = None
+        self._probe_now = asyncio.Event()
+        self.probe_fault: str | None = None
+        self.upkeep_faults: dict[str, str] = {}
+        """By the leader's task: why it last failed."""
+        self._reports: dict[str, tuple[str, float]] = {}
+        self.damaged: set[str] = set()
+        """Stored files that were read and did not match their hash."""
+        self.indexes: dict[str, Index] = {}
+        """By folder. Empty unless this voter leads."""
+        self.last_backup: dict[str, Any] | None = None
+        self.unmoved = 0
+        """The files on this voter's disk that are not known to be in the store."""
+
+    @property
+    def folder(self) -> str:
+        """The folder that this cluster writes to."""
+        if (folder := self._folder()) is None:
+            raise StoreFault(f"the object store {self.url} is not in use until the cluster has formed")
+        return folder
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the cluster has formed, and the last probe succeeded."""
+        return self._relatives is not None and self.probe_fault is None
+
+    async def folders(self) -> list[str]:
+        """The folders to read from: this cluster's, and then its relatives'."""
+        if self._relatives is None:
+            self._relatives = relatives_of(self.folder, await self.bucket.folders())
+        return [self.folder, *self._relatives]
+
+    # What the leader has listed.
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether ``size`` knows every stored file."""
+        return bool(self.indexes) and all(index.is_listed for index in self.indexes.values())
+
+    def size(self, sha256: str) -> int | None:
+        """The size of a stored file, or None. This sends no request."""
+        for index in self.indexes.values() if sha256 not in self.damaged else ():
+            if (entry := index.get(sha256)) is not None:
+                return entry.size_bytes
+        return None
+
+    # Reading.
+
+    async def locate(self, sha256: str) -> Located | None:
+        try:
+            async with self.bucket.within(ANSWER_S):
+                for folder in await self.folders():
+                    if (found := await self._locate(folder, sha256)) is not None:
+                        return found
+        except StoreFault:
+            self.suspect()
+            raise
+        return None
+
+    async def _locate(self, folder: str, sha256: str) -> Located | None:
+        entry = self.indexes[folder].get(sha256) if folder in self.indexes else None
+        if entry is not None and not entry.has_note and entry.size_bytes < presigned.PART_BYTES:
+            return Located(folder, sha256, entry.size_bytes, None)
+        if (parts := await parts_of(self.bucket, folder, sha256)) is None:
+            return None
+        note = await self.bucket.read(file_key(folder, sha256, USED)) or b""
+        return Located(
+            folder, sha256, sum(part.size_bytes for part in parts), FileName.of(note.decode(errors="replace"))
+        )
+
+    async def name(self, file: Located) -> FileName | None:
+        async with self.bucket.within(ANSWER_S):
+            return file.new_name or FileName.parse(await self.bucket.disposition(file.key_at(0)))
+
+    async def read(self, file: Located, offset: int, length: int) -> bytes:
+        """Read a range, which is shorter at the end of the file."""
+        data, end = b"", min(file.size_bytes, offset + length)
+        while (at := offset + len(data)) < end:
+            first = at % presigned.PART_BYTES
+            data += await self.bucket.read_range(file.key_at(at), first, min(end - at, presigned.PART_BYTES - first))
+        return data
+
+    # Health.
+
+    async def watch(self, every_s: float) -> None:
+        """Probe the store until cancelled: every ``every_s``, and sooner after a failure."""
+        while True:
+            self._probe_now.clear()
+            await self.probe()
+            await asyncio.sleep(min(REPROBE_S, every_s))
+            if self.probe_fault is None and self._relatives is not None:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._probe_now.wait(), max(0.0, every_s - REPROBE_S))
+
+    def suspect(self) -> None:
+        """A request has failed, so probe the store soon."""
+        self._probe_now.set()
+
+    async def probe(self) -> None:
+        """Load changed credentials, list the prefix and write an object. Sets ``probe_fault``."""
+        try:
+            if (access := await asyncio.to_thread(self._access)) != self.bucket.access:
+                self.bucket.use(access)
+            async with self.bucket.within(ANSWER_S):
+                # Listing comes first, because some stores create a misspelled bucket when it is written to.
+                names = await self.bucket.folders()
+                if (folder := self._folder()) is not None:
+                    self._relatives = relatives_of(folder, names)
+                    await self.bucket.write(f"{folder}/probe-{self._node_id}", b"probe")
+        except (StoreFault, BadAccess) as fault:
+            if self.probe_fault != str(fault):
+                log.error("%s action=store_fails", fault)
+            self.probe_fault = str(fault)
+        else:
+            if self.probe_fault is not None:
+                log.info("the object store works again action=store_works")
+            self.probe_fault = None
+
+    def check_writable(self) -> None:
+        """Raises StoreFault if the last probe failed, so that no one sends bytes that would be refused."""
+        if self.probe_fault is not None:
+            raise StoreFault(self.probe_fault)
+
+    async def now_wall_s(self) -> float:
+        """The earlier of this voter's time and the store's, so that one wrong clock expires no file."""
+        probe = await self.bucket.head(f"{self.folder}/probe-{self._node_id}")
+        return min(self.clock.wall_ms() / 1000, 0.0 if probe is None else probe.stored_wall_s)
+
+    def report(self, who: str, fault: str | None) -> None:
+        """Record why ``who`` cannot upload, or with None that it has succeeded."""
+        self._reports.pop(who, None)
+        if fault is not None:
+            self.suspect()
+            self._reports[who] = fault, self.clock.monotonic_s()
+            if len(self._reports) > SHOWN_MAX:
+                del self._reports[next(iter(self._reports))]
+
+    @property
+    def fault(self) -> str | None:
+        """The most important thing that is wrong with the store, or None."""
+        since_s = self.clock.monotonic_s() - REPORT_S
+        reports = [f"{who} cannot upload: {why}" for who, (why, at_s) in self._reports.items() if at_s > since_s]
+        upkeep = [f"{task} failed: {why}" for task, why in self.upkeep_faults.items()]
+        damaged = [
+            f"the stored file {sha256} is damaged; upload it again with: ringraft data put" for sha256 in self.damaged
+        ]
+        return self.probe_fault or next(iter(reports[-1:] + upkeep + damaged), None)
+
+    def status(self) -> dict[str, Any]:
+        """The store's part of ``/status``. Only the leader knows the totals and the last backup."""
+        indexes = self.indexes.values()
+        return {
+            "url": self.url,
+            "folder": self._folder(),
+            "fault": self.fault,
+            "files": sum(map(len, indexes)) if self.is_listed else None,
+            "size_bytes": sum(index.size_bytes for index in indexes) if self.is_listed else None,
+            "unmoved": self.unmoved,
+            "last_backup": self.last_backup,
+        }

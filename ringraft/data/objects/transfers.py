@@ -1,0 +1,129 @@
+"""A node's transfers in a cluster that may have a store. Without one, files go to and come from other nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from ringraft.base.filenames import FileName
+from ringraft.client import Client, ClientError, presigned
+from ringraft.data.download import PIECE_BYTES, Peer
+from ringraft.data.files import Gap
+from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, StoreError
+from ringraft.data.transfer import RESULT, RESUMES_MAX, StoreUnavailable, TransferFailed, Transfers
+
+UNFINISHED_MAX: Final = 1024
+"""The most failed uploads whose digests and progress are remembered for the next try."""
+
+
+class StoreTransfers(Transfers):
+    """Transfers that use the cluster's object store if it has one."""
+
+    def __init__(self, *arguments: Any, cluster: Client, node_id: str, ask_every_s: float, **options: Any) -> None:
+        """A cluster without a store is asked again after ``ask_every_s``."""
+        super().__init__(*arguments, **options)
+        self._cluster = cluster
+        self._node_id = node_id
+        self._ask_every_s = ask_every_s
+        self._has_store = False
+        self._ask_at_s = 0.0
+        self._unfinished: dict[str, presigned.Sending] = {}
+
+    async def _uses_store(self) -> bool:
+        if not self._has_store and self._clock.monotonic_s() >= self._ask_at_s:
+            self._has_store = await presigned.has_store(self._cluster)
+            self._ask_at_s = self._clock.monotonic_s() + self._ask_every_s
+        return self._has_store
+
+    async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
+        """Download from the store. Other nodes are asked for a file that is not moved yet, or if the store fails."""
+        fault: Exception | None = None
+        if not first and await self._uses_store():
+            try:
+                if (size := await self._download(sha256)) is not None:
+                    return size
+            except presigned.NoStore:
+                self._has_store = False
+            except HashMismatch:
+                await presigned.report_damage(self._cluster, sha256)
+                fault = TransferFailed(f"the copy of file {sha256} in the object store is damaged, and no node has one")
+            except StoreError as error:
+                raise TransferFailed(f"file {sha256} cannot be fetched: this node: {error}") from None
+            except ClientError as error:
+                fault = StoreUnavailable(f"file {sha256} cannot be fetched: {presigned.reason(error)}")
+        try:
+            return await super()._fetch(sha256, first)
+        except TransferFailed:
+            if fault is None:
+                raise
+        raise fault
+
+    async def _download(self, sha256: str) -> int | None:
+        """Return the file's size once it is on this node, or None if the store lacks it."""
+        if (source := await presigned.locate(self._cluster, sha256)) is None:
+            return None
+        for _ in range(RESUMES_MAX):
+            offset = await self.files.arrived(sha256, source.size_bytes)
+            try:
+                await self._receive(source, offset)
+            except Gap:
+                continue  # A concurrent upload to this node has moved the offset.
+            except HashMismatch:
+                if not offset:
+                    raise
+            except presigned.Vanished:
+                return None
+            else:
+                return source.size_bytes
+        return None
+
+    async def _receive(self, source: presigned.Source, offset: int) -> None:
+        if offset == source.size_bytes:
+            await self.files.append(source.sha256, offset, offset, b"", source.name)
+        async with contextlib.aclosing(source.pieces(offset, PIECE_BYTES)) as pieces:
+            async for piece in pieces:
+                if (await self.files.append(source.sha256, offset, source.size_bytes, piece, source.name)).is_whole:
+                    return
+                offset += len(piece)
+
+    async def deliver(self, sha256: str, **options: Any) -> list[str]:
+        """Upload the file to the store, or without one to other nodes. Raises TransferFailed, StoreError."""
+        if await self._uses_store():
+            with contextlib.suppress(presigned.NoStore):
+                return [await self.upload(sha256)]
+        return await super().deliver(sha256, **options)
+
+    async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
+        """The user has sent the file to this node already, so other voters take copies while the store fails."""
+        if await self._uses_store():
+            await self.files.set_name(sha256, name)
+            with contextlib.suppress(presigned.NoStore, StoreUnavailable):
+                return [await self.upload(sha256, renames=name is not None)]
+        return await super().replicate(sha256, name, needs_other=needs_other)
+
+    async def upload(self, sha256: str, *, renames: bool = False, age_s: float = 0.0) -> str:
+        """Upload a file of this node, and return the store's URL. Raises NoStore, StoreUnavailable, StoreError."""
+        name = await self.files.name(sha256)
+        with await self.files.open(sha256) as file:
+            sending = self._unfinished.pop(sha256, None)
+            if sending is None:
+                sending = await self.files.on_disk(presigned.Sending.of, file, self._node_id)
+                if sending.sha256 != sha256:
+                    raise HashMismatch(f"the copy of file {sha256} on this node does not match its hash")
+                await self.files.on_disk(file.seek, 0, io.SEEK_SET)
+                sending.is_checkpoint = await self.files.on_disk(file.read, len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC
+            sending.name, sending.age_s, before = name and replace(name, renames=renames), age_s, sending.sent_bytes
+            try:
+                return await presigned.upload(self._cluster, file, sending)
+            except presigned.NoStore:
+                self._has_store = False
+                raise
+            except ClientError as error:
+                if len(self._unfinished) < UNFINISHED_MAX:
+                    self._unfinished[sha256] = sending
+                raise StoreUnavailable(f"file {sha256} cannot be uploaded: {presigned.reason(error)}") from None
+            finally:
+                self.synced_bytes[RESULT] += sending.sent_bytes - before

@@ -1,0 +1,202 @@
+"""The leader's changes to the stored files: it commits uploads and deletes files, one change to a file at a time.
+
+An upload has three steps. The leader answers whether the file is stored. If not, the sender puts each part under a
+temporary key. The leader then copies the parts to the file's keys, unless the file is stored by now.
+
+The store checks each part against the sender's MD5, but no store can be relied on to check a SHA-256. So a later upload
+of the same file is compared with the stored one: by MD5, and if that differs by reading it. Only a file that does not
+match its hash is ever replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from ringraft.base.filenames import FileName
+from ringraft.client import presigned
+from ringraft.data.objects.bucket import Object
+from ringraft.data.objects.index import Entry, Index
+from ringraft.data.objects.layout import CHECKPOINT, USED, file_key, incoming_key, is_intact, parts_of
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.store import IDLE_S
+
+log = logging.getLogger(__name__)
+
+STEPS_MAX: Final = 4096
+"""The most steps that run or whose answer waits to be collected. Senders of further ones are told to wait."""
+ANSWER_KEPT_S: Final = 30.0
+VERIFICATIONS_AT_ONCE: Final = 2
+WAIT: Final = {"state": "wait"}
+STORED: Final = {"state": "stored"}
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """A sender's description of its file, and how far it has come."""
+
+    sha256: str
+    size_bytes: int
+    md5s: tuple[str, ...]
+    """One for each part."""
+    upload: str | None = None
+    sent: int = 0
+    new_name: FileName | None = None
+    is_checkpoint: bool = False
+    age_s: float = 0.0
+    """How long ago the sender got the file. The stored file's age is lowered to this."""
+
+
+class Writer:
+    """Commits uploads to the cluster's folder, and deletes files. Use it only on the leader."""
+
+    def __init__(self, store: ObjectStore, leads: Callable[[], bool]) -> None:
+        self._store = store
+        self._bucket = store.bucket
+        self._leads = leads
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._steps: dict[Upload | str, asyncio.Task[dict[str, Any]]] = {}
+        self._verifications = asyncio.Semaphore(VERIFICATIONS_AT_ONCE)
+        self._deleting: set[str] = set()
+        """The files of the deletion that runs, or that failed and may still take effect."""
+        self._committed: list[str] = []
+        """The temporary keys that are no longer needed."""
+
+    def close(self) -> None:
+        for task in self._steps.values():
+            task.cancel()
+
+    async def step(self, upload: Upload, wait_s: float) -> dict[str, Any]:
+        """Return the sender's next step. Slow work goes on after ``wait_s``, and a repeated call gets its answer."""
+        self._store.check_writable()
+        return await self._once(upload, wait_s)
+
+    async def verify(self, sha256: str, wait_s: float) -> None:
+        """Read a file that a reader found damaged, and record whether it is."""
+        await self._once(sha256, wait_s)
+
+    async def _once(self, asked: Upload | str, wait_s: float) -> dict[str, Any]:
+        task = self._steps.get(asked)
+        if task is None:
+            if len(self._steps) >= STEPS_MAX:
+                return WAIT
+            task = asyncio.create_task(self._step(asked) if isinstance(asked, Upload) else self._verify(asked))
+            self._steps[asked] = task
+        await asyncio.wait([task], timeout=wait_s)
+        if not task.done():
+            task.add_done_callback(lambda _: task.get_loop().call_later(ANSWER_KEPT_S, self._forget, asked, task))
+            return WAIT
+        self._forget(asked, task)
+        return WAIT if task.cancelled() else task.result()
+
+    def _forget(self, asked: Upload | str, task: asyncio.Task[dict[str, Any]]) -> None:
+        if self._steps.get(asked) is task:
+            del self._steps[asked]
+        if not task.cancelled() and task.exception() is not None:
+            self._store.suspect()
+
+    async def _step(self, upload: Upload) -> dict[str, Any]:
+        folder, sha256 = self._store.folder, upload.sha256
+        if upload.upload is not None and upload.sent < len(upload.md5s):
+            return await self._send(upload.upload, upload.sent)
+        lock = self._locks.setdefault(sha256, asyncio.Lock())
+        async with lock:
+            if sha256 in self._deleting:
+                return WAIT
+            index = self._store.indexes.get(folder)
+            if upload.upload is None and index is not None and index.is_listed and index.get(sha256) is None:
+                return await self._send(secrets.token_hex(16), 0)
+            keys = [incoming_key(folder, upload.upload, part) for part in range(len(upload.md5s)) if upload.upload]
+            stored, sent = await asyncio.gather(parts_of(self._bucket, folder, sha256), self._sizes(keys))
+            if stored is not None and await self._is_good(stored, upload):
+                entry = await self._use(stored, upload, index)
+            elif sent == presigned.part_sizes(upload.size_bytes):
+                if not self._leads():
+                    return WAIT
+                entry = await self._commit(keys, upload)
+            else:
+                return await self._send(secrets.token_hex(16), 0)
+            if (index := self._store.indexes.get(folder)) is not None:
+                index.set(sha256, entry)
+            self._committed += keys
+            return STORED
+
+    async def _send(self, upload: str, part: int) -> dict[str, Any]:
+        url = await self._bucket.sign("PUT", incoming_key(self._store.folder, upload, part))
+        return {"state": "send", "upload": upload, "part": part, "url": url}
+
+    async def _sizes(self, keys: Sequence[str]) -> list[int]:
+        return [found.size_bytes for key in keys if (found := await self._bucket.head(key)) is not None]
+
+    async def _is_good(self, stored: Sequence[Object], upload: Upload) -> bool:
+        if upload.sha256 not in self._store.damaged and tuple(part.etag for part in stored) == upload.md5s:
+            return True
+        return await self._is_intact(stored, upload.sha256)
+
+    async def _is_intact(self, stored: Sequence[Object], sha256: str) -> bool:
+        async with self._verifications:
+            if await is_intact(self._bucket, stored, sha256):
+                self._store.damaged.discard(sha256)
+                return True
+        log.error("a file in the object store does not match its hash action=store_damaged sha256=%s", sha256)
+        self._store.damaged.add(sha256)
+        return False
+
+    async def _verify(self, sha256: str) -> dict[str, Any]:
+        lock = self._locks.setdefault(sha256, asyncio.Lock())
+        async with lock:
+            for folder in await self._store.folders() if sha256 not in self._store.damaged else ():
+                if (stored := await parts_of(self._bucket, folder, sha256)) is not None:
+                    await self._is_intact(stored, sha256)
+                    break
+        return STORED
+
+    async def _use(self, stored: Sequence[Object], upload: Upload, index: Index | None) -> Entry:
+        """Record in the store that a file was uploaded again, so that the next leader knows its age too."""
+        size_bytes, now_s = sum(part.size_bytes for part in stored), self._store.clock.wall_ms() // 1000
+        known = index.get(upload.sha256) if index is not None else None
+        entry = known or Entry(size_bytes, int(stored[0].stored_wall_s), True, upload.is_checkpoint)
+        if upload.new_name is None and now_s - upload.age_s - entry.used_wall_s < IDLE_S / 2:
+            return entry
+        key = file_key(self._store.folder, upload.sha256, USED)
+        name = upload.new_name.text.encode() if upload.new_name else await self._bucket.read(key)
+        await self._bucket.write(key, name or b"")
+        return Entry(size_bytes, now_s, True, entry.is_checkpoint)
+
+    async def _commit(self, keys: Sequence[str], upload: Upload) -> Entry:
+        folder, sha256 = self._store.folder, upload.sha256
+        if upload.is_checkpoint:
+            await self._bucket.write(file_key(folder, sha256, CHECKPOINT), b"")
+        for part in reversed(range(len(keys))):
+            await self._bucket.copy(keys[part], file_key(folder, sha256, part))
+        self._store.damaged.discard(sha256)
+        return Entry(upload.size_bytes, self._store.clock.wall_ms() // 1000, False, upload.is_checkpoint)
+
+    async def delete_committed(self) -> None:
+        """Delete the temporary keys of finished uploads, in one request."""
+        keys, self._committed = self._committed, []
+        await self._bucket.delete(keys)
+
+    async def delete(self, index: Index, files: Sequence[tuple[str, Entry]]) -> int:
+        """Delete those of the files that were not uploaded again since they were chosen. Returns their number."""
+        files = [(sha256, entry) for sha256, entry in files if sha256 not in self._locks and index.get(sha256) == entry]
+        self._deleting |= {sha256 for sha256, _ in files}
+        rest: list[str] = []
+        for sha256, entry in files:
+            index.set(sha256, None)
+            self._store.damaged.discard(sha256)
+            suffixes = [*range(1, len(presigned.part_sizes(entry.size_bytes))), *[USED] * entry.has_note]
+            rest += [file_key(index.folder, sha256, one) for one in (*suffixes, *[CHECKPOINT] * entry.is_checkpoint)]
+        await self._bucket.delete([file_key(index.folder, sha256) for sha256, _ in files])
+        await self._bucket.delete(rest)
+        self._deleting -= {sha256 for sha256, _ in files}
+        return len(files)
+
+    def end_failed_deletions(self) -> None:
+        """Allow uploads of the files whose deletion failed. Call it once those requests can no longer arrive."""
+        self._deleting.clear()

@@ -1,0 +1,295 @@
+"""The leader's work on the object store: it lists the store, writes backups to it, and deletes expired files.
+
+The three run one after another, so a deletion never overlaps a backup whose list of files is not written yet. As on
+voters, the references are read behind a read barrier before each deletion, so a deposed leader deletes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import logging
+import math
+import sqlite3
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Mapping, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from ringraft.archive.store import ArchiveBusy
+from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
+from ringraft.data.objects import backups
+from ringraft.data.objects.backups import Backup
+from ringraft.data.objects.bucket import NoSuchKey, StoreFault
+from ringraft.data.objects.index import Entry, Index
+from ringraft.data.objects.layout import file_key
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.objects.writer import Writer
+from ringraft.duties.file_references import referenced
+from ringraft.duties.file_replication import BARRIER_S, COLLECT_EVERY_S
+from ringraft.replica.replica import Replica
+from ringraft.settings.tree import Settings
+from ringraft.state.model import TOKENS_PER_ENTRY
+from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
+
+log = logging.getLogger(__name__)
+
+ROUND_S: Final = 1.0
+TASK_S: Final = 3600.0
+"""The time limit of one listing, backup or collection."""
+RETRY_S: Final = 60.0
+LIST_EVERY_S: Final = 6 * 3600.0
+"""The leader lists the store again this often, to notice objects that someone else has deleted."""
+INCOMING_KEPT_S: Final = 86_400.0
+"""An upload that was not committed within this time is deleted."""
+REPLACED_KEPT_S: Final = 900.0
+"""How long a replaced checkpoint stays, because an export or a backup may be copying it."""
+DELETED_AT_ONCE: Final = 1000
+DELETE_S: Final = 60.0
+
+DELETING: Final = "deleting files"
+
+Garbage = dict[str, Entry]
+
+
+@dataclass(frozen=True, slots=True)
+class _Saves:
+    """Which checkpoint saves can still be recorded, as of one log index."""
+
+    newest_token: int
+    recorded: Mapping[int, tuple[int, int]]
+    """By the token of each running attempt: the token and serial of its item's checkpoint."""
+
+    @classmethod
+    def of(cls, tables: Tables, index: int) -> _Saves:
+        recorded: dict[int, tuple[int, int]] = {}
+        for work_id in chain.from_iterable(tables.indexes.leases.values()):
+            if (item := tables.item(work_id)) is not None and item.grant is not None:
+                saved = (0, 0) if item.checkpoint is None else (item.checkpoint.token, item.checkpoint.serial)
+                recorded |= dict.fromkeys((item.grant.token, *(one.token for one in item.members)), saved)
+        return cls((index + 1) * TOKENS_PER_ENTRY - 1, recorded)
+
+    def is_over(self, origin: Origin) -> bool:
+        if origin.token in self.recorded:
+            return origin.serial > 0 and (origin.token, origin.serial) <= self.recorded[origin.token]
+        return origin.token <= self.newest_token
+
+
+class StoreUpkeep:
+    """Runs on every voter that has a store, and acts only on the leader."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        *,
+        replica: Replica,
+        consensus: Consensus,
+        leads: Callable[[], bool],
+        backup: Callable[[], AsyncGenerator[bytes, None]],
+        settings: Settings,
+        cache: Path,
+    ) -> None:
+        """``backup`` yields a backup of the state as it is at its first step. ``cache`` is a directory of its own."""
+        self._store = store
+        self._bucket = store.bucket
+        self.writer = Writer(store, leads)
+        self._replica = replica
+        self._consensus = consensus
+        self._leads = leads
+        self._backup = backup
+        self._settings = settings
+        self._cache = cache
+        self._clock = store.clock
+        self._epoch: object = None
+        self._due_s: dict[str, float] = {}
+        self._replaced_s: dict[str, float] = {}
+        """When each checkpoint file was first seen to be obsolete."""
+
+    @property
+    def _tables(self) -> Tables:
+        return self._replica.machine.tables
+
+    async def run(self) -> None:
+        """Do the work that is due."""
+        store, epoch = self._store, self._consensus.status().epoch if self._leads() else None
+        if epoch != self._epoch:
+            self._epoch, store.indexes, store.upkeep_faults, store.last_backup = epoch, {}, {}, None
+            self._due_s = {DELETING: self._clock.monotonic_s() + COLLECT_EVERY_S}
+        if not store.is_ready:
+            return
+        with suppress(StoreFault):  # These keys are deleted with the abandoned uploads instead.
+            await self.writer.delete_committed()
+        if epoch is not None:
+            await self._when_due("listing the store", self._list)
+            await self._when_due("the backup", self._back_up)
+            await self._when_due(DELETING, self._collect)
+
+    async def _when_due(self, name: str, task: Callable[[], Awaitable[float]]) -> None:
+        """``task`` returns the seconds until it is due again."""
+        if self._clock.monotonic_s() < self._due_s.get(name, 0.0):
+            return
+        try:
+            async with self._bucket.within(TASK_S):
+                again_s = await task()
+        except ProposalError:
+            return
+        except (StoreFault, ArchiveBusy, sqlite3.Error) as fault:
+            log.error("%s failed action=store_upkeep_failed fault=%s", name, fault)
+            self._store.upkeep_faults[name], again_s = str(fault), min(RETRY_S, self._settings.data.sync_s)
+            self._store.suspect()
+        else:
+            self._store.upkeep_faults.pop(name, None)
+        self._due_s[name] = self._clock.monotonic_s() + again_s
+
+    async def _list(self) -> float:
+        known = self._store.indexes
+        self._store.indexes = {folder: known.get(folder, Index(folder)) for folder in await self._store.folders()}
+        for index in self._store.indexes.values():
+            await index.list(self._bucket)
+        return LIST_EVERY_S
+
+    # Backups.
+
+    async def _back_up(self) -> float:
+        every_s, folder = self._settings.backup.every_s, self._store.folder
+        if not every_s:
+            return math.inf
+        found = [one for one in await backups.backups_in(self._bucket, folder) if one.size_bytes]
+        now_s = self._clock.wall_ms() / 1000
+        if found and 0 <= now_s - found[-1].made_wall_s < every_s:
+            self._show(found[-1])
+            return found[-1].made_wall_s + every_s - now_s
+        # The names must sort in order, also after a leader whose clock was ahead.
+        backup = backups.new_backup(folder, max(now_s, found[-1].made_wall_s + 0.001 if found else 0.0))
+        await self._write(backup)
+        self._show(backup)
+        log.info("wrote a backup to the object store action=store_backup key=%s", backup.key)
+        for own in await self._own_folders():
+            await self._prune(own, backup)
+        return every_s
+
+    async def _write(self, backup: Backup) -> None:
+        await self._consensus.read_barrier(deadline_s=BARRIER_S)
+        before = await referenced(self._tables)
+        async with aclosing(self._backup()) as frames:
+            head = await anext(frames)
+            # The scans are time-sliced, so the state changes during each. Together they cover the moment between them.
+            after = await referenced(self._tables)
+            await backups.write_files(self._bucket, backup, chain(before, (one for one in after if one not in before)))
+            del before, after
+
+            async def content() -> AsyncIterator[bytes]:
+                yield head
+                async for frame in frames:
+                    yield frame
+
+            await self._bucket.write(backup.key, content())
+
+    def _show(self, backup: Backup) -> None:
+        made_at = rfc3339(round(backup.made_wall_s * 1000))
+        self._store.last_backup = {"url": f"{self._store.url}/{backup.key}", "made_at": made_at}
+
+    async def _prune(self, folder: str, newest: Backup) -> None:
+        """Delete a folder's oldest backups and unfinished ones. An adopted folder's count as older than all others."""
+        found = await backups.backups_in(self._bucket, folder)
+        own = found if folder == newest.folder else await backups.backups_in(self._bucket, newest.folder)
+        kept = [one for one in (*(() if found is own else found), *own) if one.size_bytes][
+            -self._settings.backup.keep :
+        ]
+        old = [one for one in found if one not in kept and one.name < newest.name]
+        await self._bucket.delete([one.key for one in old])
+        await self._bucket.delete([one.files_key for one in old])
+
+    async def _own_folders(self) -> list[str]:
+        """The folders in which this cluster may delete."""
+        own, *relatives = await self._store.folders()
+        return [own, *(folder for folder in relatives if folder in self._settings.data.store_adopts)]
+
+    # Deletion.
+
+    def collect_soon(self) -> None:
+        """Delete expired files in the next round."""
+        self._due_s[DELETING] = 0.0
+
+    async def _collect(self) -> float:
+        if not self._store.is_listed:
+            return RETRY_S
+        if DELETING in self._store.upkeep_faults:
+            await asyncio.sleep(min(DELETE_S, self._settings.data.sync_s))
+            self.writer.end_failed_deletions()
+        await self._store.probe()
+        self._store.check_writable()
+        now_s, replaced_s = await self._store.now_wall_s(), {}
+        own = await self._own_folders()
+        for index in [one for one in self._store.indexes.values() if one.folder in own]:
+            await self._consensus.read_barrier(deadline_s=BARRIER_S)
+            seq, saves = self._tables.items.newest_seq, _Saves.of(self._tables, self._replica.machine.index)
+            garbage, checkpoints = await self._unreferenced(index, await referenced(self._tables), now_s)
+            await self._spare_backups(garbage, checkpoints)
+            for sha256, entry in checkpoints.items():
+                if sha256 in self._replaced_s or await self._is_replaced(index, sha256, entry, saves):
+                    replaced_s[sha256] = self._replaced_s.get(sha256, self._clock.monotonic_s())
+                    if self._clock.monotonic_s() - replaced_s[sha256] >= REPLACED_KEPT_S:
+                        garbage[sha256] = entry
+            await self._delete(index, list(garbage.items()), seq)
+        self._replaced_s = replaced_s
+        for folder in own:
+            incoming = self._bucket.objects(f"{folder}/incoming")
+            await self._bucket.delete(
+                [one.key async for one in incoming if now_s - one.stored_wall_s > INCOMING_KEPT_S]
+            )
+        return COLLECT_EVERY_S
+
+    async def _unreferenced(self, index: Index, in_use: Container[str], now_s: float) -> tuple[Garbage, Garbage]:
+        """Return the unreferenced files that have expired, and the other unreferenced files of checkpoints."""
+        expired: Garbage = {}
+        checkpoints: Garbage = {}
+        for shard in index.shards():
+            for sha256, entry in shard:
+                if sha256 in in_use:
+                    continue
+                if now_s - entry.used_wall_s > self._settings.data.retention_s:
+                    expired[sha256] = entry
+                elif entry.is_checkpoint:
+                    checkpoints[sha256] = entry
+            await asyncio.sleep(0)
+        return expired, checkpoints
+
+    async def _spare_backups(self, *candidates: Garbage) -> None:
+        """Drop the files that a backup of this cluster or of a relative refers to."""
+        kept: list[Backup] = []
+        for folder in await self._store.folders():
+            kept += await backups.backups_in(self._bucket, folder)
+        for backup in kept if any(candidates) else ():
+            async for some in backups.read_files(self._bucket, backup, self._cache):
+                for files in candidates:
+                    for sha256 in files.keys() & some:
+                        del files[sha256]
+        await asyncio.to_thread(backups.prune_cache, self._cache, kept)
+
+    async def _is_replaced(self, index: Index, sha256: str, entry: Entry, saves: _Saves) -> bool:
+        """Whether an unreferenced file is from a checkpoint save that can no longer be recorded."""
+        if not entry.size_bytes:
+            return False
+        try:
+            start = await self._bucket.read_range(file_key(index.folder, sha256), 0, HEADER_BYTES_MAX)
+            origin = Origin.read(io.BytesIO(start))
+        except (NoSuchKey, ValueError):
+            return False
+        return origin != TRAINER_STATE and saves.is_over(origin)
+
+    async def _delete(self, index: Index, garbage: Sequence[tuple[str, Entry]], seq: int) -> None:
+        """``seq`` is the newest item at the time of the full scan for references."""
+        for first in range(0, len(garbage), DELETED_AT_ONCE):
+            await self._consensus.read_barrier(deadline_s=BARRIER_S)
+            in_use = await referenced(self._tables, seq)
+            if not self._leads() or self._consensus.status().epoch != self._epoch:
+                return
+            async with self._bucket.within(DELETE_S):
+                some = [one for one in garbage[first : first + DELETED_AT_ONCE] if one[0] not in in_use]
+                count = await self.writer.delete(index, some)
+            log.info("deleted files from the object store action=store_files_go count=%d", count)

@@ -1,0 +1,68 @@
+"""Connects a voter to the object store, and starts its work on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from ringraft.base.clock import Clock
+from ringraft.base.datadir import Identity, StartRefused
+from ringraft.base.loops import Loops
+from ringraft.config import aws_variables
+from ringraft.data.objects.access import BadAccess, configured_access
+from ringraft.data.objects.layout import folder_of
+from ringraft.data.objects.mover import Mover
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.objects.transfers import StoreTransfers
+from ringraft.data.transfer import Transfers
+from ringraft.duties.store_upkeep import ROUND_S, TASK_S, StoreUpkeep
+from ringraft.node.voter import Voter
+from ringraft.rescue.live import backup_frames
+from ringraft.settings.tree import Settings
+
+CACHE_DIRECTORY = "backup-files"
+
+
+def open_store(
+    settings: Settings, clock: Clock, identity: Callable[[], Identity], voter: Callable[[], Voter | None]
+) -> ObjectStore | None:
+    """Return a voter's store, if it has one. This sends no request. Raises StartRefused.
+
+    A store that fails or refuses the key does not keep a voter from starting, because the queue works without it.
+    """
+    if not settings.node.is_voter or settings.data.store is None:
+        return None
+
+    def folder() -> str | None:
+        formation_id = known.replica.voter_table.formation_id if (known := voter()) is not None else ""
+        return folder_of(identity().cluster_id or "", formation_id) if formation_id else None
+
+    access = partial(configured_access, settings.data, aws_variables())
+    try:
+        return ObjectStore(access, node_id=settings.node.node_id, folder=folder, clock=clock)
+    except BadAccess as fault:
+        raise StartRefused(str(fault)) from None
+
+
+def start_store(
+    store: ObjectStore, voter: Voter, transfers: Transfers, settings: Settings, identity: Identity, loops: Loops
+) -> StoreUpkeep:
+    """Start the loops that probe the store, move this voter's files to it, and do the leader's work on it."""
+    assert isinstance(transfers, StoreTransfers)
+    voter.replicator.objects = store
+    upkeep = StoreUpkeep(
+        store,
+        replica=voter.replica,
+        consensus=voter.consensus,
+        leads=voter.replicator.leads,
+        backup=lambda: backup_frames(
+            lambda: voter.replica.machine, voter.archive, identity.cluster_id or "", identity.node_id
+        ),
+        settings=settings,
+        cache=settings.node.data_dir.absolute() / CACHE_DIRECTORY,
+    )
+    mover = Mover(store, transfers, keeps_cache=settings.node.is_worker)
+    loops.continuous("store_probe", partial(store.watch, settings.data.sync_s))
+    loops.continuous("store_mover", partial(mover.run, settings.data.sync_s))
+    loops.every("store_upkeep", ROUND_S, upkeep.run, deadline_s=4 * TASK_S)
+    return upkeep
