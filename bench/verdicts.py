@@ -1,6 +1,6 @@
 """Checks the ratings and the verdict against known strengths, with the product's own planners and rating code.
 
-    python -m bench.verdicts                       every case at 10, 50 and 200 generations; about 10 minutes
+    python -m bench.verdicts                       every case at 10, 50 and 200 generations; about 6 minutes
     python -m bench.verdicts --generations 20 --runs 50 --only loop
 
 Only the games are simulated. A trained model has the strength of the model that it started from, plus the case's gain.
