@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 
 from chaos.live.builds import older_build
-from ringraft.client import ApiError, SyncQueue
 from ringraft.state.model import COMMAND_VERSION
 from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
 
-NEWER = "/games/nim/remove"
-"""A route whose command the older build lacks. Once all voters support it, it answers 404 for the unknown game."""
+NEWER = "/datasets/hex5/delete"
+"""A route whose command the older build lacks. Once all voters support it, it answers 404 for the empty dataset."""
 
 
 @pytest.fixture
@@ -48,10 +47,17 @@ def agree(cluster: Cluster) -> bool:
 
 def test_new_commands_wait_for_the_last_voter_and_nothing_is_lost(cluster: Cluster, old: Path) -> None:
     added: list[str] = []
+    played: list[str] = []
 
     def work() -> None:
         for name in ("n1", "n2", "n3"):
             added.extend(cluster.add(name, work_type="selfplay") for _ in range(10))
+        added.append(cluster.add(work_type="selfplay", config={"board_type": "hex8"}, priority=90))
+        played.append(f"{len(played):064x}")
+        for item in cluster.claim("selfplay", max_items=100):
+            result = {"games": 5, "sha256": played[-1]}
+            done = {"work_id": item["work_id"], "token": item["lease"]["token"], "result": result}
+            cluster.post("n1", "/work/complete", done).ok()
         eventually(lambda: agree(cluster))
 
     work()
@@ -62,16 +68,16 @@ def test_new_commands_wait_for_the_last_voter_and_nothing_is_lost(cluster: Clust
         refused = cluster.post(name, NEWER, {}).refused(503, "upgrading")
         assert refused["retryable"] and refused["outcome"] == "not_applied"
         assert "n3" in refused["detail"]
-        command = {"work_type": "ringraft.run", "config": {"command": ["true"]}}
-        assert "every voter is upgraded" in cluster.post(name, "/work/add", command).refused(503, "upgrading")["detail"]
-        with SyncQueue([cluster.nodes["n3"].url]) as queue, pytest.raises(ApiError, match=r"upgrade .*n3, then"):
-            queue.run(["true"])
+        loop = {"board_type": "hex8", "window_games": 100}
+        assert "upgrade all voters" in cluster.post(name, "/loop/start", loop).refused(503, "upgrading")["detail"]
         work()
     restart(cluster, "n3", ROOT)
     eventually(lambda: cluster.post("n1", NEWER, {}).status == 404)
     work()
     for name in cluster.nodes:
         assert cluster.get(name, "/work/status?consistency=linearizable").ok()["total_items"] == len(set(added))
+        listed = cluster.get(name, "/datasets/hex8/items").ok()["items"]
+        assert [file["sha256"] for item in listed for file in item["files"]] == played
 
     assert cluster.nodes["n3"].terminate() == 0
     cluster.nodes["n3"].build = old
