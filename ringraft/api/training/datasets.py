@@ -207,10 +207,11 @@ def _import_op(key: str, body: Body) -> ImportGames:
 async def change(call: Call) -> Reply:
     """Import into a dataset, or delete it. Both can be repeated, so they need no idempotency key."""
     forwarded = Forwarded("POST", call.request.path, {}, call.body)
-    # Only the leader is sure to know the game.
-    elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
-    if elsewhere is not None:
-        return elsewhere
+    # Only the leader is sure to know the game. An older leader lacks the route, so this node refuses the command.
+    if call.node.replica.machine.tables.version >= datasets.DATASETS_SINCE:
+        elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
+        if elsewhere is not None:
+            return elsewhere
     key = _key(call)
     op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
     outcome = await submit(call, Command(op), forwarded)
