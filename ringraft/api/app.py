@@ -32,7 +32,7 @@ from ringraft.api.server.responses import MAP
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
-from ringraft.api.training import datasets, elo, games, models, plans, priorities, progress
+from ringraft.api.training import datasets, elo, games, loops, models, plans, priorities, progress
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, groups, locks, offline, output, output_sync, policy, schedules, search
 from ringraft.api.work import routes as work
@@ -76,6 +76,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *nodes.routes(),
         *gossip.routes(),
         *plans.routes(),
+        *loops.routes(),
         *elo.routes(),
         *admin.routes(),
         *config.routes(),

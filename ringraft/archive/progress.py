@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.store import backfill
+from ringraft.state.datasets import SEPARATOR, key_of
+from ringraft.state.loops import generation_of
 from ringraft.state.records import Item
 from ringraft.state.training import games_played, sha256_of, trained_model, unpacked, unpacked_map
 from ringraft.training.ratings.results import GAMES_MAX
@@ -51,7 +53,7 @@ class ProgressTables:
 def _games(item: Item) -> tuple[str, int]:
     assert item.end is not None
     games = games_played(unpacked(item.end.result), unpacked(item.spec.new.config))
-    return item.spec.new.class_key, min(games, GAMES_MAX)
+    return key_of(item.spec.new), min(games, GAMES_MAX)
 
 
 def _add_model(connection: sqlite3.Connection, item: Item) -> None:
@@ -72,10 +74,13 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
         "bytes": file["bytes"] if type(file.get("bytes")) is int else None,
         "losses": dict(islice(losses, LOSSES_MAX)),
     }
+    # Loops of release 0.2 counted from 0, and their trainings had no window.
+    if item.spec.new.span is not None and (generation := generation_of(item.spec.work_id)):
+        details["generation"] = generation
     connection.execute(
         "INSERT INTO trained VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET at_wall_ms = excluded.at_wall_ms, "
         "details = excluded.details WHERE excluded.at_wall_ms < trained.at_wall_ms",
-        (item.spec.new.class_key, model.hex(), item.end.wall_ms, json.dumps(details)),
+        (key_of(item.spec.new), model.hex(), item.end.wall_ms, json.dumps(details)),
     )
 
 
@@ -91,6 +96,12 @@ def trained_models(connection: sqlite3.Connection, config: str, limit: int) -> t
     sql = "SELECT model, at_wall_ms, details FROM trained WHERE config = ? ORDER BY at_wall_ms, model LIMIT ? OFFSET ?"
     rows = connection.execute(sql, (config, limit, len(older)))
     return [{"model": model, "at_wall_ms": at_ms, **json.loads(details)} for model, at_ms, details in rows], older
+
+
+def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:
+    """The models that were trained in any experiment of a variant."""
+    sql = "SELECT model FROM trained WHERE config > ? AND config < ?"
+    return {model for (model,) in connection.execute(sql, (variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))}
 
 
 def last_activity(connection: sqlite3.Connection) -> dict[str, int]:

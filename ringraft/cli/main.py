@@ -31,7 +31,7 @@ SECTIONS = {
     },
     "Training": {
         "game": ("training.game:game", "Create, check and register your own games."),
-        "loop": ("training.plans:loop", "Run self-play, training and evaluation in a loop."),
+        "loop": ("training.loops:loop", "Run self-play, training and evaluation in a loop."),
         "model": ("training.models:model", "Show or change the best model of each game variant."),
         "dataset": ("training.dataset:dataset", "Show, export and import the games that trainings use."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),

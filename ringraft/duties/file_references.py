@@ -11,7 +11,7 @@ from typing import Final
 
 from ringraft.state import datasets
 from ringraft.state.model import WindowSize
-from ringraft.state.records import DatasetRecord, Item
+from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item
 from ringraft.state.tables import Tables
 
 NAME_CHARS: Final = 64
@@ -79,6 +79,9 @@ def _named_by_records(tables: Tables) -> Iterable[str]:
         yield from (sha256.hex() for sha256 in tally.files)
     for campaign in tables.campaigns.values():
         yield from _named_in(campaign.order.config)
+    for loop in tables.loops.values():
+        if loop.state not in (DONE, CANCELLED):
+            yield from _named_in(loop.order.opening if loop.order is not None else loop.step_config)
     for schedule in tables.schedules.values():
         yield from _named_in(schedule.order.item.config)
 

@@ -16,14 +16,15 @@ from ringraft.state.commands import Claim
 from ringraft.state.model import Applied
 
 READYING_EVENTS = frozenset(
-    {"WORK_ADDED", "WORK_RELEASED", "WORK_EXPIRED", "WORK_RETRIED", "WORK_UNBLOCKED", "HOST_ONLINE"}
-)
+    {"WORK_ADDED", "WORK_RELEASED", "WORK_EXPIRED", "WORK_RETRIED", "WORK_UNBLOCKED", "HOST_ONLINE",
+     "SELFPLAY_COMPLETE"}
+)  # fmt: skip
 """Events that may make one item claimable."""
 
 RESUMED_EVENTS = frozenset(
     {"WORK_TYPE_RESUMED", "NODE_UNDRAINED", "CONFIG_QUARANTINE_LIFTED", "NODE_LIMITS_CHANGED", "CAMPAIGN_CREATED",
      "CAMPAIGN_RESUMED", "CAMPAIGN_TARGET_CHANGED", "CAMPAIGNS_RELEASED", "GANG_TIMED_OUT", "GAME_ADDED",
-     "GAME_REMOVED", "HOST_FORGOTTEN"}
+     "GAME_REMOVED", "HOST_FORGOTTEN", "LOOP_RESUMED", "LOOP_CHANGED", "LOOP_GENERATION", "LOOP_FINISHED"}
 )  # fmt: skip
 """Events that may make many items claimable."""
 

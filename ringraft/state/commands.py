@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import Limits, NewItem, Since, WindowSize, record
-from ringraft.state.records import CampaignOrder, ScheduleOrder, StageDefaults, VoterRecord
+from ringraft.state.records import CampaignOrder, EndlessOrder, ScheduleOrder, StageDefaults, VoterRecord
 
 GROUP_WEIGHT = 500
 """Weight of a command on a whole group. A group may have thousands of items, so the command gets its own entry."""
@@ -540,6 +540,39 @@ class EndCampaign:
 
 
 @record
+class StartLoop:
+    """Start an endless training loop. Result: ``{status: started, id}``."""
+
+    loop_id: str
+    settings: bytes
+    order: EndlessOrder
+    trained: int = 0
+    """The generation of the newest model so far."""
+    by: str = ""
+
+
+@record
+class ControlLoop:
+    """Pause, resume or cancel a training loop. Result: ``{status: paused|resumed|cancelled, id, count?}``."""
+
+    loop_id: str
+    action: str
+    by: str = ""
+
+
+@record
+class ChangeLoop:
+    """Change the settings of a training loop. Result: ``{status: set, id}``."""
+
+    loop_id: str
+    changes: bytes
+    """All changes since its start."""
+    basis: bytes = b""
+    """The changes before this one, so that none is lost."""
+    order: EndlessOrder | None = None
+
+
+@record
 class HoldCampaigns:
     """Start or stop throttling all campaigns because the queue is long (see ``HeldRecord``). Result: ``{}``."""
 
@@ -692,6 +725,7 @@ Op = (
     | CreateCampaign | PauseCampaign | ResumeCampaign | SetTarget | EndCampaign | HoldCampaigns | SetFactors
     | SetCurriculum | PromoteModel | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
     | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
+    | StartLoop | ControlLoop | ChangeLoop
 )  # fmt: skip
 
 
@@ -714,7 +748,7 @@ def weight(op: object) -> int:
             return OP_WEIGHT + len(leases)
         case Complete(spawn=spawn):
             return OP_WEIGHT + 1 + len(spawn)
-        case ImportGames() | DeleteDataset():
+        case ImportGames() | DeleteDataset() | ControlLoop():
             return GROUP_WEIGHT
         case EndCampaign() | ResetQueue() | Cancel(group=str()) | Retry(group=str()) | SetPriority(group=str()):
             return GROUP_WEIGHT

@@ -81,7 +81,8 @@ def has_games(tables: Tables, key: str) -> bool:
 
 def size_of(order: CampaignOrder) -> WindowSize:
     """The window of a training campaign."""
-    return (order.window_games, 0, 0) if order.window_games else (0, order.window, 0)
+    size = (order.window_games, 0, order.window_files)
+    return size if any(size) else (0, order.window, 0)
 
 
 def default_size(tables: Tables) -> WindowSize:

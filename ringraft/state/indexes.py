@@ -16,7 +16,7 @@ from ringraft.state.containers.ordered_index import OrderedIndex
 from ringraft.state.groups import GroupCounts
 from ringraft.state.items import Items
 from ringraft.state.matching import Load, need_of
-from ringraft.state.model import LEASED, PENDING
+from ringraft.state.model import LEASED, LOOP_PREFIX, PENDING
 from ringraft.state.records import (
     CampaignRecord,
     ClassKey,
@@ -132,6 +132,8 @@ class Indexes:
         """(work_type, substate) -> number of items."""
         self.campaign_items: dict[str, dict[str, None]] = {}
         """campaign id -> ids of its live items."""
+        self.loop_items: dict[str, dict[str, None]] = {}
+        """loop id -> ids of its live items."""
         self.open_campaigns: dict[ClassKey, int] = {}
         """class -> number of campaigns that have not ended."""
         self.rules: dict[str, dict[str, None]] = {}
@@ -269,6 +271,8 @@ class Indexes:
             self.unique[spec.new.unique_key] = spec.id
         if spec.minted is not None:
             self.campaign_items.setdefault(spec.minted[0], {})[spec.id] = None
+        if spec.id.startswith(LOOP_PREFIX):
+            self.loop_items.setdefault(spec.id.partition(".")[0], {})[spec.id] = None
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
@@ -294,6 +298,10 @@ class Indexes:
             del self.campaign_items[spec.minted[0]][spec.id]
             if not self.campaign_items[spec.minted[0]]:
                 del self.campaign_items[spec.minted[0]]
+        if spec.id.startswith(LOOP_PREFIX):
+            del self.loop_items[loop_id := spec.id.partition(".")[0]][spec.id]
+            if not self.loop_items[loop_id]:
+                del self.loop_items[loop_id]
         for name in spec.dependencies:
             waiting = self.dependents[name]
             del waiting[bisect_left(waiting, (spec.seq, spec.id))]

@@ -44,6 +44,7 @@ def check(machine: StateMachine) -> None:
     check_faults(tables)
     check_voters(tables)
     check_campaigns(tables)
+    check_loops(tables)
     check_configs(tables)
     check_datasets(tables)
     check_schedules(tables)
@@ -223,6 +224,22 @@ def check_datasets(tables: Tables) -> None:
         assert totals == dataset.totals and seen.issuperset(starts), f"the totals of {key} do not match its items"
 
 
+def check_loops(tables: Tables) -> None:
+    """Check each loop against its campaigns and items."""
+    assert tables.loops.keys() == tables.loop_usage.keys(), "loops and their usage do not match"
+    for record in tables.campaigns.values():
+        if record.order.loop and not record.has_ended:
+            state = tables.loops[record.order.loop].state
+            assert record.state == state, f"{record.campaign_id} is {record.state}, but its loop is {state}"
+    for name, loop in tables.loops.items():
+        live = [tables.items[work_id] for work_id in tables.indexes.loop_items.get(name, ())]
+        assert loop.state != "PAUSED" or not any(item.is_ready for item in live), (
+            f"{name} is paused but has ready items"
+        )
+        has_driver = loop.order is not None or any(item.spec.id == loop.step for item in live)
+        assert loop.has_ended or has_driver, f"{name} has not ended, but has no unfinished step"
+
+
 def check_campaigns(tables: Tables) -> None:
     """Check each campaign's progress counters against its items."""
     assert tables.campaigns.keys() == tables.tallies.keys(), "campaigns and their progress counters do not match"
@@ -277,6 +294,7 @@ def check_indexes(tables: Tables) -> None:
     for name in (
         *by_items,
         "campaign_items",
+        "loop_items",
         "live_of",
         "leased_of",
         "loads",

@@ -13,10 +13,10 @@ from typing import Any
 from weakref import WeakSet
 
 from ringraft.state import commands as ops
-from ringraft.state import snapshot, view
+from ringraft.state import loops, snapshot, view
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.datasets import DATASETS_SINCE
-from ringraft.state.decide import campaign, claim, dataset, finish, gang, idempotency, lock, node, preempt, time
+from ringraft.state.decide import campaign, claim, dataset, finish, gang, idempotency, lock, loop, node, preempt, time
 from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
 from ringraft.state.digest import Digest
 from ringraft.state.encoding.codec import Record, pack_item, pack_spec
@@ -24,6 +24,7 @@ from ringraft.state.encoding.versions import agreed_version
 from ringraft.state.model import (
     BASELINE,
     EVENTS_PER_ENTRY,
+    LOOP_PREFIX,
     Applied,
     Command,
     Done,
@@ -203,6 +204,7 @@ class StateMachine:
         indexes = tables.indexes
         finished: list[str] = []
         ended_or_retried: list[campaign.Change] = []
+        of_loops: dict[str, list[campaign.Change]] = {}
         for work_id, new in decision.items.items():
             old = tables.items.swap(work_id, new)
             if new is old:
@@ -215,6 +217,8 @@ class StateMachine:
                     ended_or_retried.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
+                if work_id.startswith(LOOP_PREFIX) and tables.version >= loops.LOOPS_SINCE:
+                    of_loops.setdefault(loops.loop_id_of(work_id), []).append((old, new))
             indexes.replace(old, new)
         if decision.classes:
             for class_key, record in decision.classes.items():
@@ -240,6 +244,9 @@ class StateMachine:
         if ended_or_retried:
             followed = self._guarded(campaign.follow, ended_or_retried, at)
             if not isinstance(followed, Rejected):
+                self._install(followed, at)
+        for loop_id, changes in of_loops.items():
+            if isinstance(followed := self._guarded(loop.follow, loop_id, changes, at), Decision):
                 self._install(followed, at)
 
     def _put_records(self, records: Mapping[RecordId, Any]) -> None:

@@ -86,6 +86,8 @@ TOKENS_PER_ENTRY = 4096
 
 ATTEMPTS_DEFAULT = 3
 
+LOOP_PREFIX = "loop-"
+"""The start of the id of a training loop, and so of the ids of its items."""
 RUN_TYPE = "ringraft.run"
 """The work type of ``ringraft run``. It repeats ``base.run_config``, because this package imports no other."""
 

@@ -36,7 +36,7 @@ CampaignRef = tuple[str, int, int]
 """(lower-case campaign id, ``CampaignRecord.born``, units): the campaign that created an item, and the item's size."""
 
 ACTIVE, PAUSED = "ACTIVE", "PAUSED"
-DONE, CANCELLED = "DONE", "CANCELLED"
+DONE, CANCELLED, FAILED = "DONE", "CANCELLED", "FAILED"
 
 HOLD = "campaigns"
 """The name of the only ``HeldRecord``."""
@@ -80,6 +80,10 @@ class CampaignOrder:
     """As in ``NewItem``."""
     window_games: Annotated[int, Since(7)] = 0
     """Training campaigns: the games in the window. If set, it replaces ``window``."""
+    window_files: Annotated[int, Since(7)] = 0
+    """Training campaigns: the files in the window. If set, it replaces ``window``."""
+    loop: Annotated[str, Since(7)] = ""
+    """The endless loop that the campaign is a part of."""
 
 
 @record
@@ -138,6 +142,79 @@ class TallyRecord:
     """The error of the newest failed item, until an item completes."""
     file_counts: Annotated[tuple[int, ...], Since(6)] = ()
     """Training campaigns: the number of files of each self-play item in the window; empty if each has one."""
+
+
+@record
+class EndlessOrder:
+    """What an endless loop runs."""
+
+    play: CampaignOrder
+    train: CampaignOrder
+    gate: bytes
+    """The packed config of the gauntlet that follows each training, without its candidate."""
+    opening: bytes
+    """Packed, by work type: the fields that replace those of an item's config until the first model is judged."""
+    gates_max: int = 1
+    """No training starts while this many models are being judged."""
+
+
+@record
+class LoopRecord:
+    """A training loop and its status."""
+
+    loop_id: str
+    class_key: str
+    experiment: str
+    settings: bytes
+    """The packed settings that it was started with. The state machine does not read them, nor ``changes``."""
+    created_wall_ms: int
+    changed_wall_ms: int
+    by: str = ""
+    state: str = ACTIVE
+    why: str = ""
+    failed_item: str = ""
+    changes: bytes = b""
+    """The packed settings that were changed since."""
+    report: bytes = b""
+    """The packed result of the newest step, or an endless loop's history."""
+    step: str = ""
+    """With an end: the id of the newest step."""
+    step_config: bytes = b""
+    """With an end: the config of the step that failed, from which the loop is resumed."""
+    order: EndlessOrder | None = None
+    """Set for an endless loop, as are the fields below."""
+    has_opening: bool = False
+    trained: int = 0
+    """The generation of the newest model."""
+    trained_games: int = 0
+    """``UsageRecord.games`` when that model was trained."""
+    gates: int = 0
+    """The number of models that are being judged."""
+    failures: int = 0
+    """The trainings in a row that gave no model that can play."""
+    avoided: str = ""
+    """The node on which the last training failed. The next one runs elsewhere if it can."""
+    minted: int = 0
+    """The number of a resumed campaign's first item, so that no id is used twice."""
+
+    @property
+    def key(self) -> str:
+        """The key of its dataset and models."""
+        return f"{self.class_key}:{self.experiment}" if self.experiment else self.class_key
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state not in (ACTIVE, PAUSED)
+
+
+@record
+class UsageRecord:
+    """What a loop has cost. It changes with every item, so it is not part of the larger ``LoopRecord``."""
+
+    loop_id: str
+    games: int = 0
+    busy_ms: tuple[int, ...] = (0, 0, 0)
+    """The time of all attempts at self-play, trainings and matches."""
 
 
 @record

@@ -39,6 +39,7 @@ from ringraft.state.records import (
     KeyRecord,
     LineageRecord,
     LockRecord,
+    LoopRecord,
     NodeLimitRecord,
     NodeRecord,
     PaceRecord,
@@ -52,6 +53,7 @@ from ringraft.state.records import (
     SubmitterRecord,
     TallyRecord,
     TokenRecord,
+    UsageRecord,
     VoterRecord,
     VoterTable,
     WeightRecord,
@@ -88,6 +90,8 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     GameRecord: lambda one: ("game", one.name),
     DatasetRecord: lambda one: ("dataset", one.key),
     GamesPageRecord: lambda one: ("games_page", (one.key, one.number)),
+    LoopRecord: lambda one: ("loop", one.loop_id),
+    UsageRecord: lambda one: ("usage", one.loop_id),
 }
 """The id of each record type that is installed through ``Decision.records`` and stored in ``Tables.by_kind``."""
 
@@ -137,6 +141,8 @@ class Tables:
         "lineages",
         "locks",
         "log_ms",
+        "loop_usage",
+        "loops",
         "membership",
         "mode",
         "node_limits",
@@ -214,22 +220,27 @@ class Tables:
         """One record while campaigns are throttled."""
         self.factors: dict[tuple[str, str], FactorRecord] = {}
         """By (``type``, ``config`` or ``curriculum``, name)."""
-        self.configs: dict[str, ConfigRecord] = {}
         self.schedules: dict[str, ScheduleRecord] = {}
         self.audit: dict[int, AuditRecord] = {}
         """The audit trail by number, oldest first."""
         self.pins: dict[bytes, PinRecord] = {}
-        self.lineages: dict[str, LineageRecord] = {}
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, from version 5 on."""
-        self.games: dict[str, GameRecord] = {}
-        self.datasets: dict[str, DatasetRecord] = {}
-        self.game_pages: dict[tuple[str, int], GamesPageRecord] = {}
+        self._init_training()
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
         """The final items whose dependents have not been re-evaluated, oldest first."""
         self.indexes = Indexes(self.items)
         self.forget_matches()
+
+    def _init_training(self) -> None:
+        self.games: dict[str, GameRecord] = {}
+        self.configs: dict[str, ConfigRecord] = {}
+        self.lineages: dict[str, LineageRecord] = {}
+        self.datasets: dict[str, DatasetRecord] = {}
+        self.game_pages: dict[tuple[str, int], GamesPageRecord] = {}
+        self.loops: dict[str, LoopRecord] = {}
+        self.loop_usage: dict[str, UsageRecord] = {}
 
     def forget_matches(self) -> None:
         """Clear the cached matches of items to workers, after nodes or games changed. They are not replicated."""
@@ -265,6 +276,8 @@ class Tables:
             "game": self.games,
             "dataset": self.datasets,
             "games_page": self.game_pages,
+            "loop": self.loops,
+            "usage": self.loop_usage,
         }
 
     def dismantle(self) -> Iterator[None]:

@@ -78,6 +78,11 @@ def games_played(result: Any, config: Any) -> int:
     return 0
 
 
+def wants_more_games(result: Any) -> bool:
+    """Whether a training answered ``{"model": null}``: it had too little new data, which is no failure."""
+    return isinstance(result, Mapping) and result.get("model", "") is None
+
+
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
     """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
     given = result.get("model") if isinstance(result, Mapping) else None

@@ -22,4 +22,5 @@ def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, 
         "on_dependency_failure": "run",
         "priority": PLAN_PRIORITY,
         "max_attempts": PLAN_ATTEMPTS,
+        **({"game_dataset": {"name": config["name"]}} if config.get("name") else {}),
     }

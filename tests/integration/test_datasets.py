@@ -83,7 +83,7 @@ def test_a_loop_and_then_a_campaign_train_on_windows_of_one_dataset_through_a_ki
     times = [float(time) for time, _, _ in second]
     assert times == sorted(set(times))
     assert second[:2] == first[-2:], "the files that stay in the window are the same copies"
-    assert "files" not in toy.item(f"{name}.g1.train.0")["config"]
+    assert "files" not in toy.item(f"{name}.g2.train.0")["config"]
     views = [toy.get(node, "/datasets/toy/items").ok() for node in ("n1", "n2", "n3")]
     assert views[0] == views[1] == views[2] and len(views[0]["items"]) == 6
 

@@ -1,4 +1,4 @@
-"""Routes of plans: gauntlets, tournaments, training loops and CMA-ES searches.
+"""Routes of plans: gauntlets, tournaments and CMA-ES searches. ``loops`` extends them.
 
 A plan runs as a chain of steps. Each step is a work item that adds the next games and the next step. The status of a
 plan is the result of its newest finished step.
@@ -17,10 +17,9 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
 from ringraft.api.server.query import PAGE_MAX, PAGING
-from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, TIME, array, enum, page, shape
+from ringraft.api.server.responses import ANY, MAP, TEXT, TEXT_OR_NULL, TIME, array, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.work.routes import find_item
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
@@ -29,13 +28,14 @@ from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.games.description import OPTIONS, Description
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.state.records import ItemSpec
+from ringraft.state.commands import Op
+from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.training import catalog
 from ringraft.training.plan_item import WORK_TYPE, plan_item
-from ringraft.training.planners import cmaes, gauntlet, loop, tournament
+from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.steps import FinishedItem, Reporter
 from ringraft.worker.task import ArgumentError
@@ -90,23 +90,26 @@ class Plans:
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
-        needs_dataset = self._kind.name == "loop" and loop.needs_dataset(call.body)
-        if name_of_game not in catalog.RESERVED or needs_dataset:
-            # Only the leader is sure to know the game's newest version and the workers.
+        if self._needs_leader(call.body):
             elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
                 return elsewhere
-        if needs_dataset and (why := why_no_windows(call.node.replica.machine.tables)):
-            raise Problem("upgrading", f"window_games, and a window above {loop.WINDOW_MAX}, need release 0.3: {why}")
         config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
         ensure_key(call, forwarded)
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
-        op = call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
+        op = await self._first_op(call, name, config)
         outcome = await submit(call, call.command(self._verb, op), forwarded, self._verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
+
+    def _needs_leader(self, body: dict[str, Any]) -> bool:
+        """Only the leader is sure to know a registered game's newest version, and the workers."""
+        return body.get("board_type", self._kind.default_game) not in catalog.RESERVED
+
+    async def _first_op(self, call: Call, name: str, config: dict[str, Any]) -> Op:
+        return call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
 
     def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Build the config of a run's first step: the request plus facts about the game. Raises Problem."""
@@ -124,16 +127,21 @@ class Plans:
             raise Problem("invalid_field", str(fault)) from None
         return dict(sorted(config.items()))
 
+    def _shapes(self, call: Call, config: Mapping[str, Any]) -> list[ShapeKey]:
+        """Return what a worker must offer to run the steps of this run, and each of its stages."""
+        tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
+        stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
+        step = plan_item("it", "it", {})
+        items = (call.service.submission.new_item(one, call.principal, "", []) for one in (step, *stages))
+        return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]
+
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
         """Return the reasons why the registered workers could not run the items of this run."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
-        stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
         waiting: dict[str, list[str]] = {}
-        for item in (plan_item("it", "it", {}), *stages):
-            new = with_game(tables, call.service.submission.new_item(item, call.principal, "", []))
-            why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
-            if why is not None:
-                waiting.setdefault(why, []).append(new.work_type)
+        for needs in self._shapes(call, config):
+            if (why := unsatisfiable_because(tables, needs)) is not None:
+                waiting.setdefault(why, []).append(needs[0])
         found = [f"this run's {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
         hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
         return found if hint is None else [*found, hint]
@@ -163,8 +171,14 @@ class Plans:
             ) from None
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
+        others = await self._other_rows(call) if cursor is None else []
+        rows += [row for row in others if row["id"] not in firsts]
         rows.sort(key=lambda row: (row["state"] not in ENDED, row["created_at"]), reverse=True)
         return Reply({"items": rows, "next_cursor": following})
+
+    async def _other_rows(self, call: Call) -> list[dict[str, Any]]:
+        """The rows that the first page has even if the archive lacks their first step."""
+        return []
 
     def _is_own(self, item: Mapping[str, Any]) -> bool:
         return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
@@ -192,8 +206,7 @@ class Plans:
         start = next((step for step in recent if self._is_own(step) and _result_of(step)), None)
         report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
         requested = {key: first["config"].get(key) for key in ("board_type", "num_players")}
-        simple = {key: value for key, value in report.items() if not isinstance(value, list | dict)}
-        return {**requested, **simple, "created_at": first["created_at"]}
+        return {**requested, **scalars(report), "created_at": first["created_at"]}
 
     async def _report(self, call: Call, name: str, item: dict[str, Any]) -> dict[str, Any]:
         """Report the progress of ``name`` (a gauntlet or the like) by following its chain of items from ``item``."""
@@ -237,6 +250,10 @@ class Plans:
         return report | {"items": dict(counts)}
 
 
+def scalars(report: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in report.items() if not isinstance(value, list | dict)}
+
+
 def _result_of(step: Mapping[str, Any]) -> dict[str, Any]:
     return dict(step["result"]) if isinstance(step["result"], dict) else {}
 
@@ -260,16 +277,15 @@ def _as_params(game: Description, config: dict[str, Any]) -> list[Fault]:
     return faults
 
 
-def _body(own: Object) -> Object:
+def with_needs(own: Object) -> Object:
     return replace(own, fields={**own.fields, **NEEDS})
 
 
 KINDS = (
-    Kind("gauntlet", _body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
-    Kind("cmaes", _body(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
-    Kind("loop", _body(loop.BODY), loop.Loop.of, loop.report, ("selfplay", "training", "evaluation")),
+    Kind("gauntlet", with_needs(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
+    Kind("cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
     Kind(
-        "tournament", _body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
+        "tournament", with_needs(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
         catalog.TOURNAMENT_GAME,
     ),
 )  # fmt: skip
@@ -288,38 +304,40 @@ EXAMPLES: Mapping[str, Any] = {
 
 
 def routes() -> list[Route]:
-    table = []
+    return [route for kind in KINDS for route in routes_of(Plans(kind), kind)]
+
+
+def routes_of(plans: Plans, kind: Kind, more: tuple[str, ...] = (), problems: tuple[str, ...] = ()) -> list[Route]:
+    """``more`` are further fields of a status, and ``problems`` further reasons to refuse a start."""
     started = shape({"status": enum("started"), "id": TEXT, "warnings": array(TEXT)})
-    for kind in KINDS:
-        plans, (starts, reads) = Plans(kind), SUMMARIES[kind.name]
-        name = f"{kind.name}-0123456789ab"
-        done = kind.report(name, EXAMPLES[kind.name], {})
-        report = shape(
-            {"id": TEXT, "error": TEXT_OR_NULL, "state": TEXT},
-            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT}
-            | ({"files_left_out": COUNT} if kind.name == "loop" else {}),
-        )
-        fields = {"id": TEXT, "state": TEXT, "error": TEXT_OR_NULL, "created_at": TIME}
-        simple = [field for field, value in done.items() if not isinstance(value, list | dict)]
-        others = (*simple, "board_type", "num_players", "next", "why", "files_left_out", "gauntlet", "final", "best")
-        row = shape(fields, optional={field: ANY for field in others if field not in fields})
-        example = {"id": name, "error": None, "created_at": "2026-01-31T12:00:00.000Z"} | {f: done[f] for f in simple}
-        limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
-        table += [
-            Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} runs", "training",
-                  answers=[Answer(200, "Newest first; within a page, unfinished runs come first.", page(row),
-                                  {"items": [example], "next_cursor": None})],
-                  problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
-            Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
-                  answers=[Answer(200, "The run was started.", started,
-                                  {"status": "started", "id": name, "warnings": []})],
-                  problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
-                  body_example=EXAMPLES[kind.name], writes=True),
-            Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
-                  answers=[Answer(200, "The run's latest progress report, updated with the items finished since.",
-                                  report,
-                                  {"id": name, "error": None, **done})],
-                  problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-                  query={"id": Field(ID, "The id that the start request returned.", required=True)}),
-        ]  # fmt: skip
-    return table
+    starts, reads = SUMMARIES[kind.name]
+    name = f"{kind.name}-0123456789ab"
+    done = kind.report(name, EXAMPLES[kind.name], {})
+    report = shape(
+        {"id": TEXT, "error": TEXT_OR_NULL, "state": TEXT},
+        optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT}
+        | dict.fromkeys(more, ANY),
+    )
+    fields = {"id": TEXT, "state": TEXT, "error": TEXT_OR_NULL, "created_at": TIME}
+    simple = [field for field, value in done.items() if not isinstance(value, list | dict)]
+    others = (*simple, "board_type", "num_players", "next", "why", "files_left_out", "gauntlet", "final", "best", *more)
+    row = shape(fields, optional={field: ANY for field in others if field not in fields})
+    example = {"id": name, "error": None, "created_at": "2026-01-31T12:00:00.000Z"} | {f: done[f] for f in simple}
+    limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
+    return [
+        Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} runs", "training",
+              answers=[Answer(200, "Newest first; within a page, unfinished runs come first.", page(row),
+                              {"items": [example], "next_cursor": None})],
+              problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
+        Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
+              answers=[Answer(200, "The run was started.", started,
+                              {"status": "started", "id": name, "warnings": []})],
+              problems=("queue_full", "idempotency_mismatch", "work_id_taken", *problems), body=kind.body,
+              body_example=EXAMPLES[kind.name], writes=True),
+        Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
+              answers=[Answer(200, "The run's latest progress report, updated with the items finished since.",
+                              report,
+                              {"id": name, "error": None, **done})],
+              problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
+              query={"id": Field(ID, "The id that the start request returned.", required=True)}),
+    ]  # fmt: skip

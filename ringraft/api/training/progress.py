@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from ringraft.api.server.responses import (
@@ -24,12 +25,13 @@ from ringraft.api.server.responses import (
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.training.verdict import VERDICT, view
-from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, trained_models
+from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, models_of_experiments, trained_models
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Field, Integer
 from ringraft.state.datasets import SEPARATOR
+from ringraft.state.records import ConfigRecord
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
@@ -53,53 +55,113 @@ async def configs(call: Call) -> Reply:
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     trained = set(times)
-    for key, record in call.node.replica.machine.tables.configs.items():
-        name = key.partition(SEPARATOR)[0]
-        times[name] = max(times.get(name, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
+    tables = call.node.replica.machine.tables
+    for key, record in tables.configs.items():
+        times[key] = max(times.get(key, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
+    for key, dataset in tables.datasets.items():
+        if SEPARATOR in key:
+            times[key] = max(times.get(key, 0), dataset.next_wall_ms)
+    # A variant whose games were all played by experiments has nothing of its own to show, so it comes last.
+    hollow = {key.partition(SEPARATOR)[0] for key in times if SEPARATOR in key} - {*tables.datasets, *tables.lineages}
     names = sorted(
-        (name for name in times if name and SEPARATOR not in name),
-        key=lambda name: (name not in trained, -times[name], name),
+        (name for name in times if name), key=lambda name: (name in hollow, name not in trained, -times[name], name)
     )
     return Reply({"items": [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]})
 
 
-async def progress(call: Call) -> Reply:
-    config, node = call.query["config"], call.node
+@dataclass(frozen=True, slots=True)
+class Line:
+    """The models of a variant or an experiment."""
+
+    generations: dict[str, int]
+    """The number of each model, oldest first."""
+    rows: list[dict[str, Any]]
+    """The details of the newest models."""
+    best: str | None
+    ratings: Ratings
+    """Those of the whole variant, so that its experiments are on one scale."""
+    simulations: int | None
+    rated: Mapping[str, Rating]
+
+
+async def _line(call: Call, key: str) -> Line:
+    node, (variant, _, experiment) = call.node, key.partition(SEPARATOR)
     assert node.results is not None, "only voters serve this route"
-    now_ms = node.clock.wall_ms()
-    since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
     await node.replica.wait_archived()
     try:
-        trained, older = await node.archive.read(lambda connection: trained_models(connection, config, MODELS_MAX))
-        played = await node.archive.read(lambda connection: games_by_minute(connection, config, since_ms))
+        trained, older = await node.archive.read(lambda connection: trained_models(connection, key, MODELS_MAX))
+        foreign = await node.archive.read(lambda connection: models_of_experiments(connection, variant))
         async with asyncio.timeout(RATINGS_WAIT_S):
-            ratings = await node.results.ratings(config)
+            ratings = await node.results.ratings(variant)
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
         raise Problem("rate_limited", "the ratings are still being computed; try again shortly") from None
-    record = node.replica.machine.tables.configs.get(config)
-    best, promoted_ms = (record.model.hex(), record.promoted_wall_ms) if record and record.model else (None, None)
+    configs = node.replica.machine.tables.configs
+    record = configs.get(key)
+    best = record.model.hex() if record and record.model else None
     simulations, rated = _comparable(ratings.rows, best)
-    hashes = {rating.model: model for model, rating in rated.items()}
+    # Models that were trained elsewhere count too: an experiment's if they were its best, the variant's if rated.
+    foreign |= {model for name, one in configs.items() if name.startswith(variant + SEPARATOR) for model in _bests(one)}
+    own = _bests(record) if record else set()
+    hashes = {one.model: model for model, one in rated.items() if model in own or not (experiment or model in foreign)}
     known = {hashes[agent]: at_ms for agent, at_ms in ratings.first_seen.items() if agent in hashes}
-    if best is not None:
-        known.setdefault(best, promoted_ms or now_ms)
+    if record is not None and best is not None:
+        promoted_ms = record.promoted_wall_ms or node.clock.wall_ms()
+        known[best] = min(known.get(best, promoted_ms), promoted_ms) if experiment else known.get(best, promoted_ms)
     for model in older:
         known.pop(model, None)
-    ordered = _oldest_first(trained, known)
-    numbered = list(enumerate(ordered, len(older) + 1))[-MODELS_MAX:]
-    line = [*older, *(row["model"] for row in ordered)]
-    judged = await asyncio.to_thread(_verdict, ratings, line, rated, best)
-    baselines = [rating for rating in ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
+    rows = _numbered(_oldest_first(trained, known), len(older), best)
+    generations = {model: number for number, model in enumerate(older, 1)}
+    generations |= {row["model"]: row["generation"] for row in rows}
+    return Line(generations, rows[-MODELS_MAX:], best, ratings, simulations, rated)
+
+
+def _bests(record: ConfigRecord) -> set[str]:
+    return {model.hex() for model in (record.model, *(model for _, model in record.earlier)) if model}
+
+
+def _numbered(rows: list[dict[str, Any]], before: int, best: str | None) -> list[dict[str, Any]]:
+    """Give each model its generation: the one that its loop gave it, or else the next number.
+
+    Once a loop has numbered a model, a guest that was only rated here is left out. It would shift the later numbers.
+    """
+    numbered, is_of_loop = [], False
+    for row in rows:
+        is_of_loop |= "generation" in row
+        if row["work_id"] is not None or row["model"] == best or not is_of_loop:
+            before = max(before + 1, row.get("generation", 0))
+            numbered.append(row | {"generation": before})
+    return numbered
+
+
+async def newest_generation(call: Call, key: str) -> int:
+    """The generation of the newest model of a variant or an experiment; 0 before the first. Raises Problem."""
+    tables = call.node.replica.machine.tables
+    if key not in tables.configs and key not in tables.lineages:
+        return 0
+    return max((await _line(call, key)).generations.values(), default=0)
+
+
+async def progress(call: Call) -> Reply:
+    key, node = call.query["config"], call.node
+    now_ms = node.clock.wall_ms()
+    since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
+    line = await _line(call, key)
+    try:
+        played = await node.archive.read(lambda connection: games_by_minute(connection, key, since_ms))
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    record = node.replica.machine.tables.configs.get(key)
+    baselines = [rating for rating in line.ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
     return Reply(
         {
-            "config": config,
-            "best": best,
-            "promoted_at": rfc3339(promoted_ms),
-            "simulations": simulations,
-            "verdict": judged,
-            "models": [_model(generation, row, rated.get(row["model"])) for generation, row in numbered],
+            "config": key,
+            "best": line.best,
+            "promoted_at": rfc3339(record.promoted_wall_ms if record and line.best else None),
+            "simulations": line.simulations,
+            "verdict": await asyncio.to_thread(_verdict, line),
+            "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
             "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
             "games": _games(played, now_ms),
         }
@@ -129,9 +191,8 @@ def _oldest_first(trained: list[dict[str, Any]], known: Mapping[str, int]) -> li
     return sorted(by_model.values(), key=lambda row: row["at_wall_ms"])
 
 
-def _model(generation: int, row: Mapping[str, Any], rating: Rating | None) -> dict[str, Any]:
+def _model(row: Mapping[str, Any], rating: Rating | None) -> dict[str, Any]:
     return {
-        "generation": generation,
         **{name: value for name, value in row.items() if name != "at_wall_ms"},
         "created_at": rfc3339(row["at_wall_ms"]),
         "elo": rating and rating.elo,
@@ -141,12 +202,11 @@ def _model(generation: int, row: Mapping[str, Any], rating: Rating | None) -> di
     }
 
 
-def _verdict(ratings: Ratings, models: Sequence[str], rated: Mapping[str, Rating], best: str | None) -> dict[str, Any]:
-    """Judge ``models``, which are the hashes of all generations in order."""
-    agents = {model: rated[model].model if model in rated else model for model in models}
-    generations = {agent: generation for generation, agent in enumerate(agents.values(), 1)}
-    best = agents.get(best or "")
-    return view(verdict(ratings, list(generations), best), generations, best)
+def _verdict(line: Line) -> dict[str, Any]:
+    agents = {model: line.rated[model].model if model in line.rated else model for model in line.generations}
+    generations = {agents[model]: generation for model, generation in line.generations.items()}
+    best = agents.get(line.best or "")
+    return view(verdict(line.ratings, list(generations), best), generations, best)
 
 
 def _games(by_minute: Mapping[int, int], now_ms: int) -> dict[str, Any]:
@@ -205,7 +265,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/training/configs", configs, (Role.READER,), "List variants with games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
-              answers=[Answer(200, "Variants with models or ratings first, then the most recently active.",
+              answers=[Answer(200, "Variants and experiments with models first, then the most recently active.",
                               shape({"items": array(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
                               {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
@@ -216,7 +276,8 @@ def routes() -> list[Route]:
                   "rests on games that decided a promotion. `verdict` says whether the models are getting stronger: "
                   "`gain` is the Elo of `generation` over `first_generation`, and `recent_gain` over "
                   "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play.",
-              query={"config": Field(NAME, "A game and its number of players, such as `hex8_2p`.", required=True),
+              query={"config": Field(NAME, "A variant such as `hex8_2p`, or an experiment such as `hex8_2p:baseline`.",
+                                     required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),
                                      f"Seconds of history in which games are counted. Default: {SPAN_S}.")},
               answers=[Answer(200, "The progress; empty for an unknown variant.", PROGRESS, example)]),

@@ -1,4 +1,4 @@
-"""``ringraft gauntlet | tournament | cmaes | loop``. Each runs a plan: a chain of steps that add work items."""
+"""``ringraft gauntlet | tournament | cmaes``. Each runs a plan: a chain of steps that add work items."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import FINAL, paginate, parse_pairs
 from ringraft.cli.support.output import age, echo_err, escape_controls, plural, print_json, stderr_console
 from ringraft.cli.support.reasons import readable
-from ringraft.cli.support.request import Cell, Rows, get_command, show
+from ringraft.cli.support.request import Cell, Option, Rows, show
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.elo import HASH_CHARS, short_agent
+from ringraft.cli.training.elo import short_agent
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError, ClientError
 
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 POLL_S = 1.0
 OUTAGE_S = 120.0
 """``--wait`` retries for this long while no node answers. The plan itself survives elections and restarts."""
+BAR_COLUMNS = 14
+"""The width of the progress bar, which leaves room for its text in 80 columns."""
 CANCEL_ROUNDS_MAX = 5
 """Attempts to cancel a plan.
 
@@ -56,12 +58,21 @@ class Kind:
     """The extra columns of the ``list`` command for this kind of plan."""
     rows: tuple[Rows, ...] = ()
     """The tables that the ``status`` command prints."""
+    shown: Callable[[Report], Report] = lambda report: report
+    """Rewrites a status for people."""
+    summary_of: Callable[[Report], list[str]] | None = None
+    """The sentences that ``--wait`` ends with."""
+    cancels_itself: bool = False
+    """Whether the cluster has a route that cancels it."""
 
 
-def _group(kind: Kind) -> click.Group:
+def id_argument(kind: Kind) -> Option:
+    ids = completion.from_cluster(f"/{kind.name}/list", lambda answer: [row["id"] for row in answer["items"]])
+    return click.argument("id", metavar="ID", shell_complete=ids)
+
+
+def group_of(kind: Kind) -> click.Group:
     name, noun, example_id = kind.name, kind.noun, f"{kind.name}-3f9c2a71b0d4"
-    ids = completion.from_cluster(f"/{name}/list", lambda answer: [row["id"] for row in answer["items"]])
-    id_argument = click.argument("id", metavar="ID", shell_complete=ids)
     start_example = f"{name} start {kind.example}"
     group = click.Group(name, help=with_examples(kind.summary, start_example, f"{name} list"))
 
@@ -80,15 +91,21 @@ def _group(kind: Kind) -> click.Group:
         return await _list(target, kind, limit)
 
     @group.command(help=with_examples(f"Cancel a {noun} and its unfinished items.", f"{name} cancel {example_id}"))
-    @id_argument
+    @id_argument(kind)
     @cluster_command
     async def cancel(target: Target, id: str) -> int:
         return await _cancel(target, kind, id)
 
-    doc, example = f"Show the progress and results of a {noun}.", f"{name} status {example_id}"
-    group.add_command(
-        get_command("status", f"/{name}/status", doc, *kind.rows, example=example, options=(id_argument,))
-    )
+    @group.command(help=with_examples(f"Show the progress and results of a {noun}.", f"{name} status {example_id}"))
+    @id_argument(kind)
+    @cluster_command
+    @watchable
+    async def status(target: Target, id: str) -> int:
+        async with target.client() as client:
+            report = await client.get(f"/{name}/status", params={"id": id})
+        show(report if target.as_json else kind.shown(report), *kind.rows, as_json=target.as_json)
+        return ExitCode.OK
+
     return group
 
 
@@ -103,12 +120,13 @@ async def _start(target: Target, kind: Kind, body: dict[str, Any], *, wait: bool
             return ExitCode.OK
         echo_err(f"started {started['id']}, waiting")
         report = await _follow(client, kind, started["id"])
-    show(report, *kind.rows, as_json=target.as_json)
-    if report["state"] == "done":
-        return ExitCode.OK
-    why = report.get("why") or report["error"]
-    echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
-    return ExitCode.WORK_FAILED
+    show(report if target.as_json else kind.shown(report), *kind.rows, as_json=target.as_json)
+    if report["state"] != "done":
+        why = report.get("why") or report["error"]
+        echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
+    for line in kind.summary_of(report) if kind.summary_of is not None else ():
+        echo_err(line)
+    return ExitCode.OK if report["state"] == "done" else ExitCode.WORK_FAILED
 
 
 async def _list(target: Target, kind: Kind, limit: int) -> int:
@@ -137,6 +155,10 @@ async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
             return await client.get(f"/{kind.name}/status", params={"id": plan_id, "consistency": "linearizable"})
 
         report = await status()
+        # Without ``busy_s`` the cluster has no record of the loop, because it is not yet upgraded.
+        if kind.cancels_itself and "busy_s" in report and report["state"] not in ENDED:
+            count = (await client.post(f"/{kind.name}/cancel", {"id": plan_id}, key=client.new_key()))["count"]
+            report = await status()
         for _ in range(CANCEL_ROUNDS_MAX):
             if report["state"] in ENDED:
                 break
@@ -176,18 +198,26 @@ async def _follow(client: Client, kind: Kind, plan_id: str) -> Report:
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     console = stderr_console()
-    columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
+    text = TextColumn("{task.description}", markup=False)
+    columns = (BarColumn(BAR_COLUMNS), MofNCompleteColumn(), TimeElapsedColumn(), text)
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, logged, warnings = bar.add_task("", total=None), "", GroupWarnings(client, plan_id)
+        task, logged, said, warnings = bar.add_task("", total=None), "", "", GroupWarnings(client, plan_id)
         while (report := await _status(client, kind.name, plan_id))["state"] not in ENDED:
             if report["state"] == "running" and "items" in report:
                 done, total, activity = kind.advance(report)
                 items = report["items"]
                 finished = sum(items.get(state, 0) for state in FINAL)
-                detail = f"{activity}, {finished} of {sum(items.values())} items finished"
+                detail = f"{activity}, {finished} of {sum(items.values())} items done"
+                detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
                 bar.update(task, completed=done, total=total, description=escape_controls(detail))
                 if activity != logged and not console.is_terminal:
                     echo_err(logged := activity)
+            elif report["state"] == "paused":
+                bar.update(task, description="paused")
+            # An endless loop has no pending items for ``warnings`` to find.
+            stuck = report.get("why") if report.get("endless") else None
+            if stuck and stuck != said:
+                console.print(f"warning: {escape_controls(readable(said := stuck))}")
             for warning in await warnings.new():
                 console.print(f"warning: {escape_controls(warning)}")
             await asyncio.sleep(POLL_S)
@@ -209,19 +239,7 @@ async def _status(client: Client, name: str, plan_id: str) -> Report:
             return report
 
 
-LOOP_STEPS = {"train": "self-play", "judge": "training", "promote": "evaluation"}
-"""The activity to display for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
-
-
-def _loop_advance(report: Report) -> tuple[int, int | None, str]:
-    done, total = report.get("generation", 0), report.get("generations")
-    activity = LOOP_STEPS.get(report.get("step", ""))
-    if activity == "training" and done + 1 < (total or 0):
-        activity = "training and more self-play"
-    return done, total, f"generation {done + 1}: {activity}" if activity else "final match"
-
-
-def _interval(name: str) -> Cell:
+def interval_cell(name: str) -> Cell:
     return lambda row: row[name] and f"{row[name]['value']:.0f} ({row[name]['low']:.0f} to {row[name]['high']:.0f})"
 
 
@@ -229,49 +247,35 @@ def _fraction(done: str, total: str) -> Cell:
     return lambda row: f"{row.get(done, 0)}/{row[total]}" if total in row else None
 
 
-def _agent(name: str) -> Cell:
+def agent_cell(name: str) -> Cell:
     return lambda row: short_agent(str(row[name])) if row.get(name) else None
 
 
-gauntlet = _group(Kind(
+gauntlet = group_of(Kind(
     "gauntlet", "gauntlet", "Test a candidate model against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The main keys are board_type, "
     "candidate and opponents. An agent is a model's SHA-256, random or mcts-N.",
     "board_type=hex8 candidate=mcts-64 --wait",
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
-    {"CANDIDATE": _agent("candidate"), "!DECISION": "decision", "GAMES#": "games"},
-    (Rows("opponents", {"OPPONENT": _agent("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
-                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": _interval("elo"), "+LLR#": "llr",
+    {"CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
+    (Rows("opponents", {"OPPONENT": agent_cell("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
+                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": interval_cell("elo"), "+LLR#": "llr",
                         "+DISTINCT#": lambda row: row.get("distinct")}),),
 ))  # fmt: skip
-tournament = _group(Kind(
+tournament = group_of(Kind(
     "tournament", "tournament", "Play several agents against each other.",
     "The main keys are agents, board_type and format. An agent is a model's SHA-256, random or mcts-N.",
     "'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
     {"FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
-    (Rows("standings", {"RANK#": "rank", "!AGENT": _agent("agent"), "POINTS#": "points", "PLAYED#": "played",
+    (Rows("standings", {"RANK#": "rank", "!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
                         "WON#": "won", "+BUCHHOLZ#": "buchholz"}),),
 ))  # fmt: skip
-cmaes = _group(Kind(
+cmaes = group_of(Kind(
     "cmaes", "CMA-ES run", "Tune heuristic weights with CMA-ES.",
     "The main keys are board_type, generations and population.",
     "generations=20 population=8",
     lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
     {"GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
     (Rows("history", {"BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
-))  # fmt: skip
-loop = _group(Kind(
-    "loop", "training loop", "Run self-play, training and evaluation in a loop.",
-    "Each generation plays games, trains a model on them, and promotes the model if it beats the best one so far. The "
-    "main keys are board_type, generations (default 3) and three numbers of games: num_games of self-play per "
-    "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
-    "(200). gate=false promotes every model that can play. docs/training.md lists all keys.",
-    "board_type=hex5 generations=4 --wait",
-    _loop_advance,
-    {"GENERATIONS#": _fraction("generation", "generations"), "BEST MODEL": _agent("best")},
-    (Rows("history", {"GENERATION#": lambda row: row["generation"] + 1, "GAMES#": "games",
-                      "MODEL": lambda row: row["model"][:HASH_CHARS], "GATE SCORE#": "score",
-                      "GATE ELO#": _interval("elo"), "PROMOTED": lambda row: bool(row["promoted"]),
-                      "+SHA-256": "model"}),),
 ))  # fmt: skip

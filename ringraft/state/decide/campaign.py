@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -16,6 +16,7 @@ from ringraft.state.datasets import DATASETS_SINCE, Totals, key_of
 from ringraft.state.decide.add import full
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.item import cancelled
+from ringraft.state.loops import LOOPS_SINCE
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import (
@@ -34,7 +35,7 @@ from ringraft.state.records import (
 from ringraft.state.scheduling.campaigns import CAMPAIGN_FIXES_SINCE, class_of
 from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
-from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map
+from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map, wants_more_games
 
 UNITS_MAX = 1 << 40
 """The largest target. Sums of such values cannot overflow."""
@@ -59,8 +60,11 @@ Change = tuple[Item | None, Item | None]
 """(before, after) of one item."""
 
 
-def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision | Rejected:
-    fault = _fault(tables, op.order)
+def create(
+    tables: Tables, op: ops.CreateCampaign, at: EntryContext, beside: Decision | None = None
+) -> Decision | Rejected:
+    """``beside`` creates another campaign in the same command."""
+    fault = order_fault(tables, op.order)
     if fault is not None:
         return fault
     born = at.index * SEQS_PER_ENTRY + at.added
@@ -72,12 +76,16 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
             return Decision(Done({"status": "exists", "campaign_id": known.campaign_id}))
         return Rejected("conflict", f"a different campaign is already named {campaign_id}: choose another name")
     limit, dropped = tables.limits.campaigns_max, None
-    if len(tables.campaigns) >= limit:
-        dropped = _oldest_ended(tables)
+    others = {key: one for (kind, key), one in beside.records.items() if kind == "campaign"} if beside else {}
+    count = len(tables.campaigns) + sum(
+        -1 if one is None else key not in tables.campaigns for key, one in others.items()
+    )
+    if count >= limit and (known is None or tables.version < LOOPS_SINCE):
+        dropped = _oldest_ended(tables, others)
         if dropped is None:
             return full("campaigns_max", limit, "campaigns that have not ended")
     key = class_of(op.order)
-    if key not in tables.classes and len(tables.classes) >= tables.limits.classes_max:
+    if key not in tables.classes and len(tables.classes) + bool(others) >= tables.limits.classes_max:
         return full("classes_max", tables.limits.classes_max, "classes of live items and campaigns")
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms)
@@ -96,12 +104,12 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
     )
 
 
-def _oldest_ended(tables: Tables) -> str | None:
+def _oldest_ended(tables: Tables, others: Container[str]) -> str | None:
     """The campaign to evict: the one that ended first and has no unfinished items."""
     ended = [
         (record.changed_wall_ms, record.born, name)
         for name, record in tables.campaigns.items()
-        if record.has_ended and not tables.indexes.campaign_items.get(name)
+        if record.has_ended and not tables.indexes.campaign_items.get(name) and name not in others
     ]
     return min(ended)[2] if ended else None
 
@@ -116,7 +124,7 @@ def _initial_time(tables: Tables, key: ClassKey) -> int:
     return min(spent, default=0)
 
 
-def _fault(tables: Tables, order: CampaignOrder) -> Rejected | None:
+def order_fault(tables: Tables, order: CampaignOrder) -> Rejected | None:
     faults: list[tuple[str, str]] = []
     payload_max = tables.limits.payload_bytes_max
 
@@ -243,6 +251,9 @@ def _open_campaign(tables: Tables, campaign_id: str) -> CampaignRecord | Rejecte
     if found.has_ended:
         members = {"state": found.state}
         return Rejected("already_final", f"{found.campaign_id} is {found.state} already", members=members)
+    if found.order.loop:
+        message = f"{found.campaign_id} is a part of {found.order.loop}: use 'ringraft loop' to change that loop"
+        return Rejected("conflict", message)
     return found
 
 
@@ -296,7 +307,7 @@ class _Counts:
             tally = replace(tally, done=done, completed=completed, failures=0, newest_wall_ms=newest_wall_ms, error="")
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)
             if campaign.order.games is not None and self._tables.version >= GAMES_SINCE:
-                tally = replace(tally, error=_missing_model_warning(item))
+                tally = replace(tally, error=_missing_model_warning(self._tables, item))
             if campaign.order.sprt is not None:
                 tally = _with_games(tally, item)
             self._pace(item, units)
@@ -351,7 +362,8 @@ class _Counts:
             campaign = tables.campaigns[name]
             changed, emitted = _settled(campaign, tally, self._at)
             failures_max = tables.limits.campaign_failures_max
-            if campaign.state == ACTIVE and not emitted and tally.failures >= failures_max:
+            # A loop's campaigns stop when the loop fails.
+            if campaign.state == ACTIVE and not (emitted or campaign.order.loop) and tally.failures >= failures_max:
                 error = f" ({tally.error})" if tally.error else ""
                 why = f"{tally.failures} of its items failed in a row{error}: look at them, then resume it"
                 changed = replace(campaign, state=PAUSED, why=why, changed_wall_ms=self._at.wall_ms)
@@ -367,10 +379,12 @@ def _result_of(item: Item) -> dict[str, Any]:
     return unpacked_map(item.end.result) if item.end is not None else {}
 
 
-def _missing_model_warning(training: Item) -> str:
+def _missing_model_warning(tables: Tables, training: Item) -> str:
     """A warning if a campaign's completed training produced no model to evaluate; otherwise empty."""
     assert training.end is not None
     if trained_model(unpacked(training.end.result), unpacked(training.end.artifacts)) is not None:
+        return ""
+    if tables.version >= LOOPS_SINCE and wants_more_games(unpacked(training.end.result)):
         return ""
     # Stored text: "judge" means evaluate, and "leave one artifact" means output exactly one file.
     return f"{training.spec.work_id} left no model to judge: leave one artifact, or name the model in the result"

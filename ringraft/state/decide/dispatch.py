@@ -23,6 +23,7 @@ from ringraft.state.decide import (
     game,
     limits,
     lock,
+    loop,
     node,
     node_limit,
     promotion,
@@ -89,6 +90,9 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.SetTarget: campaign.set_target,
     ops.EndCampaign: campaign.end,
     ops.PromoteModel: promotion.promote,
+    ops.StartLoop: loop.start,
+    ops.ControlLoop: loop.control,
+    ops.ChangeLoop: loop.change,
     ops.ImportGames: dataset.import_games,
     ops.DeleteDataset: dataset.delete,
     ops.AddGame: game.add,
@@ -112,6 +116,6 @@ KEYED = frozenset({
     ops.LockRequest, ops.LockRelease,
     ops.CreateCampaign, ops.PauseCampaign, ops.ResumeCampaign, ops.SetTarget, ops.EndCampaign, ops.SetCurriculum,
     ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
-    ops.AddGame, ops.RemoveGame,
+    ops.AddGame, ops.RemoveGame, ops.StartLoop, ops.ControlLoop, ops.ChangeLoop,
 })  # fmt: skip
 """The commands that store an idempotency key. The others are idempotent by themselves, most through a fencing token."""

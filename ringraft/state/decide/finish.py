@@ -9,6 +9,7 @@ import msgpack
 from msgspec import structs
 
 from ringraft.state import commands as ops
+from ringraft.state import loops
 from ringraft.state.datasets import DATASETS_SINCE
 from ringraft.state.decide.add import Fault, NewItems, refusal
 from ringraft.state.decide.dataset import with_played
@@ -29,7 +30,14 @@ from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Reje
 from ringraft.state.records import End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
-from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, RATING_GAMES_SINCE, evaluation_config, unpacked
+from ringraft.state.training import (
+    PLAN_ATTEMPTS,
+    PLAN_PRIORITY,
+    RATING_GAMES_SINCE,
+    evaluation_config,
+    unpacked,
+    unpacked_map,
+)
 
 COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
@@ -102,11 +110,16 @@ def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None
     if not class_key or tables.version < GAMES_SINCE:
         return None
     config = evaluation_config(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
+    loop, work_id = loops.loop_of(tables, item), None
+    if loop is not None and loop.order is not None and not loop.has_ended and item.spec.minted is not None:
+        config, work_id = unpacked_map(loop.order.gate) | {"candidate": model.hex()}, loops.gate_id(loop)
     if config is None:
         return None
     tally = tables.tallies.get(item.spec.minted[0]) if item.spec.minted is not None else None
     if tally is not None and tables.version >= RATING_GAMES_SINCE:
         config["played"] = tally.taken  # The number of rating games is a share of all games, and so of these.
+    if item.spec.new.experiment:
+        config["name"] = item.spec.new.experiment
     game = tables.games.get(game_name(class_key))
     if game is not None:
         config |= {"source": "bundle", "baselines": list(game.agents)}
@@ -117,6 +130,7 @@ def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None
     return NewItem(
         PLAN_TYPE,
         msgpack.packb(dict(sorted(config.items()))),
+        work_id=work_id,
         priority=PLAN_PRIORITY,
         max_attempts=PLAN_ATTEMPTS,
         on_dependency_failure="run",

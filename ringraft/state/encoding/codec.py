@@ -62,6 +62,7 @@ from ringraft.state.records import (
     KeyRecord,
     LineageRecord,
     LockRecord,
+    LoopRecord,
     Member,
     NodeLimitRecord,
     NodeRecord,
@@ -75,6 +76,7 @@ from ringraft.state.records import (
     SubmitterRecord,
     TallyRecord,
     TokenRecord,
+    UsageRecord,
     VoterRecord,
     WeightRecord,
 )  # fmt: skip
@@ -189,9 +191,11 @@ KINDS: dict[str, type[Any]] = {
     "game": GameRecord,
     "dataset": DatasetRecord,
     "games_page": GamesPageRecord,
+    "loop": LoopRecord,
+    "usage": UsageRecord,
 }
 """Every record type except ``ItemSpec`` and ``Item``, by the tag that starts its encoding."""
-NESTED = frozenset({"campaign", "schedule"})
+NESTED = frozenset({"campaign", "schedule", "loop"})
 """The records that contain another record."""
 _OTHERS = {tag: RecordCodec(kind) for tag, kind in KINDS.items()}
 _OTHER_TAGS = {kind: tag for tag, kind in KINDS.items()}
@@ -200,7 +204,7 @@ Record = (
     | DrainedRecord | NodeLimitRecord | FaultRecord | SubmitterRecord | ShareRecord | TokenRecord | AuditRecord
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
-    | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord
+    | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord | LoopRecord | UsageRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5

@@ -25,11 +25,13 @@ from ringraft.state.records import (
     GameRecord,
     GamesPageRecord,
     LineageRecord,
+    LoopRecord,
     PinRecord,
     PlaceRecord,
     RestRecord,
     ShareRecord,
     SubmitterRecord,
+    UsageRecord,
     VoterRecord,
     VoterTable,
     needs_code,
@@ -100,6 +102,9 @@ OPS: dict[str, type[Any]] = {
     "remove_game": ops.RemoveGame,
     "import_games": ops.ImportGames,
     "delete_dataset": ops.DeleteDataset,
+    "start_loop": ops.StartLoop,
+    "control_loop": ops.ControlLoop,
+    "change_loop": ops.ChangeLoop,
 }
 SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
@@ -107,6 +112,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
     **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
     **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
+    **dict.fromkeys((ops.StartLoop, ops.ControlLoop, ops.ChangeLoop, LoopRecord, UsageRecord), 7),
 }
 """The version that introduced each command or record type newer than ``BASELINE``.
 

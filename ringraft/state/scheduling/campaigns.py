@@ -13,6 +13,7 @@ from typing import Any
 
 import msgpack
 
+from ringraft.state import loops
 from ringraft.state.commands import Claim
 from ringraft.state.datasets import DATASETS_SINCE, key_of, size_of, with_window
 from ringraft.state.model import NewItem, WorkState
@@ -32,12 +33,16 @@ from ringraft.state.scheduling.fair_share import ClassQueue
 from ringraft.state.scheduling.games import game_of, requirements_of, with_game
 from ringraft.state.scheduling.policy import (
     FreeCapacity,
+    eligible_workers,
     has_room,
     is_quarantined,
     leases_left,
+    offered_classes,
     unsatisfiable_because,
+    worker_refused_because,
 )
 from ringraft.state.tables import EntryContext, RecordId, Tables
+from ringraft.state.training import unpacked_map
 
 CAMPAIGN_FIXES_SINCE = 5
 """The version that introduced three rules for campaigns.
@@ -48,6 +53,9 @@ it completes instead of when it starts.
 
 SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
+
+URGENT_TYPES = ("plan", "training", "evaluation")
+"""The work types that never wait behind the self-play of an endless loop, if they are of a variant that has one."""
 
 
 def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
@@ -62,7 +70,7 @@ def class_of(order: CampaignOrder) -> ClassKey:
     return (order.work_type, order.class_key, "")
 
 
-def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> int | None:
+def units_wanted(tables: Tables, campaign: CampaignRecord, tally: TallyRecord) -> int | None:
     """The units of work (such as games) that the campaign could hand out now; None if unlimited.
 
     Unfinished items count as done.
@@ -74,14 +82,81 @@ def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> i
         left = max(0, campaign.target - tally.done - tally.open)
     if order.games is None:
         return left
-    if tally.open or tally.fresh < order.games:
+    if tally.open or tally.fresh < order.games or _waits_for_gate(tables, order):
         return 0
-    if tally.minted_log_ms is not None and log_ms < tally.minted_log_ms + order.cooldown_ms:
+    if tally.minted_log_ms is not None and tables.log_ms < tally.minted_log_ms + order.cooldown_ms:
         return 0
     return 1 if left is None else min(1, left)
 
 
-def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> Iterator[CampaignRecord]:
+def _waits_for_gate(tables: Tables, order: CampaignOrder) -> bool:
+    """Whether a loop's training waits for a decision on earlier models. It needs a best model to start from."""
+    loop = tables.loops.get(order.loop)
+    return (
+        loop is not None and loop.order is not None and loop.gates >= (1 if loop.has_opening else loop.order.gates_max)
+    )
+
+
+def _fills_slots(order: CampaignOrder) -> bool:
+    return bool(order.loop) and order.games is None
+
+
+def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> list[CampaignRecord]:
+    """The campaigns that may create an item for this node. An endless loop's self-play yields to urgent work."""
+    found = list(_able_campaigns(tables, work_types, spare))
+    if any(_fills_slots(one.order) for one in found) and _has_urgent_work(tables, work_types, spare):
+        return [one for one in found if not _fills_slots(one.order)]
+    return found
+
+
+def _has_urgent_work(tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> bool:
+    """Whether the node can start a training, a match or a planner's step now, or is to make room for one."""
+    variants = {one.class_key for one in tables.loops.values() if one.order is not None and one.state == ACTIVE}
+    shapes = [
+        shape
+        for key, of_class in offered_classes(tables, work_types)
+        if key[0] in URGENT_TYPES and key[1] in variants
+        for shape in of_class.shapes
+    ]
+    for campaign in productive_campaigns(tables):
+        order = campaign.order
+        if order.loop and order.games is not None and (work_types is None or order.work_type in work_types):
+            shapes += [] if _avoids(tables, order, spare.node_id) else [shape_of(tables, order)]
+    return any(
+        spare.fits(shape) or _makes_room(tables, shape) == spare.node_id
+        for shape in shapes
+        if not shape[5] and has_room(tables, spare.node_id, shape[0]) and spare.refuses(shape) is None
+    )
+
+
+def _makes_room(tables: Tables, shape: ShapeKey) -> str | None:
+    """The one node that starts no more self-play until such an item fits: that with the least other work.
+
+    Otherwise an item that needs all of a node's GPUs would never start, because each is refilled when it is free.
+    """
+
+    def other_work(node_id: str) -> int:
+        return len(tables.indexes.leases.get(node_id, ())) - tables.indexes.held_types.get((node_id, "selfplay"), 0)
+
+    able = (
+        (other_work(name), name)
+        for name, node in tables.nodes.items()
+        if node.is_worker and node.is_up and name not in tables.drained and has_room(tables, name, shape[0])
+        if worker_refused_because(tables, shape, node) is None
+    )
+    return min(able, default=(0, None))[1]
+
+
+def _avoids(tables: Tables, order: CampaignOrder, node_id: str) -> bool:
+    """Whether a loop's training is kept from the node. A broken node is always free, so it would get every try."""
+    if not order.loop or order.games is None or tables.loops[order.loop].avoided != node_id:
+        return False
+    return eligible_workers(tables, shape_of(tables, order)) > 1
+
+
+def _able_campaigns(
+    tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity
+) -> Iterator[CampaignRecord]:
     """The campaigns whose type, limits and requirements allow them to create an item for this node."""
     for campaign in tables.campaigns.values():
         order = campaign.order
@@ -92,7 +167,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Fr
         if not has_room(tables, spare.node_id, order.work_type) or leases_left(tables, "") <= 0:
             continue
         shape = shape_of(tables, order)
-        if spare.refuses(shape) is None and spare.fits(shape):
+        if spare.refuses(shape) is None and spare.fits(shape) and not _avoids(tables, order, spare.node_id):
             yield campaign
 
 
@@ -103,7 +178,7 @@ def could_create_campaign_item(tables: Tables, op: Claim, spare: FreeCapacity) -
     if tables.held and tables.version < CAMPAIGN_FIXES_SINCE:
         return False
     return any(
-        units_wanted(campaign, tables.tallies[name], tables.log_ms) != 0
+        units_wanted(tables, campaign, tables.tallies[name]) != 0
         for campaign in open_campaigns(tables, op.work_types, spare)
         if has_shape(tables, campaign.order) and (name := campaign.campaign_id.lower())
     )
@@ -117,7 +192,7 @@ def productive_campaigns(tables: Tables) -> Iterator[CampaignRecord]:
         order = campaign.order
         if order.work_type in tables.paused or is_quarantined(tables, class_of(order)) or not has_shape(tables, order):
             continue
-        if units_wanted(campaign, tables.tallies[name], tables.log_ms) != 0:
+        if units_wanted(tables, campaign, tables.tallies[name]) != 0:
             yield campaign
 
 
@@ -148,6 +223,8 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
         return why
     if order.games is not None and not tally.open and tally.fresh < order.games:
         return f"it waits for {order.games - tally.fresh} more games of {key_of(order)}"
+    if order.games is not None and not tally.open and _waits_for_gate(tables, order):
+        return "it waits until the newest model is judged"
     return ""
 
 
@@ -180,13 +257,15 @@ class CampaignItemFactory:
     def join(self, queues: dict[ClassKey, ClassQueue]) -> Iterable[tuple[ClassKey, ClassQueue | CampaignQueue]]:
         """Combine each queue of ready items with the campaigns of the same work type and variant.
 
-        Throttled campaigns create items only if the node would otherwise get nothing.
+        Throttled campaigns create items only if the node would otherwise get nothing. A loop's training is exempt.
         """
-        if not self._tables.campaigns or (self._tables.held and (queues or not self._has_fixes)):
+        is_held = bool(self._tables.held and (queues or not self._has_fixes))
+        if not self._tables.campaigns or (is_held and not self._tables.loops):
             return queues.items()
         campaigns: dict[ClassKey, list[CampaignRecord]] = {}
         for campaign in open_campaigns(self._tables, self._op.work_types, self._spare):
-            if self.units(campaign):
+            order = campaign.order
+            if (not is_held or (order.loop and order.games is not None)) and self.units(campaign):
                 campaigns.setdefault(class_of(campaign.order), []).append(campaign)
         joined: dict[ClassKey, ClassQueue | CampaignQueue] = dict(queues)
         for key, found in campaigns.items():
@@ -216,7 +295,7 @@ class CampaignItemFactory:
         order = campaign.order
         if self._spare.has_shrunk and not self._spare.fits(shape_of(self._tables, order)):
             return 0
-        wanted = units_wanted(campaign, self._tally(campaign.campaign_id.lower()), self._at.log_ms)
+        wanted = units_wanted(self._tables, campaign, self._tally(campaign.campaign_id.lower()))
         if wanted == 0 or order.games is not None:
             return wanted or 0
         if not order.unit and self._has_fixes:
@@ -259,6 +338,7 @@ class CampaignItemFactory:
             requirements=order.requirements,
             class_key=order.class_key,
             experiment=order.experiment,
+            group=order.loop or None,
         )
         if order.games is not None and self._tables.version >= DATASETS_SINCE:
             new = with_window(self._tables, replace(new, window=size_of(order)))
@@ -282,6 +362,8 @@ class CampaignItemFactory:
 
     def _name(self, campaign: CampaignRecord, number: int) -> str:
         base = name = f"c{campaign.born:x}-{number:x}"
+        if campaign.order.loop:
+            base = name = loops.item_id(self._tables.loops[campaign.order.loop], campaign.order, number)
         suffix = 0
         while name in self._tables.items or name in self.items:
             suffix += 1
@@ -332,5 +414,12 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tabl
     known = tables.configs.get(key_of(order))
     if order.takes_best and known is not None and known.model:
         config["model"] = known.model.hex()
+    elif order.takes_best and config.get("judge", {}) is None and tables.version >= loops.LOOPS_SINCE:
+        # Without a judge there is never a best model, so each training continues from the one before.
+        lineage = tables.lineages.get(key_of(order))
+        config |= {"model": lineage.models[-1].hex()} if lineage is not None and lineage.models else {}
+    loop = tables.loops.get(order.loop)
+    if loop is not None and loop.order is not None and loop.has_opening:
+        config |= unpacked_map(loop.order.opening).get(order.work_type, {})
     packed: bytes = msgpack.packb(dict(sorted(config.items())))
     return packed

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, sort_key
+from ringraft.state.loops import HELD_WALL_MS, loop_id_of
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
@@ -195,7 +196,9 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
         message = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
         yield "QueuePaused", f"{message}: resume it"
     held_until_ms = _held_until_wall_ms(tables, one)
-    if held_until_ms is not None:
+    if held_until_ms == HELD_WALL_MS:
+        yield "QueuePaused", f"its loop {loop_id_of(one.spec.id)} is paused: resume it"
+    elif held_until_ms is not None:
         yield "NotBefore", f"it waits until {rfc3339(held_until_ms)}"
     if one.state is WorkState.BLOCKED:
         yield from _dependency_reasons(tables, one)

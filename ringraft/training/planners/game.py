@@ -11,7 +11,9 @@ from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training import catalog
 from ringraft.worker.task import ArgumentError
 
-GAME_KEYS: Final = ("board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements")
+GAME_KEYS: Final = (
+    "board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements", "name",
+)  # fmt: skip
 """The fields of a plan's config that describe its game."""
 PRIORITY: Final = 60
 """Priority of the items that a plan adds. It is above the default of 50, because the next step waits for them."""
@@ -28,6 +30,7 @@ class Game:
     """Opponents that are not models. The first has the fixed rating that anchors the scale."""
     requirements: Mapping[str, Any]
     stage_requirements: Mapping[str, Mapping[str, Any]]
+    experiment: str | None
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
@@ -45,6 +48,7 @@ class Game:
             tuple(config.get("baselines") or game.agents or ("random",)),
             config.get("requirements") or {},
             config.get("stage_requirements") or {},
+            config.get("name"),
         )
 
     @property
@@ -60,6 +64,7 @@ class Game:
             "config": {name: value for name, value in fields.items() if value is not None},
             "group": group,
             "priority": PRIORITY,
+            **({"game_dataset": {"name": self.experiment}} if self.experiment else {}),
         }
         requirements = {**self.requirements, **self.stage_requirements.get(STAGE_NAMES[work_type], {})}
         return item | ({"requirements": requirements} if requirements else {})

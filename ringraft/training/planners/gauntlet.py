@@ -24,7 +24,7 @@ from ringraft.state.training import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.judging import Gate, Judge, Standing
+from ringraft.training.planners.judging import Gate, Judge, MinScore, Standing
 from ringraft.training.planners.steps import TALLY, FinishedItem, Step, check_step
 from ringraft.training.ratings.purpose import TEST_PART
 from ringraft.training.ratings.statistics import Decision, Interval, Sprt, Tally, elo, wilson
@@ -111,6 +111,10 @@ class Gauntlet:
         games = config.get("num_games", min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX))
         # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
         gate = Gate.of(config if config.get("opponents") == [] else {"gate": True, **config}, game, test, games)
+        if "threshold" in config and not gate.is_open:
+            # An endless loop judges as any loop does: by one match, and its first model only has to play.
+            is_first = "round" not in config and config.get("promoted") is None
+            gate = Gate.open(game) if is_first else Gate(MinScore(config["threshold"], game.players), games)
         candidate = config["candidate"]
         opponents = (candidate,) if gate.is_open else _opponents(config, game)
         if candidate in opponents and not gate.is_open:
@@ -136,8 +140,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     asked = int(config.get("asked", 0))
     rest = min(gauntlet.games_per_round, gate.games - asked)
     if not report["games"] and round_number and (rest <= 0 or round_number >= EMPTY_ROUNDS_MAX):
-        why = f"no game finished: {found.first_error}"
-        return Step(report | {"rounds": round_number, "state": "failed", "why": why})
+        return _without_games(gauntlet, name, {**config, "first_error": found.first_error}, done, report)
     undecided = [name for name, tally in found.tallies.items() if gate.decide(tally) is Decision.UNDECIDED]
     is_exhausted = all(found.tallies[opponent].weight < EXHAUSTED_WEIGHT for opponent in undecided)
     if report["decision"] != Decision.UNDECIDED or rest <= 0 or is_exhausted:
@@ -165,6 +168,29 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
     }
     then = plan_item(f"{name}.{round_number + 1}", name, following)
     return Step(report | {"rounds": round_number, "state": "running", "next": then["work_id"]}, tuple(spawn), then)
+
+
+def _without_games(
+    gauntlet: Gauntlet, name: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem], report: dict[str, Any]
+) -> Step:
+    """Fail, unless the fault is the best model's: the candidate replaces one that cannot even play against itself."""
+    best, report = config.get("promoted"), report | {"rounds": config["round"]}
+    failed = {"failed_item": min(done)} if done else {}
+    failure = Step(report | {"state": "failed", "why": f"no game finished: {config['first_error']}"} | failed)
+    if not config.get("promote") or best is None or [best] != [*map(model_name, gauntlet.opponents)]:
+        return failure
+    players = {"candidate": gauntlet.candidate, "best": gauntlet.opponents[0]}
+    if "checked" not in config:
+        games = range(gauntlet.game.players)
+        spawn = [gauntlet.judge.match(name, f"check.{role}", (one, one), games, None) for role, one in players.items()]
+        then = plan_item(f"{name}.check", name, {**config, "checked": True})
+        return Step(report | {"state": "running", "next": then["work_id"]}, (*spawn[0], *spawn[1]), then)
+    able = {work_id.split(".")[-2] for work_id, each in done.items() if each.tally is not None and each.tally.games}
+    if able != {"candidate"} or any(each.state == "CANCELLED" for each in done.values()):
+        return failure
+    warning = f"the best model {best} cannot play, so the candidate replaced it: {config['first_error']}"
+    promotion = Standing.of(config).promotion(model_name(gauntlet.candidate))
+    return Step(report | {"state": "done", "passed": True, "warning": warning} | promotion)
 
 
 def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:

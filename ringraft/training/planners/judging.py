@@ -46,7 +46,9 @@ class MinScore:
     players: int
 
     def decide(self, tally: Tally) -> Decision:
-        is_better = tally.games > 0 and between_two(tally.score_among(self.players), self.players) >= self.score
+        if not tally.games:
+            return Decision.UNDECIDED
+        is_better = between_two(tally.score_among(self.players), self.players) >= self.score
         return Decision.BETTER if is_better else Decision.NOT_BETTER
 
 

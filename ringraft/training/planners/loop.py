@@ -1,6 +1,6 @@
 """The training loop planner: repeats self-play, training, evaluation and promotion for each generation.
 
-The next generation's games are played with the current best model while a model is trained, so workers stay busy.
+Once there is a model, the next generation's games are played with the best one while another is trained.
 
 All state is in the plan's config in the Raft log, so the loop continues after any crash. Each training gets a window
 of the game's dataset. A candidate replaces the current model only by passing the gate; see ``judging``.
@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.base.schema import ID, INTEGER_MAX, Boolean, Field, Integer, Nullable, Number, Object
 from ringraft.games import repeats
 from ringraft.games.arguments import CONTENT, GAMES_MAX, JUDGING_FIELDS, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.state.datasets import COUNT_MAX, WINDOW_FILES_MAX
-from ringraft.state.training import RATING_ID, game_files, games_played, trained_model, with_replaced
+from ringraft.state.training import RATING_ID, game_files, games_played, trained_model, wants_more_games, with_replaced
 from ringraft.training.catalog import BOARD
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.training.planners.game import GAME_KEYS, Game
@@ -29,7 +29,8 @@ from ringraft.training.ratings.purpose import GATE_PART
 from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 
-GENERATIONS_MAX: Final = 200
+GENERATIONS_MAX: Final = 1_000_000
+THRESHOLD: Final = 0.55
 GENERATIONS_SHOWN: Final = 100
 """Maximum generations in the history, which is stored in the plan's config and so must stay small."""
 WINDOW: Final = 60
@@ -37,16 +38,23 @@ WINDOW_MAX: Final = 256
 """The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
 TRIES_MAX: Final = 3
 """Maximum training items for one generation before the loop fails."""
+NO_MATCH: Final = "no game of the match finished"
 
 BODY: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
         "params": PARAMS,
+        "name": Field(
+            ID, "An experiment, with its own games, state and models. Starting it again continues it.", refers=True
+        ),
+        "endless": Field(
+            Boolean(), "Run self-play, training and rating side by side until the loop is cancelled.", refers=True
+        ),
         "model": Field(
             Nullable(CONTENT),
             "The model to start from, or null for none. "
-            "When left out, a built-in game starts without a model, and your own game starts from its best model.",
+            "When left out, the best model; but a built-in game's loop with an end and no name starts without one.",
             refers=True,
         ),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
@@ -58,7 +66,6 @@ BODY: Final = Object(
         "window": Field(
             Integer(1, WINDOW_FILES_MAX),
             "Train on the newest items that hold this many files; by default 60, or a generation's games if more.",
-            refers=True,
         ),
         "window_games": Field(
             Integer(1, COUNT_MAX),
@@ -107,7 +114,7 @@ class Loop:
         game, judge_games = Game.of(config), config.get("judge_games", 40)
         games_per_item = config.get("games_per_item", 20)
         simulations = game.description.option(config, "simulations", stage="selfplay")
-        gate = Gate.of(config, game, MinScore(config.get("threshold", 0.55), game.players), judge_games)
+        gate = Gate.of(config, game, MinScore(config.get("threshold", THRESHOLD), game.players), judge_games)
         loop = cls(
             game,
             config.get("generations", 3),
@@ -123,7 +130,8 @@ class Loop:
             config.get("seed", derived_seed(name, "loop")),
         )
         # A training is added in the same step as a generation's games.
-        check_step(1, max(loop.games + loop.games_per_item, loop.judge_games, loop.final_games), loop.games_per_item)
+        most = 0 if config.get("endless") else max(loop.games + loop.games_per_item, loop.final_games)
+        check_step(1, max(most, loop.judge_games), loop.games_per_item)
         return loop
 
 
@@ -132,6 +140,11 @@ def _window_of(config: Mapping[str, Any]) -> dict[str, int]:
         if name in config:
             return {name: config[name]}
     return {"window": WINDOW, "window_games": config.get("num_games", 200)}
+
+
+def changed(config: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply the changes of ``loop set`` to a loop's config. None removes a field."""
+    return {name: value for name, value in {**config, **changes}.items() if value is not None or name not in changes}
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
@@ -144,9 +157,43 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedIte
         "promote": _promote,
         "end": _end,
     }
+    config = changed(config, config.get(CLUSTER_FIELD, {}).get("changes", {}))
     loop = Loop.of(config, name)
     known = _with_rating_errors(config, done) | {"gate": not loop.judge.gate.is_open}
+    if "files" in known and needs_dataset(known):
+        known["window_files"] = len(known.pop("files"))
+    if known.pop("resumed", False):
+        return _resume(loop, name, known)
     return steps[config.get("step", "play")](loop, name, known, done)
+
+
+def _resume(loop: Loop, name: str, config: dict[str, Any]) -> Step:
+    """Repeat the work that a failed step waited for. A model that could not play is replaced by the next one."""
+    step = config.get("step", "play")
+    if step == "play":
+        return _play(loop, name, config, {})
+    config = _again(config)
+    if step == "train":
+        return _begin_games(loop, name, config)
+    if step == "end":
+        return _next_generation(loop, name, config, [])
+    if step == "promote":
+        config["first_generation"] = config.get("first_generation", 1) + 1
+    return _begin_training(loop, name, config | {"tries": 0})
+
+
+def _again(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Prepare to repeat work, which needs new ids and seeds."""
+    return {**config, "repeats": config.get("repeats", 0) + 1}
+
+
+def _generation_part(config: Mapping[str, Any], later: int = 0) -> str:
+    """The part of an id that names the current generation, or a later one. Release 0.2 counted from 0."""
+    return f"g{config.get('first_generation', 0) + config.get('generation', 0) + later}"
+
+
+def _repeat_part(config: Mapping[str, Any]) -> str:
+    return f".r{config['repeats']}" if "repeats" in config else ""
 
 
 def _with_rating_errors(config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
@@ -167,6 +214,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
         "num_players": loop.game.players,
         "generation": config.get("generation", 0),
         "generations": loop.generations,
+        "first_generation": config.get("first_generation", 1),
         "step": config.get("step", "play"),
         "best": config.get("best"),
         "files": config.get("window_files", len(config.get("files", ()))),
@@ -183,29 +231,40 @@ def _next_step(loop: Loop, name: str, config: Mapping[str, Any], step: str, spaw
     return Step(_report(loop, following) | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
-def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
-    return Step(_report(loop, config) | {"state": "failed", "why": why})
+def _failed(loop: Loop, config: Mapping[str, Any], what: str, done: Mapping[str, FinishedItem], expected: str) -> Step:
+    """Fail the loop because of the first item in ``done``."""
+    work_id, error = min(done), done[min(done)].fault(expected)
+    failure = {"state": "failed", "why": f"{what}: {work_id}: {error}", "failed_item": work_id, "failed_error": error}
+    return Step(_report(loop, config) | failure)
 
 
 def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Create the self-play items for the first round of the training loop."""
-    start = config.get("model", config.get("promoted") if loop.game.description.loops_take_best else None)
+    takes_best = loop.game.description.loops_take_best or loop.game.experiment
+    start = config.get("model", config.get("promoted") if takes_best else None)
     if start is not None:
         standing = Standing.of(config)
         config |= {"best": start, "first": start, "earlier": list(standing.earlier) if start == standing.best else []}
-    return _next_step(loop, name, config, "train", _games(loop, name, 0, start))
+    return _begin_games(loop, name, config)
 
 
-def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dict[str, Any]]:
-    """Create a generation's self-play items, which use the best model if there is one."""
-    items = []
+def _begin_games(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
+    """Add the games that the current generation's training waits for."""
+    return _next_step(loop, name, config, "train", (*_games(loop, name, config, 0), *extra)[:STEPS_MAX])
+
+
+def _games(loop: Loop, name: str, config: Mapping[str, Any], later: int) -> list[dict[str, Any]]:
+    """Create the self-play items of the current generation or a later one, with the best model if there is one."""
+    items, best, generation = [], config.get("best"), config.get("generation", 0) + later
+    part = f"{_generation_part(config, later)}.play{_repeat_part(config)}"
+    seed = derived_seed(loop.seed, part) if "repeats" in config else loop.seed
     for first in range(0, loop.games, loop.games_per_item):
         fields = {
             "num_games": min(loop.games_per_item, loop.games - first),
             "simulations": loop.simulations if best else loop.first_simulations,
-            "seed": derived_seed(loop.seed, generation, first, bits=53),
+            "seed": derived_seed(seed, generation, first, bits=53),
         }
-        items.append(_with_model(loop, _item(loop, name, f"g{generation}.play.{first}", "selfplay", fields), best))
+        items.append(_with_model(loop, _item(loop, name, f"{part}.{first}", "selfplay", fields), best))
     return items
 
 
@@ -217,17 +276,18 @@ def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str
 
 
 def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
-    """Select the training files and start the first training."""
-    window = _updated_window(config, _of_part(done, name, "g0.play"))
-    if isinstance(window, str):
-        return _failed(loop, config, window)
-    return _begin_training(loop, name, config | window[0] | {"played": window[1], "tries": 0})
+    """Start the training that waited for its games."""
+    played = _of_part(done, name, f"{_generation_part(config)}.play")
+    window = _updated_window(config, played)
+    if window is None:
+        return _failed(loop, config, "no game finished", played, "a file of games")
+    return _begin_training(loop, name, config | window[0] | {"played": config.get("played", 0) + window[1], "tries": 0})
 
 
-def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem]) -> tuple[dict[str, Any], int] | str:
+def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem]) -> tuple[dict[str, Any], int] | None:
     """Count the games of the self-play items. Without a dataset, also add their files to the loop's own list.
 
-    Return the config's new fields and the number of games, or an error message if no item has a file.
+    Return the config's new fields and the number of games, or None if no item has a file.
     """
     files: list[str] = []
     games = 0
@@ -237,7 +297,7 @@ def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem
         files += [file.hex() for file in own]
         games += games_played(each.result, each.config) if own else 0
     if played and not files:
-        return f"no game finished: {min(played)}: {played[min(played)].fault('a file of games')}"
+        return None
     has_dataset = config.get(CLUSTER_FIELD, {}).get("has_dataset") or needs_dataset(config)
     if "window_files" in config or (has_dataset and "files" not in config):
         return {"window_files": config.get("window_files", len(files))}, games
@@ -249,12 +309,12 @@ def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem
 
 
 def needs_dataset(config: Mapping[str, Any]) -> bool:
-    """Whether a loop asks for a window that it could not list itself."""
-    return "window_games" in config or config.get("window", 0) > WINDOW_MAX
+    """Whether a loop has a name, or asks for a window that it could not list itself."""
+    return "name" in config or "window_games" in config or config.get("window", 0) > WINDOW_MAX
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
-    """Add a training item and, unless it is a retry, the self-play items for the loop's next round.
+    """Add a training item and, unless it is a retry or there is no model yet, the games of the next generation.
 
     The items in ``extra`` are added too, as far as the step's limit allows.
     """
@@ -264,32 +324,36 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterab
         "epochs": loop.epochs,
         "seed": derived_seed(loop.seed, "train", generation, bits=53),
     }
-    items = [
-        _with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", fields), config.get("best"))
-    ]
+    items = [_with_model(loop, _item(loop, name, _training_part(config), "training", fields), config.get("best"))]
     if "window_files" in config:
-        items[0]["game_dataset"] = dict(loop.window)
-    if tries == 0 and generation + 1 < loop.generations:
-        items += _games(loop, name, generation + 1, config.get("best"))
+        items[0]["game_dataset"] = {**items[0].get("game_dataset", {}), **loop.window}
+    if tries == 0 and generation + 1 < loop.generations and config.get("best"):
+        items += _games(loop, name, config, 1)
     return _next_step(loop, name, config, "judge", (*items, *extra)[:STEPS_MAX])
+
+
+def _training_part(config: Mapping[str, Any]) -> str:
+    return f"{_generation_part(config)}.train{_repeat_part(config)}.{config['tries']}"
 
 
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Add the new model's gate games."""
-    generation = config.get("generation", 0)
-    window = _updated_window(config, _of_part(done, name, f"g{generation + 1}.play"))
-    if isinstance(window, str):
-        return _failed(loop, config, window)
-    config |= window[0] | {"ahead": config.get("ahead", 0) + window[1]}
-    training = f"{name}.g{generation}.train.{config['tries']}"
+    training = f"{name}.{_training_part(config)}"
+    window = _updated_window(config, _of_part(done, name, f"{_generation_part(config, 1)}.play"))
+    # If the next generation's games failed, that generation plays them again.
+    config = _again(config) if window is None else config | window[0] | {"ahead": config.get("ahead", 0) + window[1]}
     ended = done.get(training) or FinishedItem("gone")
     if ended.window is not None:
         config["window_files"] = ended.window["files"]
+    if wants_more_games(ended.reported):
+        ahead = config.get("ahead", 0)
+        config = _again(config) | {"played": config.get("played", 0) + ahead, "ahead": 0, "tries": 0}
+        return _begin_training(loop, name, config) if ahead else _begin_games(loop, name, config)
     model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
     if model is None:
         if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:
-            fault = ended.fault("a model: write exactly one artifact, or name the model in the result")
-            return _failed(loop, config, f"the training failed: {training}: {fault}")
+            expected = "a model: write exactly one artifact, or name the model in the result"
+            return _failed(loop, config, "the training failed", {training: ended}, expected)
         return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
     losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
     known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.reported.get("positions"))}
@@ -298,7 +362,7 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Fin
         return _promote(loop, name, known, {})
     gate = _gate(loop, config)
     opponent = model.hex() if gate.is_open else config["best"]
-    items = _match(loop, name, f"g{generation}.{GATE_PART}", model.hex(), opponent, gate.games)
+    items = _match(loop, name, f"{_generation_part(config)}.{GATE_PART}", model.hex(), opponent, gate.games)
     return _next_step(loop, name, known, "promote", items)
 
 
@@ -316,13 +380,14 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
     gate, standing = _gate(loop, config), Standing.of(config)
     tally, errors = _count(done, gate.games)
     if done and not tally.games:
-        return _failed(loop, config, _no_match(done))
+        return _failed(loop, config, NO_MATCH, done, TALLY)
     best, candidate = config.get("best"), config["candidate"]
     is_better = gate.decide(tally) is Decision.BETTER
     has_score = tally.games > 0 and not gate.is_open
     generation = config.get("generation", 0)
     entry = {
         "generation": generation,
+        "number": config.get("first_generation", 1) + generation,
         "model": candidate,
         "against": best,
         "score": round(tally.score_among(loop.game.players), 4) if has_score else None,
@@ -347,7 +412,7 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
         earlier = known["earlier"] = list(with_replaced(earlier, best)) if is_better else earlier
         games = entry["games"] + tally.games
         rating = loop.judge.rating_matches(
-            name, f"g{generation}.", known["best"], earlier, games, generation, loop.seed
+            name, f"{_generation_part(config)}.", known["best"], earlier, games, generation, loop.seed
         )
     promotes = is_better and standing.best in (None, best)
     step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
@@ -356,9 +421,10 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, F
 
 def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[dict[str, Any]]) -> Step:
     if config["generation"] < loop.generations:
-        return _begin_training(loop, name, config | {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}, extra)
+        config |= {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}
+        return (_begin_training if config["played"] else _begin_games)(loop, name, config, extra)
     final = [] if config["best"] == config["first"] else _match(
-        loop, name, "final", config["best"], config["first"], loop.final_games
+        loop, name, f"final{_repeat_part(config)}", config["best"], config["first"], loop.final_games
     )  # fmt: skip
     if final or extra:
         return _next_step(loop, name, config, "end", (*final, *extra)[:STEPS_MAX])
@@ -370,7 +436,7 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Finis
     # A loop of one generation has only the first model's match against the anchor here.
     needed = _of_part(done, name, "final") | _of_part(done, name, "rate")
     if needed and not _count(needed, 0)[0].games:
-        return _failed(loop, config, _no_match(needed))
+        return _failed(loop, config, NO_MATCH, needed, TALLY)
     done = _of_part(done, name, "final")
     tally, errors = _count(done, loop.final_games)
     config["warning"] = repeats.warning(tally.games, tally.distinct) or config.get("warning")
@@ -412,10 +478,6 @@ def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str,
 
 def _of_part(done: Mapping[str, FinishedItem], name: str, part: str) -> dict[str, FinishedItem]:
     return {work_id: each for work_id, each in done.items() if work_id.startswith(f"{name}.{part}.")}
-
-
-def _no_match(done: Mapping[str, FinishedItem]) -> str:
-    return f"no game of the match finished: {min(done)}: {done[min(done)].fault(TALLY)}"
 
 
 def _elo_interval(loop: Loop, tally: Tally) -> dict[str, float]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from ringraft.client import ApiError
 from ringraft.games.description import Description, players_of
 from ringraft.games.manifest import TOTALS
+from ringraft.state.loops import loop_id_of
 from ringraft.training import catalog
 from ringraft.training.plan_item import CLUSTER_FIELD, plan_item
 from ringraft.worker.executors import Resolved
@@ -45,6 +46,9 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
     models = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else {}
     known = {name: models.get(name, []) for name in ("earlier", "trained")} | {"gate": described.get("gate", True)}
     known["has_dataset"] = models.get("has_dataset", False)
+    if config.get("planner") == "loop":
+        query = f"id={loop_id_of(item['work_id'])}&consistency=linearizable"
+        known["changes"] = (await _get(cluster, f"/loop/status?{query}")).get("changes", {})
     return Resolved({**config, CLUSTER_FIELD: known}, {"dependencies": found, "best": models.get("model")})
 
 

@@ -105,7 +105,7 @@ async def test_a_plan_gets_the_properties_of_its_game(cluster, api, tmp_path):
     assert "items will wait" in started["warnings"][0]
     assert (await api.get(f"/work/item/{started['id']}"))[1]["config"] == {
         "baselines": ["greedy", "random"], "board_type": "mine", "num_players": 3, "params": {"simulations": 7},
-        "planner": "loop", "source": "bundle",
+        "planner": "loop", "source": "bundle", "first_generation": 1,
     }  # fmt: skip
     _, added, _ = await api.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
     assert (await api.get(f"/work/item/{added['work_id']}"))[1]["config"]["num_players"] == 3

@@ -25,13 +25,17 @@ from ringraft.state.encoding.fields import CodecError
 from ringraft.state.encoding.versions import OPS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
-from ringraft.state.records import CampaignOrder, KeyRecord, ScheduleOrder, VoterRecord
+from ringraft.state.records import CampaignOrder, EndlessOrder, KeyRecord, ScheduleOrder, VoterRecord
 from ringraft.state.snapshot import unpack_one
 from tests.breadth import examples
 from tests.state.strategies import WALL_START_MS, commands, entries_of, steps
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 
+PLAY = CampaignOrder("selfplay", b"\x80", "nim_2p", loop="loop-1")
+ENDLESS = EndlessOrder(
+    PLAY, replace(PLAY, work_type="training", games=8, window=1, window_files=60), b"\x80", b"\x80", 2
+)
 FULL_ITEM = NewItem(
     work_type="selfplay",
     config=msgpack.packb({"board_type": "hex8"}),
@@ -138,6 +142,9 @@ EVERY_OP_SINCE_6 = (
 """The commands that version 6 introduced or gave a new field."""
 
 EVERY_OP_SINCE_7 = (
+    ops.StartLoop("loop-1", b"\x80", ENDLESS, 3, "ada"),
+    ops.ControlLoop("loop-1", "pause", "ada"),
+    ops.ChangeLoop("loop-1", b"\x80", b"", ENDLESS),
     ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
     ops.DeleteDataset("nim_2p:a"),
     ops.Add(NewItem("training", b"\x80", experiment="a", window=(8, 0, 0))),
@@ -344,6 +351,8 @@ def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, 
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record(COMMAND_VERSION, LOG_SINCE_6)
+    start = Command(ops.StartLoop("loop-1", b"\x80", ENDLESS))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (start,)))
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.by_kind.values()), "the log does not create every record type"

@@ -75,7 +75,7 @@ def test_each_generation_promotes_a_better_model() -> None:
     assert final["score"]["low"] > 0.5
     played = [item["config"] for item in queue.items.values() if item["work_type"] == "selfplay"]
     assert sum(config["num_games"] for config in played) == 4 * 200
-    assert sum("model" in config for config in played) == 2 * 10, "the first two generations use no model"
+    assert sum("model" in config for config in played) == 3 * 10, "only the first generation uses no model"
 
 
 def test_weaker_candidate_is_never_used_for_selfplay() -> None:
@@ -102,11 +102,11 @@ def test_training_window_slides_and_is_fixed_in_the_item() -> None:
     assert players.trained[1][:5] == players.trained[0][5:]
 
 
-def test_the_longest_loop_fits_into_its_items() -> None:
+def test_a_long_loop_fits_into_its_items() -> None:
     body = {"num_games": 200, "games_per_item": 50, "judge_games": 2, "final_games": 2}
-    _, report = run(Players(edge=0.9), generations=loop.GENERATIONS_MAX, window=loop.WINDOW_MAX, **body)
-    assert (report["state"], report["generation"]) == ("done", loop.GENERATIONS_MAX)
-    assert [entry["generation"] for entry in report["history"]] == list(range(100, 200))
+    _, report = run(Players(edge=0.9), generations=210, window=loop.WINDOW_MAX, **body)
+    assert (report["state"], report["generation"]) == ("done", 210)
+    assert [entry["generation"] for entry in report["history"]] == list(range(110, 210))
 
 
 @pytest.mark.parametrize("games", ["num_games", "judge_games", "final_games"])
@@ -119,8 +119,8 @@ def test_more_items_than_one_step_may_add_are_refused_at_the_start(games: str) -
 
 
 def test_selfplay_runs_in_parallel_with_training() -> None:
-    queue, _ = run(Players(), generations=3)
-    for generation in (0, 1):
+    queue, _ = run(Players(), generations=4)
+    for generation in (1, 2):
         training = queue.items[f"loop-1.g{generation}.train.0"]
         ahead = [item for name, item in queue.items.items() if f".g{generation + 1}.play." in name]
         assert len(ahead) == 10 and all(item["after"] == training["after"] == () for item in ahead)

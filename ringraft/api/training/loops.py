@@ -1,0 +1,283 @@
+"""Routes of training loops. A loop with an end is a plan, and an endless one is two campaigns.
+
+Both kinds have a record in the state, which is their status. A loop without a record ended before release 0.3, or long
+ago, and is read from the archive like any plan.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+import msgpack
+
+from ringraft.api.server.forward import Forwarded
+from ringraft.api.server.leader import ensure_fresh, submit
+from ringraft.api.server.responses import ANY, COUNT, TEXT, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.api.training import plans
+from ringraft.api.training.datasets import why_no_windows
+from ringraft.api.training.progress import newest_generation
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import ID, Checker, Fault, Field, Object
+from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
+from ringraft.state.datasets import joined, size_of, span_of
+from ringraft.state.decide.loop import STAGES
+from ringraft.state.loops import campaign_id
+from ringraft.state.records import ACTIVE, FAILED, CampaignOrder, EndlessOrder, LoopRecord, ShapeKey
+from ringraft.state.scheduling.policy import eligible_workers, is_quarantined, unsatisfiable_because
+from ringraft.state.tables import Tables
+from ringraft.state.training import unpacked_map
+from ringraft.state.view import rfc3339, seconds, window_view
+from ringraft.training.planners import endless, loop
+from ringraft.training.planners.game import Game
+from ringraft.worker.task import ArgumentError
+
+Body = dict[str, Any]
+
+KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
+FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
+"""The fields that cannot be changed while a loop runs."""
+NAMED = {"id": Field(ID, "The loop's id.", required=True)}
+CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
+CHANGE = Object({**NAMED, **CHANGEABLE})
+WINDOWS = ("window", "window_games")
+MORE_FIELDS = (
+    "name", "params", "endless", "settings", "changes", "first_generation", "games", "busy_s", "created_at", "ended_at",
+    "failed_item", "campaigns", "files_left_out", "first_error", "warning", "final", "gauntlet",
+)  # fmt: skip
+"""The fields of a loop's status besides those of its planner's report."""
+
+
+class Loops(plans.Plans):
+    """The handlers of training loops."""
+
+    def __init__(self) -> None:
+        super().__init__(KIND)
+
+    def _needs_leader(self, body: Body) -> bool:
+        return True
+
+    async def _first_op(self, call: Call, name: str, config: Body) -> Op:
+        tables = call.node.replica.machine.tables
+        if why := why_no_windows(tables):
+            if config.get("endless") or loop.needs_dataset(config):
+                wanted = f"name, endless, window_games and a window above {loop.WINDOW_MAX}"
+                raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
+            return await super()._first_op(call, name, config)
+        key = joined(Game.of(config).description.variant(config), config.get("name", ""))
+        trained = await newest_generation(call, key)
+        config = dict(sorted((config | {"first_generation": trained + 1}).items()))
+        if not config.get("endless"):
+            return await super()._first_op(call, name, config)
+        config["promoted"] = _best(tables, key)
+        return StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
+
+    def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
+        unused = [name for name in endless.UNUSED if name in config and config.get("endless")]
+        return super()._warnings(call, config) + [f"{name} has no effect on an endless loop" for name in unused]
+
+    async def control(self, call: Call) -> Reply:
+        """Pause, resume or cancel a loop."""
+        assert call.route is not None
+        action = call.route.path.rpartition("/")[2]
+        verb = Verb(f"loop_{action}", Role.SUBMITTER, True, False, Checker(Object(NAMED)))
+        command = call.command(verb, ControlLoop(call.body["id"].lower(), action, call.principal.name))
+        outcome = await submit(call, command, Forwarded("POST", call.route.path, {}, call.body), verb)
+        return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+    async def change(self, call: Call) -> Reply:
+        """Change a loop's settings. They are checked together with the others, against the game's newest version."""
+        forwarded = Forwarded("POST", "/loop/set", {}, call.body)
+        if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+            return elsewhere
+        tables, name = call.node.replica.machine.tables, call.body["id"].lower()
+        if why := why_no_windows(tables):
+            raise Problem("upgrading", f"changing a loop needs release 0.3: {why}")
+        record = tables.loops.get(name)
+        if record is None:
+            raise Problem("not_found", f"there is no loop {name} that can be changed")
+        changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
+        config = loop.changed(unpacked_map(record.settings), changes)
+        order = None if record.order is None else _order(call, name, config)
+        verb = Verb("loop_set", Role.SUBMITTER, True, False, Checker(CHANGE))
+        op = ChangeLoop(name, msgpack.packb(changes), record.changes, order)
+        outcome = await submit(call, call.command(verb, op), forwarded, verb)
+        if isinstance(outcome, Reply):
+            return outcome
+        return Reply({**outcome.value, "warnings": self._warnings(call, config)})
+
+    def _changes(self, tables: Tables, record: LoopRecord, body: Body) -> Body:
+        """The fields of the loop's config that a request changes. None removes a field. Raises Problem."""
+        given, before = {key: value for key, value in body.items() if key != "id"}, _settings(record)
+        if not given:
+            raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
+        asked = {key: value for key, value in before.items() if key in KIND.body.fields}
+        if not given.keys().isdisjoint(WINDOWS):
+            asked = {key: value for key, value in asked.items() if key not in WINDOWS}
+        params = {key: value for key, value in asked.get("params", {}).items() if key not in given}
+        asked |= given | ({"params": params | given.get("params", {})} if "params" in asked else {})
+        config = self._config(tables, asked["board_type"], asked)
+        if Game.of(config).description.variant(config) != record.class_key:
+            message = f"would change the rules of {record.class_key}; start another loop for them"
+            raise problem_from_faults([Fault("/params", message)])
+        return {key: config.get(key) for key in CHANGEABLE if config.get(key) != before.get(key)}
+
+    async def status(self, call: Call) -> Reply:
+        """Return a loop's progress."""
+        record = call.node.replica.machine.tables.loops.get(call.query["id"].lower())
+        return await super().status(call) if record is None else Reply(await self._view(call, record))
+
+    async def _report(self, call: Call, name: str, item: Body) -> Body:
+        return _named(item["config"]) | await super()._report(call, name, item)
+
+    async def _row(self, call: Call, first: Body) -> Body:
+        record = call.node.replica.machine.tables.loops.get(first["work_id"].lower())
+        return await super()._row(call, first) if record is None else plans.scalars(await self._view(call, record))
+
+    async def _other_rows(self, call: Call) -> list[Body]:
+        records = list(call.node.replica.machine.tables.loops.values())
+        return [plans.scalars(await self._view(call, one)) for one in records if one.order or not one.has_ended]
+
+    async def _view(self, call: Call, record: LoopRecord) -> Body:
+        tables, config = call.node.replica.machine.tables, _settings(record)
+        usage, has_failed = tables.loop_usage[record.loop_id], record.state == FAILED
+        report = _endless_report(tables, record) if record.order else await self._step_report(call, record)
+        if record.state != ACTIVE:
+            report["state"] = record.state.lower()
+        why = self._why_stuck(call, config) if record.state == ACTIVE else record.why
+        return {
+            "id": record.loop_id,
+            "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
+            **_named(config),
+            **report,
+            **({"why": why} if why else {}),
+            **({"failed_item": record.failed_item} if has_failed else {}),
+            "games": usage.games,
+            "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
+            "settings": {key: value for key, value in config.items() if key in CHANGEABLE and key != "params"},
+            "changes": unpacked_map(record.changes),
+            "created_at": rfc3339(record.created_wall_ms),
+            "ended_at": rfc3339(record.changed_wall_ms if record.has_ended else None),
+        }
+
+    async def _step_report(self, call: Call, record: LoopRecord) -> Body:
+        stale = ("next", "why", "failed_item", "failed_error")
+        report = {key: value for key, value in unpacked_map(record.report).items() if key not in stale}
+        step = None if record.has_ended else call.node.replica.machine.item(record.step)
+        if step is None:
+            return report
+        if not report and step["work_id"] == record.loop_id:
+            return {"state": step["state"].lower()}
+        step["config"] = loop.changed(step["config"], unpacked_map(record.changes))
+        return report | {"next": step["work_id"]} | await self._progress(call, step)
+
+    def _why_stuck(self, call: Call, config: Body) -> str | None:
+        """Explain why no worker can run one of the loop's stages; None if each has one."""
+        tables = call.node.replica.machine.tables
+        try:
+            shapes = self._shapes(call, config)
+        except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
+            return None  # A step that was added by hand. It fails with the reason.
+        return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := _why_waits(tables, each))), None)
+
+
+def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
+    if needs[0] in tables.paused:
+        return f"the work type {needs[0]} is paused"
+    if is_quarantined(tables, needs):
+        return f"{needs[0]}/{needs[1]} is in quarantine ({tables.faults[needs[:2]].error})"
+    why = unsatisfiable_because(tables, needs)
+    return why or (None if eligible_workers(tables, needs) else "every worker that can run them is down or drained")
+
+
+def _settings(record: LoopRecord) -> Body:
+    return loop.changed(unpacked_map(record.settings), unpacked_map(record.changes))
+
+
+def _best(tables: Tables, key: str) -> str | None:
+    return (tables.configs[key].model.hex() or None) if key in tables.configs else None
+
+
+def _named(config: Mapping[str, Any]) -> Body:
+    """The fields that a loop's status has before its first step has run."""
+    return {
+        **{key: config.get(key) for key in ("name", "board_type", "num_players")},
+        "params": config.get("params") or {},
+        "endless": bool(config.get("endless")),
+        "generation": 0,
+        "first_generation": config.get("first_generation", 1),
+        "best": None,
+    }
+
+
+def _endless_report(tables: Tables, record: LoopRecord) -> Body:
+    assert record.order is not None
+    orders, report = (record.order.play, record.order.train), unpacked_map(record.report)
+    live = [tables.items[work_id] for work_id in tables.indexes.loop_items.get(record.loop_id, ())]
+    tallies = [tables.tallies[name] for name in map(campaign_id, orders) if name in tables.tallies]
+    error = next((tally.error for tally in tallies if tally.error and not record.has_ended), None)
+    dataset, is_training = tables.datasets.get(record.key), any(one.spec.new.work_type == "training" for one in live)
+    return {
+        "state": "running",
+        "num_players": unpacked_map(record.order.play.config).get("num_players"),
+        "generation": record.trained - record.gates,
+        "generations": None,
+        "step": "judge" if is_training else "promote" if record.gates else "train",
+        "best": _best(tables, record.key),
+        "files": window_view(span_of(tables, dataset, size_of(orders[1])))["files"] if dataset else 0,
+        "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],
+        "items": dict(Counter(str(one.state) for one in live)),
+        "campaigns": list(map(campaign_id, orders)),
+        **{key: value for key, value in (("warning", report.get("warning")), ("first_error", error)) if value},
+    }
+
+
+def _order(call: Call, name: str, config: Body) -> EndlessOrder:
+    """Build the campaigns of an endless loop. Raises Problem."""
+    parts, faults = endless.Endless.of(config), list[Fault]()
+
+    def campaign(item: Mapping[str, Any]) -> CampaignOrder:
+        new = call.service.submission.new_item(dict(item), call.principal, "", faults)
+        own = {"requirements": new.requirements, "experiment": new.experiment, "loop": name, "takes_best": True}
+        return CampaignOrder(new.work_type, new.config, new.class_key, **own)  # type: ignore[arg-type]
+
+    play, window = replace(campaign(parts.play), item_units=parts.loop.games_per_item), parts.loop.window
+    train = replace(
+        campaign(parts.train),
+        priority=parts.train["priority"],
+        games=parts.loop.games,
+        window=1,
+        window_games=window.get("window_games", 0),
+        window_files=window.get("window", 0),
+    )
+    if faults:
+        raise problem_from_faults(faults)
+    return EndlessOrder(play, train, msgpack.packb(parts.gate), msgpack.packb(parts.opening))
+
+
+def routes() -> list[Route]:
+    served, name = Loops(), "loop-0123456789ab"
+    problems = ("not_found", "already_final", "conflict", "idempotency_mismatch", "queue_full", "upgrading")
+
+    def route(action: str, status: str, summary: str, doc: str, **example: Any) -> Route:
+        answer = shape({"status": enum(status), "id": TEXT}, optional={"count": COUNT, "warnings": ANY})
+        return Route("POST", f"/loop/{action}", served.change if example else served.control, (Role.SUBMITTER,),
+                     summary, "training", problems=problems, writes=True, doc=doc,
+                     answers=[Answer(200, "The change was applied.", answer, {"status": status, "id": name})],
+                     body=CHANGE if example else Object(NAMED), body_example={"id": name, **example})  # fmt: skip
+
+    return [
+        *plans.routes_of(served, KIND, MORE_FIELDS, problems=("conflict", "upgrading")),
+        route("pause", "paused", "Pause a loop", "None of its items starts. Those that run go on, and count."),
+        route("resume", "resumed", "Resume a loop",
+              "A failed loop repeats the work that failed, with the newest version of its game."),
+        route("cancel", "cancelled", "Cancel a loop", "`count` is the number of unfinished items that were cancelled."),
+        route("set", "set", "Change a loop's settings",
+              "They apply to the items that are created from now on. `params` are merged into the loop's.",
+              window_games=1_000_000),
+    ]  # fmt: skip
