@@ -77,13 +77,14 @@ def test_a_loop_and_then_a_campaign_train_on_windows_of_one_dataset_through_a_ki
     status = f"/loop/status?id={name}"
     report = eventually(lambda: (found := toy.get("n1", status).body).get("state") in ("done", "failed") and found, 200)
     assert (report["state"], report["files"]) == ("done", 8), report
-    (first_totals, first), (totals, second) = (trained(toy, f"{name}.g{number}.train.0") for number in (0, 1))
+    trainings = toy.get("n1", f"/work/items?work_type=training&group={name}&consistency=linearizable").ok()["items"]
+    (first_totals, first), (totals, second) = (trained(toy, item["work_id"]) for item in trainings)
     assert (first_totals, totals) == ((6, 60, 6), (12, 120, 8))
     assert [os.path.basename(path) for _, _, path in second] == ["a.bin", "b.bin"] * 4
     times = [float(time) for time, _, _ in second]
     assert times == sorted(set(times))
     assert second[:2] == first[-2:], "the files that stay in the window are the same copies"
-    assert "files" not in toy.item(f"{name}.g2.train.0")["config"]
+    assert "files" not in trainings[1]["config"]
     views = [toy.get(node, "/datasets/toy/items").ok() for node in ("n1", "n2", "n3")]
     assert views[0] == views[1] == views[2] and len(views[0]["items"]) == 6
 
