@@ -104,6 +104,8 @@ class Complete:
     spawn: tuple[NewItem, ...] = ()
     then: NewItem | None = None
     holder: str | None = None
+    trainer_state: Annotated[tuple[tuple[bytes, ...], int] | None, Since(7)] = None
+    """(files, bytes) of the state that a training leaves, as in ``DatasetRecord``."""
 
 
 @record
@@ -651,6 +653,8 @@ class AddGame:
     description: bytes
     by: str = ""
     graces: tuple[tuple[str, int], ...] = ()
+    has_state: Annotated[bool, Since(7)] = False
+    has_new_fields: Annotated[bool, Since(7, is_hint=True)] = False
 
 
 @record

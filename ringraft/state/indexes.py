@@ -120,6 +120,8 @@ class Indexes:
         """lower-case node id -> ids of the items leased to it."""
         self.held_types: dict[tuple[str, str], int] = {}
         """(lower-case node id, work type) -> number of leases."""
+        self.state_holders: dict[tuple[str, str], str] = {}
+        """(variant, experiment) -> id of the leased training that has this trainer's state."""
         self.live_of: dict[str, int] = {}
         """submitter -> number of live items."""
         self.leased_of: dict[str, int] = {}
@@ -218,12 +220,16 @@ class Indexes:
             elif was_leased:
                 for node_id in old.holders():
                     self._count_lease(old, node_id, -1)
+                if spec.new.has_state:
+                    del self.state_holders[spec.new.class_key, spec.new.experiment]
         if new is not None:
             if now is READY:
                 self._add_ready(shape, new)
             elif is_leased:
                 for node_id in new.holders():
                     self._count_lease(new, node_id, 1)
+                if spec.new.has_state:
+                    self.state_holders[spec.new.class_key, spec.new.experiment] = spec.id
         if not is_live:
             self._end_live(spec, shape)
 

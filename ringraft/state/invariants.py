@@ -47,8 +47,14 @@ def check(machine: StateMachine) -> None:
     check_loops(tables)
     check_configs(tables)
     check_datasets(tables)
+    check_trainer_states(tables)
     check_schedules(tables)
     check_indexes(tables)
+
+
+def check_trainer_states(tables: Tables) -> None:
+    holders = [item for item in tables.items.values() if item.is_leased and item.spec.new.has_state]
+    assert len(holders) == len(tables.indexes.state_holders), "two trainings have the same trainer's state"
 
 
 def check_item(tables: Tables, item: Item) -> None:
@@ -295,6 +301,7 @@ def check_indexes(tables: Tables) -> None:
         *by_items,
         "campaign_items",
         "loop_items",
+        "state_holders",
         "live_of",
         "leased_of",
         "loads",

@@ -190,6 +190,8 @@ class NewItem:
     """For a training: the size of its window."""
     span: Annotated[Span | None, Since(7)] = None
     """The window as it was when the item was added. Only the state machine sets it."""
+    has_state: Annotated[bool, Since(7)] = False
+    """Whether it is a training that continues the trainer's state of its dataset. It is set together with ``game``."""
 
 
 @dataclass(frozen=True, slots=True)

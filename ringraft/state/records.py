@@ -295,6 +295,8 @@ class DatasetRecord:
     state_by: str = ""
     """The training that left the state; empty if it was imported."""
     state_wall_ms: int | None = None
+    state_token: int = 0
+    """The lowest fencing token that can be granted after the state was set. An older lease may not replace it."""
 
 
 @record
@@ -331,6 +333,12 @@ class GameRecord:
     added_wall_ms: int
     graces: tuple[tuple[str, int], ...] = ()
     """(work type, grace_ms) of each stage that names a grace period."""
+    has_state: Annotated[bool, Since(7)] = False
+    """Whether each training leaves a directory to the next."""
+    has_new_fields: Annotated[bool, Since(7)] = False
+    """Whether workers of release 0.2 cannot read its game.yaml."""
+    has_directory_models: Annotated[bool, Since(7)] = False
+    """Whether a training of any version left a directory as its model, which those workers cannot unpack."""
 
 
 @record
@@ -401,6 +409,20 @@ def needs_code(requirements: bytes) -> bool:
     return unpacked_map(requirements).get("code") is True
 
 
+@lru_cache(maxsize=4096)
+def with_state(requirements: bytes, experiment: str) -> bytes:
+    """Add to the packed requirements in a shape that its items need the trainer's state of ``experiment``."""
+    packed: bytes = msgpack.packb(unpacked_map(requirements) | {"trainer_state": experiment})
+    return packed
+
+
+@lru_cache(maxsize=4096)
+def state_needed(requirements: bytes) -> str | None:
+    """The experiment that ``with_state`` has added, or None."""
+    found = unpacked_map(requirements).get("trainer_state")
+    return found if isinstance(found, str) else None
+
+
 def class_of_shape(shape: ShapeKey) -> ClassKey:
     """The fair-share class (work type, variant, submitter) in an item's scheduling key."""
     return (shape[0], shape[1], shape[6])
@@ -444,6 +466,8 @@ class ItemSpec:
         spec.id = spec.work_id if lower == spec.work_id else lower
         spec.dependencies = tuple(dict.fromkeys(name.lower() for name in new.depends_on)) if new.depends_on else ()
         needs = new.requirements if new.game is None else with_code(new.requirements)
+        if new.has_state:
+            needs = with_state(needs, new.experiment)
         spec.shape = shape = _shape_key(
             new.work_type, new.class_key, needs, new.target_node, new.excluded_nodes, new.gang_size, spec.submitter
         )

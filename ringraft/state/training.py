@@ -83,6 +83,11 @@ def wants_more_games(result: Any) -> bool:
     return isinstance(result, Mapping) and result.get("model", "") is None
 
 
+def is_directory_model(result: Any) -> bool:
+    """Whether the model of a training's result is a packed directory."""
+    return isinstance(result, Mapping) and type(result.get("model_files")) is int
+
+
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
     """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
     given = result.get("model") if isinstance(result, Mapping) else None

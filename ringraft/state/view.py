@@ -99,9 +99,10 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
-    if new.experiment or new.span is not None:
+    if new.experiment or new.span is not None or new.has_state:
         window = None if new.span is None else window_view(new.span)
-        shown["game_dataset"] = {"dataset": key_of(new), "name": new.experiment or None, "window": window}
+        flags = {"has_state": True} if new.has_state else {}
+        shown["game_dataset"] = {"dataset": key_of(new), "name": new.experiment or None, "window": window, **flags}
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
     if (saved := one.checkpoint) is not None:

@@ -327,3 +327,34 @@ def test_files_that_do_not_fit_a_command_line_fail_with_the_fix(task, count, fit
     (made.context.run / "window.txt").write_text("".join(f"/{number:0120d}\n" for number in range(count)))
     ending = run(made)
     assert lines(made) == [str(count)] if fits else "use {files_list}" in ending.error and not ending.retryable
+
+
+@pytest.mark.parametrize(("named", "name"), [("net", "net"), ("$out/net/", "net"), (".", "model")])
+def test_a_directory_becomes_one_artifact_and_other_stages_get_its_path(task, named, name):
+    script = f'mkdir -p $out/net/a; echo w > $out/net/a/w; echo "{{\\"model\\": \\"{named}\\"}}"'
+    result = run(made := task("training", script)).result
+    [archive] = made.output_dir.iterdir()
+    assert (result["model"], result["model_files"]) == (hashlib.sha256(archive.read_bytes()).hexdigest(), 1)
+    script = 'cp -r "$1" "$out"; test "$1" = "$2" && echo \'{"wins": 1, "draws": 0, "losses": 0}\''
+    match = task("evaluation", script, "{candidate}", "{opponent}", config={"candidate": C, "opponent": C})
+    match.inputs[C] = archive
+    assert run(match).result["wins"] == 1
+    assert [path.read_text() for path in (match.output_dir / name).rglob("w")] == ["w\n"]
+
+
+def test_a_directory_without_files_is_no_model(task):
+    failure = run(task("training", """mkdir $out/net; echo '{"model": "net"}'"""))
+    assert "'net' as its model, but it holds no file" in failure.error and not failure.retryable
+
+
+@pytest.mark.parametrize("script", ["", "touch $out/log;"])
+def test_a_training_with_too_little_data_completes_without_a_model(task, script):
+    assert run(task("training", script + """echo '{"model": null}'""")).result["model"] is None
+
+
+@pytest.mark.parametrize("arguments", [["{state}"], []])
+def test_a_warm_training_gets_the_state_if_its_command_names_it(task, arguments):
+    train = {"warm": True, "command": ["sh", "run.sh", *arguments]}
+    script = """read -r line; printf '{"model": null, "argument": "%s", "line": %s}\\n' "$1" "$line"; read -r line"""
+    result = run(task("training", script, config={"files": [A], "state": "/s"}, train=train)).result
+    assert (result["argument"], result["line"].get("state", "")) == ("/s" if arguments else "",) * 2

@@ -28,6 +28,7 @@ from ringraft.base.schema import (
 )
 from ringraft.state.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.decide.checkpoint import CHECKPOINT_FILES_MAX
+from ringraft.state.decide.dataset import STATE_FILES_MAX
 from ringraft.state.model import GANG_SIZE_MAX, Limits, WindowSize
 
 WAIT_S_MAX = 60
@@ -160,6 +161,14 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
     return Object(fields, open=is_open, refused=SET_BY_CLUSTER)
 
 
+TRAINER_STATE = Object(
+    {
+        "files": Field(Array(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"), STATE_FILES_MAX, 1), required=True),
+        "bytes": Field(Integer(0, COUNT_MAX), required=True),
+    }
+)
+
+
 def _completion(limits: Limits) -> dict[str, Field]:
     item = item_object(limits, is_open=False)
     return {
@@ -169,6 +178,9 @@ def _completion(limits: Limits) -> dict[str, Field]:
         "artifacts": Field(Anything(), "The files that were produced, and their locations."),
         "spawn": Field(Nullable(Array(item, limits.batch_items_max)), "Items to add in the same log entry."),
         "then": Field(Nullable(item), "An item to add that runs after all the items in `spawn`."),
+        "trainer_state": Field(
+            Nullable(TRAINER_STATE), "The packed `{state}` of a training whose `game_dataset` has `has_state`."
+        ),
     }
 
 

@@ -217,6 +217,7 @@ class Submission:
     def _completion(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> Complete:
         find = body.get
         result, artifacts, spawn, then = find("result"), find("artifacts"), find("spawn"), find("then")
+        state = find("trainer_state")
         return Complete(
             work_id=body["work_id"],
             token=body["token"],
@@ -229,6 +230,7 @@ class Submission:
             else (),
             then=None if then is None else self.new_item(then, principal, f"{pointer}/then", faults),
             holder=principal.node_id,
+            trainer_state=state and (tuple(map(bytes.fromhex, state["files"])), state["bytes"]),
         )
 
     def _item(

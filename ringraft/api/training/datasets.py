@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from ringraft.api.server import game_catalog
-from ringraft.api.server.bodies import WINDOW_FIELDS, window_size
+from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
 from ringraft.api.server.responses import (
@@ -28,7 +28,7 @@ from ringraft.base.schema import ID, ID_CHARS_MAX, INTEGER_MAX, Array, Checker, 
 from ringraft.state import datasets
 from ringraft.state.commands import DeleteDataset, ImportGames
 from ringraft.state.datasets import COUNT_MAX, SEPARATOR, Totals
-from ringraft.state.decide.dataset import IMPORT_FILES_MAX, STATE_FILES_MAX
+from ringraft.state.decide.dataset import IMPORT_FILES_MAX
 from ringraft.state.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.model import Command, WindowSize
 from ringraft.state.records import DatasetRecord
@@ -55,9 +55,6 @@ PLAYED = Object(
         "files": Field(Array(FILE, IMPORT_FILES_MAX), required=True),
     }
 )
-STATE = Object(
-    {"files": Field(Array(SHA256, STATE_FILES_MAX, 1), required=True), "bytes": Field(AMOUNT, required=True)}
-)
 IMPORT = Object(
     {
         "source": Field(SHA256, "Identifies the import, such as a hash of its list of files.", required=True),
@@ -71,7 +68,7 @@ IMPORT = Object(
         ),
         "models": Field(Array(SHA256, MODEL_HISTORY_MAX), "Trained models, oldest first."),
         "model": Field(Nullable(SHA256), "The new best model."),
-        "state": Field(Nullable(STATE), "The trainer's state, as a packed directory."),
+        "state": Field(Nullable(TRAINER_STATE), "The trainer's state, as a packed directory."),
     }
 )
 _is_id = Checker(ID).accepts
@@ -140,6 +137,7 @@ def _view(tables: Tables, dataset: DatasetRecord, size: WindowSize | None) -> Bo
         "bytes": dataset.state_bytes,
         "work_id": dataset.state_by or None,
         "saved_at": rfc3339(dataset.state_wall_ms),
+        "token": dataset.state_token,
     }
     return {
         **_row(dataset),
@@ -234,7 +232,8 @@ EXAMPLE: Body = {
     "window": {"items": 10, "games": 200, "rows": 8000, "files": 10, "bytes": 300000, "born": 17, "first": 20,
                "end": 30, "total_games": 600, "total_rows": 24000},
     "window_size": {"games": 200, "items": 0, "files": 0}, "unlisted": dict.fromkeys(SUMS, 0), "model": "0f" * 32,
-    "trained": ["0f" * 32], "state": {"files": ["1e" * 32], "bytes": 4096, "work_id": None, "saved_at": AT},
+    "trained": ["0f" * 32],
+    "state": {"files": ["1e" * 32], "bytes": 4096, "work_id": None, "saved_at": AT, "token": 81920},
 }  # fmt: skip
 ITEM_EXAMPLE: Body = {"games": 20, "rows": 800, "time_ms": 1769860800000, "files": [{"sha256": "2d" * 32, "bytes": 9}]}
 

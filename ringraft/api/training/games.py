@@ -126,8 +126,9 @@ def _registration(game: manifest.Manifest, sha256: str, principal: Principal) ->
         if (stage := game.stages.get(name)) is not None and stage.grace_s is not None
     )
     return AddGame(
-        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces
-    )
+        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces,
+        game.has_state, game.has_new_fields,
+    )  # fmt: skip
 
 
 def _ordered(value: Any) -> Any:

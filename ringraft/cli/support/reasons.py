@@ -11,6 +11,7 @@ MISMATCHES = {
     "work_type": "without an executor for this work type",
     "game": "without this game",
     "allow_code": "without worker.allow_code",
+    "release": "of a release that is too old for this game",
     "secret": "without a required secret",
     "gpu": "without a suitable GPU",
     "cpus": "with too few CPUs",
@@ -28,6 +29,7 @@ WORKER_STATES = {
     "leases": "the worker holds as many leases as one node may",
     "node_limit": "the worker has reached its limit for this work type",
     "gang": "the worker is reserved for a gang",
+    "trainer_state": "another training has the trainer's state",
     "busy": "the worker's resources are in use",
 }
 """The temporary reasons why a suitable worker would not get an item."""

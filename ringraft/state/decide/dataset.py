@@ -1,6 +1,7 @@
 """Changes datasets: adds the games of completed self-play items and of imports, and deletes a dataset.
 
-The entry that completes an item also lists its games, so no crash can lose them or count them twice.
+The entry that completes an item also lists its games, so no crash can lose them or count them twice. Likewise
+the entry that completes a training replaces the trainer's state.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
-from ringraft.state.datasets import COUNT_MAX, Played, Totals, joined, key_of
+from ringraft.state.datasets import COUNT_MAX, SEPARATOR, Played, Totals, joined, key_of
 from ringraft.state.decide.file import with_models
 from ringraft.state.decide.promotion import GAMES, promote_in
-from ringraft.state.model import Done, NewItem, Rejected
+from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.records import DatasetRecord, End, GamesPageRecord, Item, TallyRecord
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import SHA256_BYTES, data_files, games_played, unpacked
@@ -54,6 +55,43 @@ def with_played(tables: Tables, item: Item, end: End, at: EntryContext) -> Recor
         tuple((sha256, min(size, COUNT_MAX)) for sha256, size in files),
     )
     return _appended(tables, dataset, (one,))
+
+
+def with_trainer_state(tables: Tables, item: Item, op: ops.Complete, at: EntryContext) -> Records | Rejected:
+    """Replace the trainer's state by the one that a completed training leaves.
+
+    The training read the state after its grant. Its result counts only if that is still the state, and if no other
+    training has started from it. So the states form one line, even when an expired lease completes late.
+    """
+    new, name = item.spec.new, item.spec.work_id
+    if not new.has_state:
+        message = f"{name} has no trainer's state; leave trainer_state out"
+        return {} if op.trainer_state is None else Rejected("invalid_field", message, (("/trainer_state", message),))
+    dataset, holder = (
+        _opened(tables, key_of(new), at),
+        tables.indexes.state_holders.get((new.class_key, new.experiment)),
+    )
+    if dataset is None:
+        return Rejected("queue_full", f"there are {DATASETS_MAX} datasets, which is the limit: delete one first")
+    if op.token < dataset.state_token or holder not in (None, item.spec.id):
+        message = f"the trainer's state of {dataset.key} was replaced or taken meanwhile: the next attempt continues it"
+        return Rejected("conflict", message)
+    if op.trainer_state is None:
+        return {}
+    files, size_bytes = op.trainer_state
+    if not 0 < len(files) <= STATE_FILES_MAX or any(len(sha256) != SHA256_BYTES for sha256 in files):
+        message = f"trainer_state must have 1 to {STATE_FILES_MAX} files, each a SHA-256"
+        return Rejected("invalid_field", message, (("/trainer_state", message),))
+    return {("dataset", dataset.key): _with_state(dataset, files, size_bytes, name, at)}
+
+
+def _with_state(
+    dataset: DatasetRecord, files: tuple[bytes, ...], size_bytes: int, by: str, at: EntryContext
+) -> DatasetRecord:
+    token = at.index * TOKENS_PER_ENTRY + at.grants
+    return replace(
+        dataset, state=files, state_bytes=size_bytes, state_by=by, state_wall_ms=at.wall_ms, state_token=token
+    )
 
 
 def _opened(tables: Tables, key: str, at: EntryContext) -> DatasetRecord | None:
@@ -143,7 +181,7 @@ def import_games(tables: Tables, op: ops.ImportGames, at: EntryContext) -> Decis
     imports[op.source] = done + len(items)
     dataset = replace(dataset, imports=tuple(imports.items())[-IMPORTS_REMEMBERED:], window=op.window or dataset.window)
     if op.state:
-        dataset = replace(dataset, state=op.state, state_bytes=op.state_bytes, state_by="", state_wall_ms=at.wall_ms)
+        dataset = _with_state(dataset, op.state, op.state_bytes, "", at)
     records = _appended(tables, dataset, items)
     games = sum(one.games for one in items)
     for name in tables.indexes.rules.get(op.class_key, ()):
@@ -186,6 +224,9 @@ def delete(tables: Tables, op: ops.DeleteDataset, at: EntryContext) -> Decision 
     users = sorted(name for name, one in tables.campaigns.items() if not one.has_ended and key_of(one.order) == op.key)
     if users:
         return Rejected("conflict", f"the campaigns {', '.join(users[:5])} use {op.key}: cancel them first")
+    variant, _, experiment = op.key.partition(SEPARATOR)
+    if (holder := tables.indexes.state_holders.get((variant, experiment))) is not None:
+        return Rejected("conflict", f"the training {holder} has the state of {op.key}: cancel it first")
     first_page = min(dataset.end_page, dataset.first_page + DELETED_PAGES_MAX)
     records: Records = {("games_page", (op.key, number)): None for number in range(dataset.first_page, first_page)}
     if first_page < dataset.end_page:

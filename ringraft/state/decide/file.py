@@ -5,14 +5,24 @@ A file that an item refers to is protected while the item exists, and needs no r
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ringraft.state import commands as ops
-from ringraft.state.datasets import key_of
+from ringraft.state.datasets import DATASETS_SINCE, key_of
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.model import Done, Rejected
-from ringraft.state.records import Item, LineageRecord, PinRecord
+from ringraft.state.records import GameRecord, Item, LineageRecord, PinRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
-from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpacked, unpacked_map
+from ringraft.state.training import (
+    SHA256_BYTES,
+    is_directory_model,
+    sha256_of,
+    trained_model,
+    unpacked,
+    unpacked_map,
+    wants_more_games,
+)
 
 PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
@@ -54,6 +64,8 @@ def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes 
     """The model that a training produced; None for any other item."""
     if item.spec.new.work_type != TRAINING or tables.version < LINEAGES_SINCE:
         return None
+    if tables.version >= DATASETS_SINCE and wants_more_games(unpacked(result)):
+        return None
     return trained_model(unpacked(result), unpacked(artifacts) if tables.version >= GAMES_SINCE else None)
 
 
@@ -62,6 +74,16 @@ def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> di
     given = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
     return with_models(tables, key_of(item.spec.new), (model,), tuple(filter(None, files)), at)
+
+
+def with_directory_model(tables: Tables, item: Item, result: bytes | None) -> dict[RecordId, GameRecord]:
+    """Note that a game has models that are directories, if this training's is one."""
+    game = None if item.spec.new.game is None else tables.games.get(item.spec.new.game[0])
+    if game is None or game.has_directory_models or tables.version < DATASETS_SINCE:
+        return {}
+    return (
+        {("game", game.name): replace(game, has_directory_models=True)} if is_directory_model(unpacked(result)) else {}
+    )
 
 
 def with_models(

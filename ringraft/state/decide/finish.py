@@ -12,8 +12,8 @@ from ringraft.state import commands as ops
 from ringraft.state import loops
 from ringraft.state.datasets import DATASETS_SINCE
 from ringraft.state.decide.add import Fault, NewItems, refusal
-from ringraft.state.decide.dataset import with_played
-from ringraft.state.decide.file import TRAINING, model_of, with_model
+from ringraft.state.decide.dataset import with_played, with_trainer_state
+from ringraft.state.decide.file import TRAINING, model_of, with_directory_model, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
     after_failed_attempt,
@@ -73,6 +73,9 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     promotion = promoted(tables, item, op.result, at) if feeds_training else None
     if isinstance(promotion, Rejected):
         return promotion
+    state = with_trainer_state(tables, item, op, at) if feeds_training or op.trainer_state else {}
+    if isinstance(state, Rejected):
+        return state
     names = [answer["work_id"] for answer in planned.answers] if planned else []
     then = names.pop() if op.then is not None else None
     retire_log_ms = at.log_ms + tables.limits.retention_ms
@@ -92,9 +95,9 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
         return Decision(_completed(end), items, events)
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
     if tables.version >= DATASETS_SINCE:
-        records |= with_played(tables, item, end, at)
+        records |= with_played(tables, item, end, at) | state
     if model is not None:
-        records |= with_model(tables, item, model, at)
+        records |= with_model(tables, item, model, at) | with_directory_model(tables, item, op.result)
     if promotion is not None:
         records |= promotion.records
         events += promotion.events

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.quarantine import after_new_version
@@ -28,6 +30,10 @@ def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejecte
         return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
     version = 1 if known is None else known.version + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
+    has_directory_models = known is not None and known.has_directory_models
+    record = replace(
+        record, has_state=op.has_state, has_new_fields=op.has_new_fields, has_directory_models=has_directory_models
+    )
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),

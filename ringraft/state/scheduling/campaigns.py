@@ -28,9 +28,10 @@ from ringraft.state.records import (
     ShapeKey,
     TallyRecord,
     with_code,
+    with_state,
 )
 from ringraft.state.scheduling.fair_share import ClassQueue
-from ringraft.state.scheduling.games import game_of, requirements_of, with_game
+from ringraft.state.scheduling.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.scheduling.policy import (
     FreeCapacity,
     eligible_workers,
@@ -63,7 +64,10 @@ def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
     shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
-    return (*shape[:2], with_code(requirements_of(tables, shape)), *shape[3:])
+    needs = with_code(requirements_of(tables, shape))
+    if states_needed(tables, shape) is not None:
+        needs = with_state(needs, order.experiment)
+    return (*shape[:2], needs, *shape[3:])
 
 
 def class_of(order: CampaignOrder) -> ClassKey:
@@ -126,6 +130,7 @@ def _has_urgent_work(tables: Tables, work_types: tuple[str, ...] | None, spare: 
         spare.fits(shape) or _makes_room(tables, shape) == spare.node_id
         for shape in shapes
         if not shape[5] and has_room(tables, spare.node_id, shape[0]) and spare.refuses(shape) is None
+        if state_holder(tables, shape) is None
     )
 
 
@@ -225,6 +230,8 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
         return f"it waits for {order.games - tally.fresh} more games of {key_of(order)}"
     if order.games is not None and not tally.open and _waits_for_gate(tables, order):
         return "it waits until the newest model is judged"
+    if not tally.open and (holder := state_holder(tables, shape_of(tables, order))) is not None:
+        return f"it waits for the trainer's state, which {holder} has"
     return ""
 
 

@@ -11,7 +11,7 @@ from ringraft.state.loops import HELD_WALL_MS, loop_id_of
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
-from ringraft.state.scheduling.games import NO_CODE, NO_GAME
+from ringraft.state.scheduling.games import NO_CODE, NO_GAME, TOO_OLD, state_holder
 from ringraft.state.scheduling.gang import (
     is_needed_for_gang,
     may_offer,
@@ -56,7 +56,8 @@ NAMES_SHOWN = 3
 """The most nodes or classes that a message names. It gives a count of the rest."""
 
 DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
-TEMPORARY = frozenset({DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
+STATE_TAKEN = "trainer_state"
+TEMPORARY = frozenset({DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
@@ -100,6 +101,8 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
         if not shape.ready or key[0] in tables.paused:
             continue
         code = "Held" if tables.faults and is_quarantined(tables, key) else None
+        if code is None and state_holder(tables, key) is not None:
+            code = "DependencyWait"
         if code is None and checks_left > 0:
             code, examined = _blocked_by(tables, key, unhealthy)
             checks_left -= examined
@@ -203,6 +206,9 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     if one.state is WorkState.BLOCKED:
         yield from _dependency_reasons(tables, one)
     of_workers = list(_worker_reasons(tables, one, rejections, unhealthy))
+    if (holder := state_holder(tables, one.spec.shape)) is not None:
+        message = f"it waits for the trainer's state, which {tables.items[holder].spec.work_id} has"
+        yield "DependencyWait", f"{message}: trainings that share a state run one at a time"
     if has_leases(tables, one.spec.shape):
         yield from of_workers
         return
@@ -258,7 +264,7 @@ def _worker_reasons(
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
-    if any(node.node_id not in rejections for node in workers):
+    if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
         if size_of(one.spec.shape) and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
             yield "Unsatisfiable", f"{why}: start more workers"
         return
@@ -276,6 +282,9 @@ def _worker_reasons(
     elif codes <= {"work_type", "target_node"}:
         message = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
         yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
+    elif TOO_OLD in codes and not codes & TEMPORARY:
+        older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
+        yield "NoMatchingWorker", f"its game needs release 0.3 or later: upgrade {_listed(older)}"
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"
@@ -434,7 +443,7 @@ def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> l
         {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
         for name, node in sorted(tables.nodes.items())
         if node.is_worker
-        and _rejection(tables, one.spec.shape, node, None, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY)
+        and _rejection(tables, one.spec.shape, node, None, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY, STATE_TAKEN)
     ]
 
 
@@ -466,6 +475,8 @@ def _rejection(
         return NODE_LIMIT
     if held is not None and name in held:
         return GANG
+    if state_holder(tables, shape) is not None:
+        return STATE_TAKEN
     return None if FreeCapacity(tables, name, node.capabilities).has(shape) else BUSY
 
 

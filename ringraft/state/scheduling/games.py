@@ -17,7 +17,7 @@ import msgpack
 from ringraft.state.datasets import without_window
 from ringraft.state.matching import unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
-from ringraft.state.records import GameRecord, Item, NodeRecord, ShapeKey, needs_code
+from ringraft.state.records import GameRecord, Item, NodeRecord, ShapeKey, needs_code, state_needed
 from ringraft.state.tables import Offers, Tables
 
 GAMES_SINCE = 6
@@ -27,6 +27,9 @@ STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cm
 OPEN_SPIEL = "open_spiel/"
 NO_GAME, NO_CODE = "game", "allow_code"
 """The reasons why a worker cannot play an item: it lacks the game, or it does not run bundles."""
+TOO_OLD = "release"
+"""The reason of a worker whose release would run the game wrongly."""
+TRAINING = "training"
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
 """The name of an OpenSpiel game followed by its parameters or their hash, as in a class key."""
 UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
@@ -35,6 +38,13 @@ FIRST_RELEASE_OFFER: bytes = msgpack.packb(
     {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
 )
 """The games assumed for a worker of those releases. It runs no bundles, and would fail the plans of any other game."""
+
+
+StateKey = tuple[str, str | None]
+"""(variant, experiment) of a trainer's state.
+
+The shape of an item that was added before its game does not tell the experiment. None stands for each one.
+"""
 
 
 class Offer(NamedTuple):
@@ -123,6 +133,45 @@ def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
     return NO_GAME
 
 
+def is_too_old(tables: Tables, shape: ShapeKey, node_id: str) -> bool:
+    """Whether a node (lower-case id) runs a release that lacks something that the item's game uses."""
+    node = tables.nodes.get(node_id)
+    if node is None or not node.version.startswith(UNNAMED_GAMES_RELEASES):
+        return False
+    work_type, name = shape[0], game_name(shape[1])
+    own_games = offer_of(node.games).names(work_type)
+    if work_type != "plan" and (work_type not in STAGE_TYPES or own_games is None or name in own_games):
+        return False  # A declared executor does not read the game.
+    game = tables.games.get(name)
+    is_new = game is not None and (game.has_state or game.has_new_fields or game.has_directory_models)
+    return is_new or state_needed(shape[2]) is not None
+
+
+def states_needed(tables: Tables, shape: ShapeKey) -> StateKey | None:
+    """The trainer's state that such an item needs for itself, or None."""
+    if shape[0] != TRAINING:
+        return None
+    if needs_code(shape[2]):
+        experiment = state_needed(shape[2])
+        return None if experiment is None else (shape[1], experiment)
+    game = game_of(tables, TRAINING, shape[1])
+    return (shape[1], None) if game is not None and game.has_state else None
+
+
+def state_holder(tables: Tables, shape: ShapeKey) -> str | None:
+    """The id of the running training that has the state which such an item needs, or None."""
+    holders = tables.indexes.state_holders
+    needed = states_needed(tables, shape) if holders else None
+    if needed is None:
+        return None
+    return min((name for key, name in holders.items() if overlap(needed, key)), default=None)
+
+
+def overlap(one: StateKey, other: StateKey) -> bool:
+    """Whether two trainings may need the same state."""
+    return one[0] == other[0] and (one[1] == other[1] or None in (one[1], other[1]))
+
+
 def has_own_executor(tables: Tables, work_type: str, name: str) -> bool:
     """Whether a registered worker has an executor declared for this game.
 
@@ -168,7 +217,9 @@ def with_game(tables: Tables, new: NewItem) -> NewItem:
     game = game_of(tables, new.work_type, new.class_key)
     if game is None:
         return new
-    new = replace(new, game=(game.name, game.version, game.bundle))
+    new = replace(
+        new, game=(game.name, game.version, game.bundle), has_state=game.has_state and new.work_type == TRAINING
+    )
     for work_type, requirements, timeout_ms, max_attempts in game.stages:
         if work_type == new.work_type:
             return replace(
@@ -208,6 +259,7 @@ def is_same_request(stored: NewItem, asked: NewItem) -> bool:
     return stored == replace(
         asked,
         game=stored.game,
+        has_state=stored.has_state,
         requirements=merged(stored.requirements, asked.requirements),
         timeout_ms=asked.timeout_ms or stored.timeout_ms,
         grace_ms=stored.grace_ms if asked.grace_ms is None else asked.grace_ms,

@@ -23,7 +23,20 @@ from ringraft.state.records import (
     ShapeKey,
     SubmitterRecord,
 )
-from ringraft.state.scheduling.games import NO_CODE, NO_GAME, game_name, game_refusal, registered_offer, requirements_of
+from ringraft.state.scheduling.games import (
+    NO_CODE,
+    NO_GAME,
+    TOO_OLD,
+    StateKey,
+    game_name,
+    game_refusal,
+    is_too_old,
+    overlap,
+    registered_offer,
+    requirements_of,
+    state_holder,
+    states_needed,
+)
 from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_no_worker
 from ringraft.state.tables import Tables
 
@@ -58,7 +71,7 @@ SATISFIABLE_MAX = 8192
 def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes, games: bytes) -> str | None:
     """The first reason why a node (lower-case id) cannot run items with these requirements, or None.
 
-    The order is target_node, excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels.
+    The order is target_node, excluded_nodes, game, allow_code, release, gpu, cpus, memory_gb, labels.
     """
     _, _, _, target, excluded, _, _ = shape
     if target is not None and target != node_id:
@@ -70,6 +83,8 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
             return why
     elif games and (why := game_refusal(tables, shape, games)) is not None:
         return why
+    elif tables.games and is_too_old(tables, shape, node_id):
+        return TOO_OLD
     return mismatch(requirements_of(tables, shape), capabilities, tables.version)
 
 
@@ -200,7 +215,9 @@ def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
 
 
 def can_form(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether there are enough workers, and a large enough lease quota, for a gang with these requirements."""
+    """Whether a gang with these requirements has enough workers, a large enough lease quota, and its state free."""
+    if state_holder(tables, shape) is not None:
+        return False
     return eligible_workers(tables, shape) >= shape[5] and is_allowed(tables, shape)
 
 
@@ -246,7 +263,7 @@ def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
 class FreeCapacity:
     """The free capacity of a node (lower-case id), after its leases and the grants of the current claim."""
 
-    __slots__ = ("_does_count", "_games", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
+    __slots__ = ("_does_count", "_games", "_load", "_states", "_tables", "capabilities", "has_shrunk", "node_id")
 
     def __init__(self, tables: Tables, node_id: str, capabilities: bytes, games: bytes | None = None) -> None:
         """``games`` is the packed list of games that the node can play; by default, the list that it registered."""
@@ -259,6 +276,8 @@ class FreeCapacity:
         self.capabilities = capabilities
         self._does_count = tables.version >= LOADS_COUNT_SINCE
         self._load = tables.indexes.loads.get(node_id) if self._does_count else None
+        self._states: tuple[StateKey, ...] = ()
+        """The trainer's states that the grants of the current claim have."""
         self.has_shrunk = False
         """Whether the claim has used any capacity, so that shapes must be checked again."""
 
@@ -267,10 +286,21 @@ class FreeCapacity:
         return refused_because(self._tables, shape, self.node_id, self.capabilities, self._games)
 
     def has(self, shape: ShapeKey) -> bool:
-        """Whether the node has free resources for such an item. Assumes that the idle node could run it."""
+        """Whether the node has free resources for such an item. Assumes that the idle node could run it.
+
+        The trainer's state is such a resource, of which the cluster has one.
+        """
+        if (self._states or self._tables.indexes.state_holders) and self._lacks_state(shape):
+            return False
         if self._load is None or not (requirements := requirements_of(self._tables, shape)):
             return True
         return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
+
+    def _lacks_state(self, shape: ShapeKey) -> bool:
+        if state_holder(self._tables, shape) is not None:
+            return True
+        needed = states_needed(self._tables, shape)
+        return needed is not None and any(overlap(needed, taken) for taken in self._states)
 
     def fits(self, shape: ShapeKey) -> bool:
         """Whether the node has free resources for such an item. Always true for a gang, which waits for them."""
@@ -288,8 +318,10 @@ class FreeCapacity:
         A new shared GPU's id is the ``token`` of its first lease. Without a token, the id is valid only for counting.
         """
         requirements = requirements_of(self._tables, shape)
-        if not requirements or not self._does_count:
+        state = states_needed(self._tables, shape) if self._tables.games or requirements else None
+        if not (requirements or state) or not self._does_count:
             return ()
+        self._states += () if state is None else (state,)
         if not self.has_shrunk:
             self._load = Load() if self._load is None else self._load.copy()
             self.has_shrunk = True
