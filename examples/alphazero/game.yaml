@@ -17,10 +17,11 @@ selfplay:
   warm: true  # stays running and reads one line for each item, so PyTorch is imported once
   # requirements: {gpu: {count: 0.25}}
 
+# {state} carries the weights, the optimizer and the counters from each training to the next.
 train:
-  command: [sh, python.sh, train.py, --init, "{model}", --seed, "{seed}", --epochs, "{params.epochs}",
-            --channels, "{params.channels}", --blocks, "{params.blocks}", --metrics, "{metrics}",
-            --out, "{out}/model.pt", "{files}"]
+  command: [sh, python.sh, train.py, --state, "{state}", --init, "{model}", --seed, "{seed}",
+            --epochs, "{params.epochs}", --channels, "{params.channels}", --blocks, "{params.blocks}",
+            --metrics, "{metrics}", --out, "{out}/model.pt", "{files}"]
   # requirements: {gpu: {count: 1}}
 
 match:

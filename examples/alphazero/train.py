@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+from pathlib import Path
 
 import torch
 from board import Board
@@ -43,10 +44,25 @@ def write_metrics(path: str, **point: float) -> None:
         print(json.dumps(point), file=file)
 
 
+def resume(args: argparse.Namespace) -> tuple[Network, torch.optim.Optimizer, int, int]:
+    """The network, its optimizer, and the steps and samples so far, as the last training saved them."""
+    has_state = args.state is not None and (args.state / "optimizer.pt").exists()
+    start = str(args.state / "network.pt") if has_state else args.init
+    network = (Network.load(start) if start else Network(args.channels, args.blocks)).train()
+    optimizer = torch.optim.AdamW(network.parameters(), LEARNING_RATE)
+    if not has_state:
+        return network, optimizer, 0, 0
+    saved = torch.load(args.state / "optimizer.pt", map_location="cpu", weights_only=True)
+    optimizer.load_state_dict(saved["optimizer"])
+    optimizer.param_groups[0].update(lr=LEARNING_RATE, initial_lr=LEARNING_RATE)  # Each training anneals it anew.
+    return network, optimizer, saved["steps"], saved["samples"]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("files", nargs="+")
-    parser.add_argument("--init", default="", help="the model to continue from")
+    parser.add_argument("--init", default="", help="the model to start from while there is no state")
+    parser.add_argument("--state", type=Path, help="a directory to continue from, and to save to")
     parser.add_argument("--epochs", type=int, default=2)
     parser.add_argument("--channels", type=int, default=32)
     parser.add_argument("--blocks", type=int, default=2)
@@ -57,8 +73,7 @@ def main() -> None:
 
     torch.manual_seed(args.seed)
     planes, policies, values = read_positions(args.files)
-    network = (Network.load(args.init) if args.init else Network(args.channels, args.blocks)).train()
-    optimizer = torch.optim.AdamW(network.parameters(), LEARNING_RATE)
+    network, optimizer, steps, samples = resume(args)
     batches = -(-len(values) // BATCH_SIZE)
     schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * batches)
     for epoch in range(1, args.epochs + 1):
@@ -76,14 +91,19 @@ def main() -> None:
             optimizer.step()
             schedule.step()
             sums += losses.detach()
-            if (step := schedule.last_epoch) % METRICS_STEPS == 1:
+            steps, samples = steps + 1, samples + len(batch)
+            if schedule.last_epoch % METRICS_STEPS == 1:
                 policy_loss, value_loss = losses.tolist()
                 total = policy_loss + value_loss
-                write_metrics(args.metrics, step=step, loss=total, policy_loss=policy_loss, value_loss=value_loss)
+                write_metrics(args.metrics, step=steps, loss=total, policy_loss=policy_loss, value_loss=value_loss)
         policy_loss, value_loss = (round(total / batches, 4) for total in sums.tolist())
         report = {"epoch": epoch, "positions": len(values), "policy_loss": policy_loss, "value_loss": value_loss}
-        print(json.dumps(report | {"device": DEVICE.type}))
+        print(json.dumps(report | {"samples": samples, "device": DEVICE.type}))
     network.save(args.out)
+    if args.state is not None:
+        network.save(str(args.state / "network.pt"))
+        saved = {"optimizer": optimizer.state_dict(), "steps": steps, "samples": samples}
+        torch.save(saved, args.state / "optimizer.pt")
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@ def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     ]  # fmt: skip
     assert {step["state"] for step in steps.values()} == {"ok"}
     assert steps["selfplay"]["result"]["games"] == 6 and steps["train"]["result"]["solved_piles"] <= 4
+    assert [steps[name]["result"]["sweeps"] for name in ("train", "train from a model")] == [1, 2]
     assert sorted(path.name for path in directory.iterdir()) == ["game.yaml", "nim.py"]
 
 
@@ -55,7 +56,7 @@ def test_each_generation_of_the_template_game_beats_the_previous_one(cli, tmp_pa
         player = models[max(0, generation - 1)]  # The loop plays a generation while the previous one is trained.
         nim.selfplay(Namespace(model=player, games=200, seed=3 * seed + generation, out=files[-1], **params))
         models.append(str(tmp_path / f"model{generation}"))
-        nim.train(Namespace(model=models[-2], files=files, out=tmp_path / models[-1], **params))
+        nim.train(Namespace(model="", state=tmp_path, files=files, out=tmp_path / models[-1], **params))
         result = nim.play_match(nim.load_player(models[-1]), nim.load_player(models[-2]), 40, seed)
         assert result["wins"] >= 30 and result["distinct"] == 40
 
@@ -164,3 +165,37 @@ def test_check_trains_on_the_data_files_with_the_totals_and_warns_of_unused_patt
     report = json.loads(cli("check", tmp_path, "--json")[1])
     warnings = "\n".join(report["warnings"])
     assert report["ok"] and "'*.npy' in selfplay.data matches no file" in warnings and "reports no rows" in warnings
+
+
+COUNTING = """name: g
+gate: false
+selfplay: {command: [sh, -c, 'echo $1 $2 $3 > $0/games', "{out}", "{seed}", "{model}", "{num_games}"]}
+train: {command: [sh, train.sh, "{state}", "{total_games}", "{out}", "{files_dir}"]}
+"""
+
+
+@pytest.mark.parametrize(
+    ("script", "details", "warning"),
+    [
+        (
+            """echo . >> $1/n; [ $2 -gt 4 ] || exec echo '{"model": null}'
+            mkdir $3/net; cd $3/net; touch $(seq $(wc -l < $1/n)); echo '{"model": "net"}'""",
+            ["no model", "the model is a directory of 2 files", "the model is a directory of 3 files"],
+            None,
+        ),
+        ("""echo '{"model": null}'""", ["no model"] * 4, "too little data after 16 games"),
+        ("echo > $3/net", ["the model is net"] * 2, "left {state} empty"),
+        ("echo > $3/net; truncate -s 17G $1/adam", ["its largest files are adam"], None),
+    ],
+)
+def test_the_check_carries_the_state_on_and_plays_more_games_until_there_is_a_model(
+    cli, tmp_path, script, details, warning
+):
+    (tmp_path / "game.yaml").write_text(COUNTING)
+    (tmp_path / "train.sh").write_text(script)
+    report = json.loads(cli("check", tmp_path, "--json")[1])
+    found = [step["detail"] for step in report["steps"] if step["name"].startswith("train")]
+    assert all(words in detail for words, detail in zip(details, found, strict=True)), found
+    assert report["ok"] == ("truncate" not in script) and "no gate" in report["steps"][0]["detail"]
+    expected = ["add a match stage", *filter(None, [warning])]
+    assert all(words in text for words, text in zip(expected, report["warnings"], strict=True))

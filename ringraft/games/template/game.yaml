@@ -15,8 +15,9 @@ selfplay:
   # requirements: {gpu: {count: 0.25}}   # a stage that asks for no GPU sees none
 
 # Learns from the files of selfplay and writes one file to {out}: the model.
+# {state} is a directory that each training gets as the last one left it, even if that model was rejected.
 train:
-  command: [python3, nim.py, train, --model, "{model}", --sweeps, "{params.sweeps}",
+  command: [python3, nim.py, train, --model, "{model}", --state, "{state}", --sweeps, "{params.sweeps}",
             --out, "{out}/model.json", "{files}"]
 
 # Prints {"wins": 3, "draws": 0, "losses": 1} for the candidate. A player is a model's path or one of the agents.

@@ -11,6 +11,7 @@ import json
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 SMALLEST_PILE, LARGEST_PILE = 40, 60
 TAKE_MAX = 3
@@ -76,12 +77,19 @@ def train(args: argparse.Namespace) -> None:
             piles = json.loads(line)
             for index in range(len(piles) - 1):
                 moves.setdefault(piles[index], set()).add(piles[index + 1])
-    table = load_table(args.model)
+    saved = args.state and args.state / "trainer.json"
+    state: dict[str, Any] = {"table": load_table(args.model), "sweeps": 0}
+    if saved and saved.exists():
+        state = json.loads(saved.read_text())
+    table = state["table"]
     table[0] = -1
     for _ in range(args.sweeps):
         table = [max((-table[left] for left in moves.get(pile, ())), default=old) for pile, old in enumerate(table)]
     args.out.write_text(json.dumps(table))
-    print(json.dumps({"solved_piles": sum(value != 0 for value in table)}))
+    state = {"table": table, "sweeps": state["sweeps"] + args.sweeps}
+    if saved:
+        saved.write_text(json.dumps(state))
+    print(json.dumps({"solved_piles": sum(value != 0 for value in table), "sweeps": state["sweeps"]}))
 
 
 def match(args: argparse.Namespace) -> None:
@@ -109,6 +117,7 @@ def main() -> None:
         parsers[function].add_argument("--model", default="")
         parsers[function].add_argument("--out", type=Path, required=True)
     parsers[selfplay].add_argument("--explore", type=float, default=0.3, help="the share of random moves")
+    parsers[train].add_argument("--state", type=Path, help="a directory to continue from, and to save to")
     parsers[train].add_argument("--sweeps", type=int, default=6)
     parsers[train].add_argument("files", type=Path, nargs="+")
     parsers[match].add_argument("candidate")
