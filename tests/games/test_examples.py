@@ -39,7 +39,7 @@ def results(name, num_games, **params):
     return {step.name: step.result for step in report.steps}
 
 
-@pytest.mark.parametrize("name", ["alphazero", "uci"])
+@pytest.mark.parametrize("name", ["alphazero", "katago", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
@@ -52,6 +52,9 @@ def test_alphazero_passes_the_game_check():
     need_module("torch")
     found = results("alphazero", 3, simulations=8, match_simulations=4, epochs=1)
     assert found["train from a model"]["positions"] > found["train"]["positions"] > 0
+    assert (
+        found["train from a model"]["samples"] == found["train"]["samples"] + found["train from a model"]["positions"]
+    )
     assert found["match against rollouts"]["games"] == 3
 
 
@@ -92,6 +95,26 @@ print(json.dumps(match.play(["a", "b"], 200, 1, 0)))
 """
     varied, fixed = map(json.loads, output_of("alphazero", "-c", code).splitlines())
     assert (varied["distinct"] >= 194, varied["wins"], fixed["distinct"]) == (True, varied["losses"], 2)
+
+
+FAKE_KATAGO = """#!/bin/sh
+for out; do :; done
+cat > "$out/1.sgfs" << END
+(;PB[candidate]PW[opponent]RE[B+R];B[aa]C[0.5];W[bb])
+(;PB[candidate]PW[opponent]RE[B+R];B[aa]C[0.6];W[bb])
+(;PB[opponent]PW[candidate]RE[B+3];B[aa];W[bb])
+(;PB[opponent]PW[candidate]RE[W+3];B[aa];W[cc])
+(;PB[opponent]PW[candidate]RE[0];B[aa];W[dd])
+END
+"""
+
+
+def test_a_katago_match_is_counted_from_the_candidate_s_side(tmp_path):
+    shutil.copytree(EXAMPLES / "katago", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "katago").write_text(FAKE_KATAGO)
+    (tmp_path / "katago").chmod(0o755)
+    output = subprocess.check_output(["bash", "match.sh", "net", "random", "5", "1", ".", "5", "8", "1"], cwd=tmp_path)
+    assert json.loads(output) == {"wins": 3, "draws": 1, "losses": 1, "distinct": 4}
 
 
 FAKE_PYTHON = """#!/bin/sh

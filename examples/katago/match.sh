@@ -1,0 +1,15 @@
+set -euo pipefail
+candidate=$1 opponent=$2 games=$3 seed=$4 out=$5 size=$6 visits=$7 threads=$8
+. ./settings.sh
+net() { if [ "$1" = random ]; then echo /dev/null; else echo "$1/model.bin.gz"; fi; }
+settings+=",numBots=2,botName0=candidate,botName1=opponent,numGamesTotal=$games"
+settings+=",nnModelFile0=$(net "$candidate"),nnModelFile1=$(net "$opponent")"
+
+./katago match -config KataGo/cpp/configs/match_example.cfg -override-config "$settings" -sgf-output-dir "$out"
+# One game on each line.
+awk '{
+    side = /PB\[candidate\]/ ? "B" : "W"
+    if (!match($0, /RE\[[BW]\+/)) draws++; else if (substr($0, RSTART + 3, 1) == side) wins++; else losses++
+    gsub(/C\[[^]]*\]/, ""); if (!seen[side $0]++) distinct++
+} END { printf "{\"wins\": %d, \"draws\": %d, \"losses\": %d, \"distinct\": %d}\n", wins, draws, losses, distinct }' \
+    "$out"/*.sgfs
