@@ -208,7 +208,7 @@ class Store:
                 target.flush()
                 os.fsync(target.fileno())
             self.set_name(digest.hexdigest(), name)
-            return self._install(temporary, digest.hexdigest())
+            return self.install(temporary, digest.hexdigest())
         finally:
             temporary.unlink(missing_ok=True)
 
@@ -257,8 +257,8 @@ class Store:
                 "free disk space"
             )
 
-    def _install(self, temporary: Path, sha256: str) -> Stored:
-        """Rename a complete, fsynced file into place, durably."""
+    def install(self, temporary: Path, sha256: str) -> Stored:
+        """Rename a complete, verified and fsynced file into place, durably."""
         path = self.path(sha256)
         folder_is_new = not path.parent.exists()
         path.parent.mkdir(exist_ok=True, mode=0o700)
@@ -318,7 +318,7 @@ class Partial:
             raise HashMismatch(f"another transfer restarted the upload of file {self._sha256}; try again")
         self._file.close()
         self._store.set_name(self._sha256, name)
-        return self._store._install(self._path, self._sha256)
+        return self._store.install(self._path, self._sha256)
 
     def _is_mine(self) -> bool:
         """Whether the path still refers to the file that was verified."""

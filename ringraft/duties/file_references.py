@@ -1,53 +1,110 @@
-"""Finds the files that the state refers to. Garbage collection keeps these, however old they are."""
+"""The files that the state refers to. Garbage collection keeps them, backups copy them, and the check looks for them.
+
+A reference is *certain* if the state says that the hash is a stored file, so its absence is a loss. Any other string of
+64 hexadecimal digits in a config or a result may name a file too. It protects that file, but raises no alarm.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.state import datasets
-from ringraft.state.model import WindowSize
-from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item
+from ringraft.state.model import RUN_TYPE, WindowSize
+from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
+from ringraft.state.training import sha256_of, unpacked, unpacked_map
 
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
 SLICE_S: Final = 0.002
 """Time spent on scanning before yielding to the event loop."""
 PAGE_ITEMS: Final = 32
-"""Items scanned between two reads of the clock."""
+"""Items that are read from the state at once."""
+WINDOW_FILES_AT_ONCE: Final = 256
+STAGE_TYPES: Final = frozenset({"selfplay", "training", "evaluation", "plan"})
+STAGE_INPUTS: Final = ("model", "candidate", "opponent", "files")
+"""The fields of a game's item that name its inputs."""
+
+CHECKPOINT, STATE, BUNDLE, BEST, INPUT, PIN, MODEL, GAMES, ARTIFACT, OTHER = KINDS = (
+    "checkpoint", "state", "bundle", "best_model", "input", "pin", "model", "games", "artifact", "other",
+)  # fmt: skip
+"""In the order in which a backup copies them: a newer checkpoint or state soon replaces the older one."""
+
+
+class Reference(NamedTuple):
+    """Files, and what refers to them."""
+
+    kind: str
+    by: str
+    """For people, such as ``the best model of hex8_2p``."""
+    files: Sequence[str]
+    owner: str = ""
+    """The name of the game, or the key of the dataset; empty for other references."""
+
+    @property
+    def is_certain(self) -> bool:
+        return self.kind != OTHER
+
+
+NOTHING: Final = Reference(OTHER, "", ())
 
 
 async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
-    """Return every file that an item, campaign, schedule, game or pin refers to, and those of every window.
+    """Return the hashes of all ``references``."""
+    found: set[str] = set()
+    async for one in references(tables, after_seq):
+        found.update(one.files)
+    return found
+
+
+async def references(tables: Tables, after_seq: int = -1) -> AsyncIterator[Reference]:
+    """Yield every reference, some more than once.
 
     The scan is time-sliced and includes items added while it runs. It skips items up to ``after_seq``.
     """
-    found = set(_named_by_records(tables))
     until_s = time.perf_counter() + SLICE_S
+    for one in _scan(tables, after_seq):
+        if one.files:
+            yield one
+        if time.perf_counter() >= until_s:
+            await asyncio.sleep(0)
+            until_s = time.perf_counter() + SLICE_S
+
+
+async def lacking(tables: Tables, is_lacking: Callable[[str], bool]) -> list[Reference]:
+    """The certain references to files for which ``is_lacking`` holds, reduced to those files, in order of ``KINDS``."""
+    found: dict[tuple[str, str, str], dict[str, None]] = {}
+    async for one in references(tables):
+        if one.is_certain and (files := dict.fromkeys(filter(is_lacking, one.files))):
+            found.setdefault((one.kind, one.by, one.owner), {}).update(files)
+    merged = [Reference(kind, by, tuple(files), owner) for (kind, by, owner), files in found.items()]
+    return sorted(merged, key=lambda one: KINDS.index(one.kind))
+
+
+def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
+    """Entries may be applied between two steps. A reference may then move from an item to a record, or the other way,
+    so the records are read before the items and after them.
+    """
+    yield from _of_records(tables)
     firsts: dict[str, int] = {}
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
-            found.update(_named_by(item))
+            yield from _of_item(item)
             if (span := item.spec.new.span) is not None:
                 key = datasets.key_of(item.spec.new)
                 firsts[key] = min(span[1][0], firsts.get(key, span[1][0]))
         after_seq = page[-1].spec.seq
-        if time.perf_counter() >= until_s:
-            await asyncio.sleep(0)
-            until_s = time.perf_counter() + SLICE_S
+        yield NOTHING
     for key in list(tables.datasets):
-        for one in _in_windows(tables, key, firsts):
-            found.update(sha256.hex() for sha256, _ in one.files)
-            if time.perf_counter() >= until_s:
-                await asyncio.sleep(0)
-                until_s = time.perf_counter() + SLICE_S
-    found.update(_named_by_records(tables))
-    return found
+        files = (sha256.hex() for one in _in_windows(tables, key, firsts) for sha256, _ in one.files)
+        while some := tuple(islice(files, WINDOW_FILES_AT_ONCE)):
+            yield Reference(GAMES, f"the window of {key}", some, key)
+    yield from _of_records(tables)
 
 
 def _in_windows(tables: Tables, key: str, firsts: Mapping[str, int]) -> Iterable[datasets.Played]:
@@ -66,42 +123,89 @@ def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
     return sizes | {dataset.window or (0, 0, 0), datasets.default_size(tables)}
 
 
-def _named_by_records(tables: Tables) -> Iterable[str]:
-    yield from (sha256.hex() for sha256 in tables.pins)
-    for lineage in tables.lineages.values():
-        yield from (sha256.hex() for sha256 in (*lineage.models, *lineage.files))
-    yield from (one.model.hex() for one in tables.configs.values() if one.model)
-    yield from (model.hex() for one in tables.configs.values() for _, model in one.earlier)
-    yield from (sha256.hex() for one in tables.configs.values() for sha256 in one.files)
-    yield from (sha256.hex() for one in tables.datasets.values() for sha256 in one.state)
-    yield from (game.bundle.hex() for game in tables.games.values())
-    for tally in tables.tallies.values():
-        yield from (sha256.hex() for sha256 in tally.files)
-    for campaign in tables.campaigns.values():
-        yield from _named_in(campaign.order.config)
-    for loop in tables.loops.values():
+def _of_records(tables: Tables) -> Iterator[Reference]:
+    yield Reference(PIN, "a pin", _hex(tables.pins))
+    for key, config in list(tables.configs.items()):
+        yield Reference(BEST, f"the best model of {key}", _hex((config.model,)), key)
+        yield _possible(_hex((*config.files, *(model for _, model in config.earlier))))
+    for key, lineage in list(tables.lineages.items()):
+        yield Reference(MODEL, f"a recent model of {key}", _hex(lineage.models), key)
+        yield _possible(_hex(lineage.files))
+    for key, dataset in list(tables.datasets.items()):
+        yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state), key)
+    for name, game in list(tables.games.items()):
+        yield Reference(BUNDLE, f"the code of the game {name}", _hex((game.bundle,)), name)
+    for tally in list(tables.tallies.values()):
+        yield _possible(_hex(tally.files))
+    for campaign in list(tables.campaigns.values()):
+        yield _possible(_named_in(campaign.order.config))
+    for loop in list(tables.loops.values()):
         if loop.state not in (DONE, CANCELLED):
-            yield from _named_in(loop.order.opening if loop.order is not None else loop.step_config)
-    for schedule in tables.schedules.values():
-        yield from _named_in(schedule.order.item.config)
+            yield _possible(_named_in(loop.order.opening if loop.order is not None else loop.step_config))
+    for schedule in list(tables.schedules.values()):
+        yield _possible(_named_in(schedule.order.item.config))
 
 
-def _named_by(item: Item) -> Iterable[str]:
-    yield from _named_in(item.spec.new.config)
-    yield from _named_in(item.progress)
-    if item.spec.new.game is not None:
-        yield item.spec.new.game[2].hex()
+def _of_item(item: Item) -> Iterator[Reference]:
+    """An item's own references. It no longer needs its inputs once it has finished."""
+    new, end, work_id = item.spec.new, item.end, item.spec.work_id
+    code = () if new.game is None else (new.game[2].hex(),)
+    named = (*code, *_named_in(new.config))
+    if named and end is None:
+        yield Reference(INPUT, f"an input of item {work_id}", (*code, *_inputs(item)))
     if item.checkpoint is not None:
-        yield from (sha256.hex() for sha256 in item.checkpoint.files)
-    if item.end is not None:
-        yield from _named_in(item.end.result)
-        yield from _named_in(item.end.artifacts)
+        files = _hex(item.checkpoint.files)
+        yield _possible(files) if end else Reference(CHECKPOINT, f"the checkpoint of item {work_id}", files)
+    if item.progress:
+        named += _named_in(item.progress)
+    if end is not None:
+        if artifacts := _named_in(end.artifacts):
+            yield Reference(ARTIFACT, f"an artifact of item {work_id}", _stored(unpacked(end.artifacts)))
+        named += (*artifacts, *_named_in(end.result))
+    if named:
+        yield _possible(named)
 
 
-def _named_in(packed: bytes | None) -> Iterable[str]:
+def _inputs(item: Item) -> list[str]:
+    """The inputs that are known here. Only a worker knows those of its declared executors."""
+    new = item.spec.new
+    config = unpacked_map(new.config)
+    given: list[Any] = []
+    if new.work_type == RUN_TYPE and needs_code(new.requirements):
+        given = [config.get("bundle"), *(inputs.values() if isinstance(inputs := config.get("inputs"), dict) else ())]
+    elif new.class_key and new.work_type in STAGE_TYPES:
+        for value in map(config.get, STAGE_INPUTS):
+            given += value if isinstance(value, list) else [value]
+    return _hashes(given)
+
+
+def _stored(artifacts: Any) -> list[str]:
+    """The artifacts that a worker stored. An entry with a URL, or without a size, may describe a file elsewhere."""
+    entries = [one for one in artifacts if isinstance(one, dict)] if isinstance(artifacts, list) else []
+    own = [one for one in entries if {"name", "bytes"} <= one.keys() and not any("://" in str(v) for v in one.values())]
+    return _hashes(one.get("sha256") for one in own)
+
+
+def _hashes(values: Iterable[Any]) -> list[str]:
+    return [value for value in values if sha256_of(value) and value == value.lower()]
+
+
+def _possible(files: Sequence[str]) -> Reference:
+    return Reference(OTHER, "", files)
+
+
+def _hex(files: Iterable[bytes]) -> list[str]:
+    return [sha256.hex() for sha256 in files if sha256]
+
+
+def _named_in(packed: bytes | None) -> tuple[str, ...]:
     """Find SHA-256 hex strings in msgpack data, which stores strings verbatim."""
-    for run in NAMES.findall(packed) if packed else ():
-        # The length byte before a string can look like one more hex digit.
-        for first in {0, len(run) % NAME_CHARS}:
-            for start in range(first, len(run) - NAME_CHARS + 1, NAME_CHARS):
-                yield run[start : start + NAME_CHARS].decode()
+    if not packed or not (runs := NAMES.findall(packed)):
+        return ()
+    # The length byte before a string can look like one more hex digit.
+    return tuple(
+        run[start : start + NAME_CHARS].decode()
+        for run in runs
+        for first in {0, len(run) % NAME_CHARS}
+        for start in range(first, len(run) - NAME_CHARS + 1, NAME_CHARS)
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -44,13 +44,20 @@ def machine_of(path: Path) -> StateMachine:
 
 
 def restore(
-    path: Path, *, data_dir: Path, node_id: str, voters: Mapping[str, str], cluster_id: str | None, gap: int
+    path: Path,
+    *,
+    data_dir: Path,
+    node_id: str,
+    voters: Mapping[str, str],
+    cluster_id: str | None,
+    gap: int,
+    add_files: Callable[[Path], None] | None = None,
 ) -> Restored:
     """Write the data directory of a voter that starts from the backup's state.
 
     ``voters`` are all voters of the new cluster, including this one, as ``host:port`` by id. Restore each from the same
     file with the same arguments before starting any; the results then differ only in their identity. A ``cluster_id``
-    of None keeps the backup's.
+    of None keeps the backup's. ``add_files`` fills the content store at the path that it is given.
 
     The directory is created atomically. Raises BackupDamaged, RescueRefused, DiskFailed, OSError.
     """
@@ -74,6 +81,8 @@ def restore(
         archived = fill(unfinished / ARCHIVE_FILE, archived_rows(path))
         directory.save(identity)
         directory.close()
+        if add_files is not None:
+            add_files(unfinished / "files")
         _refuse_used(data_dir)
         unfinished.rename(data_dir)
         LOCAL_DISK.sync_directory(data_dir.parent)

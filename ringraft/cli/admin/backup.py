@@ -6,11 +6,11 @@ import asyncio
 import logging
 import os
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -32,7 +32,11 @@ from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
 
 if TYPE_CHECKING:
+    from ringraft.cli.admin.backup_files import Restore
     from ringraft.rescue.backup import VerifiedBackup
+    from ringraft.rescue.restore import Restored
+
+Command = TypeVar("Command", bound=Callable[..., Any])
 
 STALL_S = 60.0
 """Timeout of a backup download that receives no data."""
@@ -50,6 +54,12 @@ GAP = click.option(
     metavar="N",
     help="Log indexes to skip, so that no fencing token is reused. Must exceed the number of lost entries.",
 )
+
+
+def files_option(text: str) -> Callable[[Command], Command]:
+    return click.option(
+        "--files", "files_dir", type=click.Path(file_okay=False, path_type=Path), metavar="DIR", help=text
+    )
 
 
 @contextmanager
@@ -84,7 +94,7 @@ def backup() -> None:
 
     \b
     Examples:
-      ringraft backup create cluster.backup
+      ringraft backup create cluster.backup --files backup-files
     """
 
 
@@ -93,34 +103,57 @@ def backup() -> None:
 @click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
 @click.option("--stale", is_flag=True, help="Do not wait for the node to catch up with the leader.")
 @click.option("--no-archive", is_flag=True, help="Omit archived items, which finished long ago.")
+@files_option("Also copy the models, games and other files that the state refers to. Those in DIR are skipped.")
+@click.option("--prune", is_flag=True, help="Then delete the files in DIR that only earlier backups need.")
 @cluster_command
-async def create(target: Target, file: Path, force: bool, stale: bool, no_archive: bool) -> None:
+async def create(
+    target: Target, file: Path, force: bool, stale: bool, no_archive: bool, files_dir: Path | None, prune: bool
+) -> int:
     """Save the cluster's state to FILE, and verify it.
 
-    The cluster keeps running. FILE is written atomically, with mode 0600.
+    The cluster keeps running. FILE is written atomically, with mode 0600. Without --files it has no models, games or
+    code. With --files, exit 1 if the cluster itself lacks one of them.
 
     \b
     Examples:
-      ringraft backup create cluster.backup
+      ringraft backup create cluster.backup --files backup-files
     """
+    from ringraft.cli.admin import backup_files
+    from ringraft.rescue.file_copies import FileCopies
+
+    if prune and files_dir is None:
+        raise click.UsageError("--prune deletes files in the directory of --files; give that too")
     if not force and await asyncio.to_thread(file.exists):
         raise CommandFailed(ExitCode.USAGE, f"{file} already exists; choose another name, or pass --force")
     params = {"consistency": "stale"} if stale else {}
     params |= {"archive": "0"} if no_archive else {}
     require_path(file.parent, kind="directory", code=ExitCode.ERROR)
-    with reported_errors():
-        verified = await _fetch(target, file, params)
+    with reported_errors(), ExitStack() as stack:
+        copies = None if files_dir is None else stack.enter_context(FileCopies.for_writing(files_dir))
+        unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
+        stack.callback(unfinished.unlink, missing_ok=True)
+        verified = await _fetch(target, unfinished, params)
+        wanted, files = await backup_files.Wanted.of(unfinished), None
+        if copies is not None:
+            async with target.client() as client:
+                files = await backup_files.download(client, wanted, copies)
+        # An earlier backup is replaced only now, when the files of this one are there.
+        unfinished.replace(file)
+        _sync_directory(file.parent)
+        if copies is not None and files is not None and prune and backup_files.is_complete(files):
+            files["pruned"] = await asyncio.to_thread(copies.prune, set(wanted.files))
     if target.as_json:
-        print_json(_view(file, verified))
+        print_json(_view(file, verified) | wanted.json(files))
     else:
         echo_err(f"{file}: {plural(verified.head.items, 'item')} at index {verified.head.index}, verified")
+        backup_files.say_created(wanted, files)
+    return ExitCode.OK if files is None or backup_files.is_complete(files) else ExitCode.ERROR
 
 
-async def _fetch(target: Target, file: Path, params: dict[str, str]) -> VerifiedBackup:
+async def _fetch(target: Target, unfinished: Path, params: dict[str, str]) -> VerifiedBackup:
     from ringraft.rescue.backup import BackupDamaged, check
     from ringraft.rescue.generation import RescueRefused
 
-    unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
     descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as out, byte_progress() as progress:
@@ -134,14 +167,9 @@ async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Verified
                 await _download(client, take, params)
             out.flush()
             await asyncio.to_thread(os.fsync, out.fileno())
-        verified = await asyncio.to_thread(check, unfinished)
-        unfinished.replace(file)
-        _sync_directory(file.parent)
+        return await asyncio.to_thread(check, unfinished)
     except BackupDamaged as damage:
         raise RescueRefused(f"the downloaded backup is damaged ({damage}); nothing was saved, try again") from damage
-    finally:
-        unfinished.unlink(missing_ok=True)
-    return verified
 
 
 async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
@@ -157,8 +185,11 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
 @backup.command()
 @SOURCE
 @options(STORE_OPTIONS)
+@files_option("Also read every file of this backup in DIR. Exit 1 if one is missing or damaged.")
 @with_output_options
-def inspect(source: str, store_endpoint: str | None, store_credentials_file: Path | None, as_json: bool) -> None:
+def inspect(
+    source: str, store_endpoint: str | None, store_credentials_file: Path | None, files_dir: Path | None, as_json: bool
+) -> None:
     """Verify a backup and show its contents.
 
     Reads the whole file, and checks every checksum and the state's digest. FILE may be s3://bucket/prefix.
@@ -167,21 +198,31 @@ def inspect(source: str, store_endpoint: str | None, store_credentials_file: Pat
     Examples:
       ringraft backup inspect cluster.backup
     """
+    from ringraft.cli.admin import backup_files
     from ringraft.rescue.backup import check
     from ringraft.rescue.restore import machine_of
 
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, name):
         verified = check(file)
-        work = machine_of(file).work_status()
+        machine = machine_of(file)
+        work, wanted = machine.work_status(), asyncio.run(backup_files.Wanted.by(machine.tables))
+        files = None if files_dir is None else asyncio.run(backup_files.verify(wanted, files_dir))[0]
     view = _view(name, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
     if as_json:
-        print_json(view)
-        return
-    print_fields([("checksums", "all correct"), *_view(name, verified).items()])
-    for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
-        if counts:
-            echo()
-            print_table((heading, "ITEMS#"), sorted(counts.items()))
+        print_json(view | wanted.json(files))
+    else:
+        found = [] if files is None else [("files_intact", files["count"])]
+        print_fields(
+            [("checksums", "all correct"), *_view(name, verified).items(), ("refers_to", wanted.described()), *found]
+        )
+        for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
+            if counts:
+                echo()
+                print_table((heading, "ITEMS#"), sorted(counts.items()))
+    if files is not None:
+        backup_files.fail_if_incomplete(
+            files, "the backup is incomplete; delete the damaged files, and create it again"
+        )
 
 
 @backup.command()
@@ -197,6 +238,8 @@ def inspect(source: str, store_endpoint: str | None, store_credentials_file: Pat
 @click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster. Default: only this node.")
 @click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
 @click.option("--cluster-id", metavar="ID", help="A new cluster id, to run a copy while the original runs.")
+@files_option("Also restore the files that 'backup create --files' copied to DIR. Exit 1 if one is missing or damaged.")
+@click.option("--staged", is_flag=True, hidden=True, help="DIR is a checked, temporary copy: link its files.")
 @GAP
 @options(STORE_OPTIONS)
 @with_output_options
@@ -207,6 +250,8 @@ def restore(
     peers: str | None,
     bind: str,
     cluster_id: str | None,
+    files_dir: Path | None,
+    staged: bool,
     gap: int,
     store_endpoint: str | None,
     store_credentials_file: Path | None,
@@ -222,32 +267,60 @@ def restore(
 
     \b
     Examples:
-      ringraft backup restore cluster.backup --node-id n1 --data-dir data/n1
+      ringraft backup restore cluster.backup --files backup-files --node-id n1 --data-dir data/n1
       ringraft backup restore s3://bucket/prefix --node-id n1 --data-dir data/n1
     """
+    from ringraft.cli.admin import backup_files
     from ringraft.rescue.restore import restore as write_directory
 
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, origin):
-        done = write_directory(file, data_dir=data_dir, node_id=node_id, voters=voters, cluster_id=cluster_id, gap=gap)
+        files = backup_files.Restore(asyncio.run(backup_files.Wanted.of(file)), files_dir, may_link=staged)
+        done = write_directory(
+            file,
+            data_dir=data_dir,
+            node_id=node_id,
+            voters=voters,
+            cluster_id=cluster_id,
+            gap=gap,
+            add_files=files.copy_to,
+        )
     if as_json:
-        print_json({name: _plain(getattr(done, name)) for name in done.__slots__} | {"backup": origin})
-        return
+        print_json(
+            {name: _plain(getattr(done, name)) for name in done.__slots__}
+            | {"backup": origin}
+            | files.wanted.json(files.view)
+        )
+    else:
+        _say_restored(done, files, is_from_store=origin.startswith(SCHEME))
+        place = f"--peers {peers}" if peers else f"--bind {bind}"
+        arguments = f"--node-id {done.node_id} --data-dir {done.data_dir} {place}"
+        echo_err(f"next: ringraft-voter {arguments}{_store_settings(origin, store_endpoint, store_credentials_file)}")
+    if files.view is not None and not staged:
+        backup_files.fail_if_incomplete(files.view, f"{data_dir} is restored and can start, but without these files")
+
+
+def _say_restored(done: Restored, files: Restore, *, is_from_store: bool) -> None:
     echo_err(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
     echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived items; the log begins at index {done.index}")
+    if files.view is not None:
+        echo_err(f"  {plural(files.view['count'], 'file')} from {files.view['directory']}, verified")
+    elif files.wanted.certain and not is_from_store:
+        echo_err(f"  warning: {files.wanted.described()} not restored. Unless data.store has them, use --files DIR")
     echo_err("  leases stay valid: workers that are still running can report results, and the other leases expire")
     echo_err("  writes made after the backup are lost")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
         echo_err(f"  restore the same backup on {others} before you start any voter")
-    arguments = f"--node-id {done.node_id} --data-dir {done.data_dir}" + (
-        f" --peers {peers}" if peers else f" --bind {bind}"
-    )
+
+
+def _store_settings(origin: str, store_endpoint: str | None, store_credentials_file: Path | None) -> str:
+    arguments = ""
     if origin.startswith(SCHEME):
         arguments += f" --set data.store={origin.rsplit('/', 3)[0]}"
         arguments += f" --set data.store_endpoint={store_endpoint}" if store_endpoint else ""
         arguments += f" --set data.store_credentials_file={store_credentials_file}" if store_credentials_file else ""
-    echo_err(f"next: ringraft-voter {arguments}")
+    return arguments
 
 
 @contextmanager
