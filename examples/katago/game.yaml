@@ -1,6 +1,6 @@
 name: katago
 players: 2
-gate: false   # KataGo's own runs have no gate
+gate: false   # every model that can play becomes the best
 setup: [bash, setup.sh]
 env:
   TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD: "1"   # without it, newer PyTorch refuses KataGo's checkpoints
