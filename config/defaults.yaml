@@ -186,7 +186,11 @@ data:
   file_bytes_max: 17179869184 # 16 GiB; largest file
   free_bytes_min: 536870912 # 512 MiB; files never use this last free space, so that the WAL can be written
   spare_bytes: 2147483648  # 2 GiB; a node with less free space above free_bytes_min gets no new replicas and deletes surplus ones
-  retention_s: 2592000     # 30 days; older files are deleted unless an item, a pin or a variant's newest models refer to them
+  retention_s: 2592000     # 30 days; older files are deleted unless the state refers to them, as to a window or a model that was ever the best
+  games_retention_s: null  # the same for games outside the window; null: retention_s
+  models_retention_s: null # the same for models that were never the best; null: retention_s
+  checkpoints_retention_s: null # the same for the last checkpoints of failed and cancelled items; null: retention_s
+  games_bytes_max: null    # the size of all games outside the windows; beyond it the oldest are deleted early; null: no limit
   sync_s: 30               # how often nodes announce their files and the leader plans replication
   link_bytes_per_s: 10485760 # 10 MiB/s; bandwidth limit of background replication between two nodes
   output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted

@@ -22,8 +22,10 @@ from ringraft.api.cluster import (
     raft,
     relay,
 )
+from ringraft.api.files import check as file_check
 from ringraft.api.files import routes as data
 from ringraft.api.files import sync
+from ringraft.api.files.check import CHECK_DEADLINE_S, FILE_CHECK, FileCheck
 from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.middleware import Middleware, WebHandler, add_headers
@@ -85,6 +87,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *backup.routes(),
         *data.routes(),
         *sync.routes(),
+        *file_check.routes(),
         *relay.routes(),
         *metrics.routes(),
         *search.routes(),
@@ -132,6 +135,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[RELAY] = Relay(service, table)
     app[DISPATCHER] = Dispatcher(service)
     app[ELO_SYNC] = EloSync(service)
+    app[FILE_CHECK] = FileCheck(service)
+    app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
     app[OUTPUT_SYNC] = OutputSync(service)
     app.on_cleanup.append(lambda app: app[OUTPUT_SYNC].close())
     if node.local_adds is not None:
@@ -159,6 +164,7 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.continuous("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.continuous("local_adds", app[OFFLINE_ADDS].run)
     loops.every("output_sync", OUTPUT_SYNC_S, app[OUTPUT_SYNC].run, deadline_s=OUTPUT_SYNC_DEADLINE_S)
+    loops.every("file_check", service.node.settings.data.sync_s, app[FILE_CHECK].run, deadline_s=CHECK_DEADLINE_S)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from ringraft.archive.failures import FailureTable
+from ringraft.archive.files import CheckpointTable
 from ringraft.archive.progress import ProgressTables
 from ringraft.archive.results import ResultTable
 from ringraft.archive.row import render_body
 from ringraft.archive.store import DerivedTables
 from ringraft.archive.usage import UsageTables
 
-TABLES: tuple[DerivedTables, ...] = (ResultTable(render_body), FailureTable(), ProgressTables(), UsageTables())
+TABLES: tuple[DerivedTables, ...] = (
+    ResultTable(render_body),
+    FailureTable(),
+    ProgressTables(),
+    UsageTables(),
+    CheckpointTable(),
+)

@@ -6,7 +6,7 @@ not enough: a rented machine can report anything, and can disappear.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -102,16 +102,21 @@ def plan(
     *,
     links: Mapping[Link, int],
     kept: Set[str] | None = None,
+    retention: Callable[[str], float] | None = None,
 ) -> Plan:
     """Plan the next replication round.
 
     ``links`` has the bytes that each recently used pair of nodes may still transfer.
 
     ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is deleted,
-    and files past their retention are not copied.
+    and files past their retention are not copied. ``retention`` overrides ``rules.retention_s`` by file.
     """
     placer = _Placer(sites, rules, links)
-    live = [file for file in files if file.age_s <= rules.retention_s or (kept is not None and file.sha256 in kept)]
+    live: list[File] = []
+    old: list[File] = []
+    for file in files:
+        is_young = file.age_s <= (rules.retention_s if retention is None else retention(file.sha256))
+        (live if is_young or (kept is not None and file.sha256 in kept) else old).append(file)
     lacking = [file for file in live if placer.is_replicated(file, kept) and placer.lacks(file, file.holders)]
     lacking.sort(key=lambda file: (len(file.holders), file.age_s, file.sha256))
     copies: list[Copy] = []
@@ -122,7 +127,7 @@ def plan(
         waiting += not found and not file.in_transit
     removals: list[Removal] = []
     if kept is not None:
-        removals += _expired(files, sites, rules, kept)
+        removals += _expired(old, sites)
         removals += _surplus(live, sites, rules, kept)
     return Plan(tuple(copies), tuple(removals), len(lacking), waiting)
 
@@ -192,14 +197,11 @@ def has_enough_copies(holders: Set[str], sites: Mapping[str, StorageNode], rules
     return len(holders) >= rules.copies and on_voters >= min(rules.copies, VOTER_COPIES_MIN)
 
 
-def _expired(
-    files: Iterable[File], sites: Mapping[str, StorageNode], rules: ReplicationRules, kept: Set[str]
-) -> Iterable[Removal]:
+def _expired(files: Iterable[File], sites: Mapping[str, StorageNode]) -> Iterable[Removal]:
     for file in files:
-        if file.age_s > rules.retention_s and file.sha256 not in kept:
-            for name in sorted(file.holders):
-                if name in sites and sites[name].is_up:
-                    yield Removal(file.sha256, file.size_bytes, name, "expired")
+        for name in sorted(file.holders):
+            if name in sites and sites[name].is_up:
+                yield Removal(file.sha256, file.size_bytes, name, "expired")
 
 
 def _surplus(

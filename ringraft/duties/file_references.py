@@ -127,7 +127,8 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
     yield Reference(PIN, "a pin", _hex(tables.pins))
     for key, config in list(tables.configs.items()):
         yield Reference(BEST, f"the best model of {key}", _hex((config.model,)), key)
-        yield _possible(_hex((*config.files, *(model for _, model in config.earlier))))
+        yield Reference(MODEL, f"a former best model of {key}", _hex(config.former), key)
+        yield _possible(_hex((*config.recalled, *config.files, *(model for _, model in config.earlier))))
     for key, lineage in list(tables.lineages.items()):
         yield Reference(MODEL, f"a recent model of {key}", _hex(lineage.models), key)
         yield _possible(_hex(lineage.files))

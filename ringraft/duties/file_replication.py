@@ -11,16 +11,23 @@ import logging
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Any, Final, Protocol
 
+from ringraft.archive.files import promoted_models
+from ringraft.archive.store import ArchiveBusy
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.data.catalog import Catalog, by_copies, files_of
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import Plan, Removal, ReplicationRules, StorageNode, has_enough_copies, plan
+from ringraft.duties.file_problems import problems
 from ringraft.duties.file_references import referenced
 from ringraft.duties.gpu_throughput import speeds, vram_gb
+from ringraft.duties.missing_files import Missing
+from ringraft.duties.retention import Archive, Retention, retention
 from ringraft.membership.base import Member, MemberState
 from ringraft.settings.tree import DataSettings
-from ringraft.state.decide.file import LINEAGES_SINCE
+from ringraft.state.commands import RecallModels
+from ringraft.state.decide.promotion import FORMER_MAX, FORMER_SINCE
+from ringraft.state.model import Command
 from ringraft.state.tables import Tables
 
 log = logging.getLogger(__name__)
@@ -61,6 +68,7 @@ class FileReplicator:
         *,
         replica: StateHolder,
         consensus: Consensus,
+        archive: Archive,
         members: Callable[[], Mapping[str, Member]],
         settings: DataSettings,
         clock: Clock,
@@ -68,6 +76,7 @@ class FileReplicator:
     ) -> None:
         self._replica = replica
         self._consensus = consensus
+        self._archive = archive
         self._members = members
         self._settings = settings
         self._clock = clock
@@ -82,6 +91,12 @@ class FileReplicator:
         """The plan of the last round."""
         self.last_s: float | None = None
         self.by_copies: Mapping[str, int] = {}
+        self.retention = Retention.longest(settings)
+        """As of the last full scan for references."""
+        self.missing = Missing()
+        """The result of the last check for missing files."""
+        self.full_in_s: Mapping[str, float] = {}
+        """By voter whose files grow: the time until its disk is full."""
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
         self._rules = ReplicationRules(
             settings.copies,
@@ -108,8 +123,9 @@ class FileReplicator:
     async def run(self) -> None:
         """Run one round of replication and, when it is due, garbage collection."""
         if not self.leads():
-            self._catalog = None
+            self._catalog, self.missing, self.retention = None, Missing(), Retention.longest(self._settings)
             return
+        await self._recall_models()
         if self.has_settled():
             is_due = self._clock.monotonic_s() - self._collected_s >= COLLECT_EVERY_S
             await self.carry_out(collect_garbage=is_due)
@@ -138,7 +154,7 @@ class FileReplicator:
 
     async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
-        in_use = await self._referenced() if collect_garbage else None
+        in_use = await self.references() if collect_garbage else None
         for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
             catalog.forget(node_id)
         for _ in catalog.sweep():
@@ -149,7 +165,9 @@ class FileReplicator:
 
         def make() -> tuple[Plan, Mapping[str, int]]:
             files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter, is_stored=self._is_stored)
-            return plan(files, sites, self._rules, links=links, kept=in_use), by_copies(rows)
+            return plan(files, sites, self._rules, links=links, kept=in_use, retention=self.retention.of), by_copies(
+                rows
+            )
 
         # Planning a million files takes seconds, so it runs in a thread.
         found, self.by_copies = await asyncio.to_thread(make)
@@ -158,10 +176,21 @@ class FileReplicator:
     def _is_stored(self, sha256: str) -> bool:
         return self.objects is not None and self.objects.size(sha256) is not None
 
-    async def _referenced(self, after_seq: int = -1) -> set[str] | None:
-        """Return the referenced files, or None if this node cannot confirm that its state is current.
+    async def _recall_models(self) -> None:
+        """After an upgrade, record the former best models that only the archive knows."""
+        waiting = [key for key, one in self._replica.machine.tables.configs.items() if one.awaits_recall]
+        try:
+            promoted = await self._archive.read(promoted_models) if waiting else {}
+            for key in waiting:
+                op = RecallModels(key, tuple(promoted.get(key, ()))[-FORMER_MAX:])
+                await self._consensus.propose(Command(op), deadline_s=BARRIER_S)
+        except (ArchiveBusy, ProposalError) as fault:
+            log.info("cannot record the former best models yet action=keeper_waits fault=%s", fault)
 
-        Items up to ``after_seq`` are skipped.
+    async def references(self, after_seq: int = -1) -> set[str] | None:
+        """Return the referenced files, or None if nothing may be deleted now.
+
+        Items up to ``after_seq`` are skipped. A full scan also updates ``retention``.
         """
         try:
             await self._consensus.read_barrier(deadline_s=BARRIER_S)
@@ -169,10 +198,17 @@ class FileReplicator:
             log.info("no files are deleted: the read barrier failed action=keeper_waits fault=%s", fault)
             return None
         tables = self._replica.machine.tables
-        if tables.version < LINEAGES_SINCE:
+        if tables.version < FORMER_SINCE or any(one.awaits_recall for one in tables.configs.values()):
             log.info("no files are deleted until all voters are upgraded action=keeper_waits")
             return None
-        return await referenced(tables, after_seq)
+        found = await referenced(tables, after_seq)
+        if after_seq < 0:
+            try:
+                self.retention = await retention(tables, self._archive, self._settings, found)
+            except ArchiveBusy as fault:
+                log.info("no files are deleted: the archive cannot be read action=keeper_waits fault=%s", fault)
+                return None
+        return found
 
     def has_settled(self) -> bool:
         """Return True if every live node has announced its files, or has had enough time to do so."""
@@ -224,6 +260,8 @@ class FileReplicator:
             "lacking": self.last.lacking,
             "waiting": self.last.waiting,
             "coming": sum(len(nodes) for nodes in catalog.in_transit(now_s).values()),
+            "missing": len(self.missing.files),
+            "problems": [one._asdict() for one in problems(self._replica.machine.tables, self.missing, self.full_in_s)],
             "planned_s": None if self.last_s is None else round(now_s - self.last_s, 3),
             "nodes": [
                 {
@@ -231,6 +269,7 @@ class FileReplicator:
                     "files": len(announced.files),
                     "size_bytes": announced.size_bytes,
                     "room_bytes": announced.room_bytes,
+                    "full_in_s": round(self.full_in_s[name]) if name in self.full_in_s else None,
                     "is_short": announced.room_bytes < self._rules.spare_bytes,
                     "is_up": sites[name].is_up,
                     "is_all": announced.is_all,
@@ -270,7 +309,7 @@ class FileReplicator:
         removable: list[str] = []
         if removals:
             # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
-            in_use = await self._referenced(self._collected_seq)
+            in_use = await self.references(self._collected_seq)
             removable = [] if in_use is None else self._is_removable(removals, in_use)
         return {
             "catalog": catalog.catalog_id,

@@ -28,8 +28,9 @@ from ringraft.data.objects.index import Entry, Index
 from ringraft.data.objects.layout import file_key
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.writer import Writer
+from ringraft.data.store import IDLE_S
 from ringraft.duties.file_references import referenced
-from ringraft.duties.file_replication import BARRIER_S, COLLECT_EVERY_S
+from ringraft.duties.file_replication import BARRIER_S, COLLECT_EVERY_S, FileReplicator
 from ringraft.replica.replica import Replica
 from ringraft.settings.tree import Settings
 from ringraft.state.model import TOKENS_PER_ENTRY
@@ -88,7 +89,7 @@ class StoreUpkeep:
         *,
         replica: Replica,
         consensus: Consensus,
-        leads: Callable[[], bool],
+        files: FileReplicator,
         backup: Callable[[], AsyncGenerator[bytes, None]],
         settings: Settings,
         cache: Path,
@@ -96,10 +97,10 @@ class StoreUpkeep:
         """``backup`` yields a backup of the state as it is at its first step. ``cache`` is a directory of its own."""
         self._store = store
         self._bucket = store.bucket
-        self.writer = Writer(store, leads)
+        self.writer = Writer(store, files.leads)
         self._replica = replica
         self._consensus = consensus
-        self._leads = leads
+        self._files, self._leads = files, files.leads
         self._backup = backup
         self._settings = settings
         self._cache = cache
@@ -228,7 +229,9 @@ class StoreUpkeep:
         for index in [one for one in self._store.indexes.values() if one.folder in own]:
             await self._consensus.read_barrier(deadline_s=BARRIER_S)
             seq, saves = self._tables.items.newest_seq, _Saves.of(self._tables, self._replica.machine.index)
-            garbage, checkpoints = await self._unreferenced(index, await referenced(self._tables), now_s)
+            if (in_use := await self._files.references()) is None:
+                return RETRY_S
+            garbage, checkpoints = await self._unreferenced(index, in_use, now_s)
             await self._spare_backups(garbage, checkpoints)
             for sha256, entry in checkpoints.items():
                 if sha256 in self._replaced_s or await self._is_replaced(index, sha256, entry, saves):
@@ -252,7 +255,7 @@ class StoreUpkeep:
             for sha256, entry in shard:
                 if sha256 in in_use:
                     continue
-                if now_s - entry.used_wall_s > self._settings.data.retention_s:
+                if now_s - entry.used_wall_s > max(IDLE_S, self._files.retention.of(sha256)):
                     expired[sha256] = entry
                 elif entry.is_checkpoint:
                     checkpoints[sha256] = entry

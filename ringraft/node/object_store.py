@@ -54,7 +54,7 @@ def start_store(
         store,
         replica=voter.replica,
         consensus=voter.consensus,
-        leads=voter.replicator.leads,
+        files=voter.replicator,
         backup=lambda: backup_frames(
             lambda: voter.replica.machine, voter.archive, identity.cluster_id or "", identity.node_id
         ),

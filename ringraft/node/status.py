@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -17,6 +19,7 @@ from ringraft.node.detection import Detection
 from ringraft.node.load import Load
 from ringraft.node.network import Network
 from ringraft.node.voter import Voter
+from ringraft.state.decide.promotion import GAMES
 from ringraft.state.records import ACTIVE
 from ringraft.state.scheduling.explain import pending_by_reason
 from ringraft.state.tables import Tables
@@ -98,6 +101,8 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
         "http_connections": float(node.connections()),
         "tasks": float(len(asyncio.all_tasks())),
     }
+    with contextlib.suppress(OSError):
+        gauges["data_room_bytes"] = float(max(0, node.transfers.files.store.room_bytes()))
     if node.worker is not None:
         worker = node.worker.status()
         gauges |= {
@@ -123,6 +128,9 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["locks"] = float(len(replica.machine.tables.locks))
     if node.voter.replicator.leads():
         gauges["data_files_lacking"] = float(node.voter.replicator.last.lacking)
+        gauges["data_files_missing"] = float(len(node.voter.replicator.missing.files))
+        gauges["data_disk_full_seconds"] = min(node.voter.replicator.full_in_s.values(), default=math.inf)
+    gauges["data_selfplay_paused"] = float(GAMES in work["paused_because"])
     gauges["local_adds"] = float(len(node.voter.local_adds))
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
     return Snapshot(status, work, members, workers, replica.failures, _gpus(node), waiting, wanted, synced, gauges)

@@ -29,6 +29,7 @@ from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 from ringraft.consensus.voters import LocalNode, ProgramTooOld
 from ringraft.duties.autoscaler import DEADLINE_S as SCALING_S
 from ringraft.duties.autoscaler import Autoscaler
+from ringraft.duties.disk_space import DiskSpace
 from ringraft.duties.drain import DrainTransfer
 from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
 from ringraft.duties.leader import Duties
@@ -148,6 +149,7 @@ class Voter:
         self.replica.listen(self._follow_voters)
         self.replica.listen(self._note_mode)
         self.replicator = self._make_replicator(settings.data)
+        self._space = DiskSpace(self.replica, self.consensus, self.replicator, settings.data, clock)
         self.scaler = self._make_scaler(settings.scaling)
         self.replica.listen(self.scaler.applied)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
@@ -157,6 +159,7 @@ class Voter:
         return FileReplicator(
             replica=self.replica,
             consensus=self.consensus,
+            archive=self.archive,
             members=self._members,
             settings=settings,
             clock=self._clock,
@@ -332,6 +335,7 @@ class Voter:
         scheduler = Scheduler(replica=self.replica, consensus=self.consensus, clock=self._clock, leads=self._leads)
         self._loops.every("queue_populator", self._campaign.populate_s, populator.run)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
+        self._loops.every("disk_space", self.replicator.every_s, self._space.run)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
         self._loops.every("schedules", POLL_S, scheduler.run)
 

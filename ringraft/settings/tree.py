@@ -326,6 +326,10 @@ class DataSettings:
     free_bytes_min: Annotated[int, Range(0, 1 << 50)]
     spare_bytes: Annotated[int, Range(0, 1 << 50)]
     retention_s: Annotated[float, Range(3600, 100 * YEAR_S)]
+    games_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
+    models_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
+    checkpoints_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
+    games_bytes_max: Annotated[int, Range(0, 1 << 60)] | None
     sync_s: Annotated[float, Range(0.1, 3600)]
     link_bytes_per_s: Annotated[int, Range(1024, 1 << 40)]
     output_bytes_max: Annotated[int, Range(4 * MIB, 1 << 50)]

@@ -83,6 +83,8 @@ class LeaseRef:
     progress: bytes | None = None
     has_exited: Annotated[bool, Since(7, is_hint=True)] = False
     """The program has exited, so the lease no longer uses the node's CPUs, memory and GPUs. Ignored for a gang."""
+    waiting: Annotated[str | None, Since(7, is_hint=True)] = None
+    """Why the worker cannot go on with the item. An empty text clears the reason, and None keeps it."""
 
 
 @record
@@ -185,6 +187,8 @@ class PauseType:
     """Stop granting items of a work type until it is resumed. Result: ``{status: paused, work_type}``."""
 
     work_type: str
+    why: Annotated[str, Since(7)] = ""
+    """Set by the leader, whose pause never replaces an operator's."""
 
 
 @record
@@ -192,6 +196,8 @@ class ResumeType:
     """Resume granting items of a paused work type. Result: ``{status: resumed, work_type}``."""
 
     work_type: str
+    is_automatic: Annotated[bool, Since(7)] = False
+    """Set by the leader, which ends only its own pause."""
 
 
 @record
@@ -609,6 +615,14 @@ class PromoteModel:
 
 
 @record
+class RecallModels:
+    """Supply the models that were the best of a variant before version 7. Result: ``{status: recalled}``."""
+
+    class_key: str
+    models: tuple[bytes, ...]
+
+
+@record
 class ImportGames:
     """Add games that were played elsewhere to a dataset, and optionally models and a trainer's state.
 
@@ -727,7 +741,8 @@ Op = (
     | RegisterNode | NodeStatus | Begin | Configure | ChangeLimits
     | FormVoters | AnnounceVoter | AdmitVoter | AddLearner | RemoveVoter
     | CreateCampaign | PauseCampaign | ResumeCampaign | SetTarget | EndCampaign | HoldCampaigns | SetFactors
-    | SetCurriculum | PromoteModel | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
+    | SetCurriculum | PromoteModel | RecallModels
+    | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
     | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
     | StartLoop | ControlLoop | ChangeLoop
 )  # fmt: skip

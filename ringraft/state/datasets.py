@@ -151,6 +151,13 @@ def listed(tables: Tables, dataset: DatasetRecord, first: int, end: int) -> Iter
         page = tables.game_pages.get((dataset.key, page.number + 1))
 
 
+def newest_first(tables: Tables, dataset: DatasetRecord) -> Iterator[Played]:
+    """All listed items, newest first. Entries may be applied meanwhile."""
+    for number in reversed(range(dataset.first_page, dataset.end_page)):
+        if (page := tables.game_pages.get((dataset.key, number))) is not None:
+            yield from reversed(list(_items_of(page)))
+
+
 def newest_files(tables: Tables, dataset: DatasetRecord, size: WindowSize) -> list[str]:
     """The newest ``CONFIG_FILES_MAX`` files of a window as SHA-256 in hex, oldest first and each once."""
     first = max(window_start(tables, dataset, one).items for one in (size, (0, 0, CONFIG_FILES_MAX)))

@@ -86,6 +86,9 @@ TOKENS_PER_ENTRY = 4096
 
 ATTEMPTS_DEFAULT = 3
 
+WAITING_CHARS_MAX = 500
+"""The longest reason why a worker cannot go on with an item."""
+
 LOOP_PREFIX = "loop-"
 """The start of the id of a training loop, and so of the ids of its items."""
 RUN_TYPE = "ringraft.run"

@@ -269,6 +269,12 @@ class ConfigRecord:
     """SHA-256 of the newest game files, oldest first. Empty from version 7, which has ``DatasetRecord``."""
     earlier: Annotated[tuple[tuple[int, bytes], ...], Since(7)] = ()
     """(number, SHA-256) of some former best models, oldest first. Rating games are played against them."""
+    former: Annotated[tuple[bytes, ...], Since(7)] = ()
+    """SHA-256 of every former best model, oldest first. Garbage collection keeps them."""
+    recalled: Annotated[tuple[bytes, ...], Since(7)] = ()
+    """Those that were replaced before version 7, as far as the archive knew them. Their files may be gone."""
+    awaits_recall: Annotated[bool, Since(7)] = False
+    """True from the upgrade to version 7 until the leader has supplied ``recalled``."""
 
 
 @record
@@ -567,6 +573,14 @@ class Item(Compact, frozen=True):
     """The newest checkpoint. It is dropped when the item completes."""
     exited_token: Annotated[int | None, Since(7)] = None
     """The token of a lease whose program has exited. Its worker is only storing the files."""
+    wait: Annotated[tuple[int, str] | None, Since(7)] = None
+    """The token of a lease, and why its worker cannot go on."""
+
+    @property
+    def waiting(self) -> str:
+        """Why the worker that holds the item cannot go on, such as ``waiting to upload …``; empty if it can."""
+        wait, grant = self.wait, self.grant
+        return wait[1] if wait is not None and grant is not None and grant.token == wait[0] and self.is_leased else ""
 
     @property
     def has_exited(self) -> bool:
@@ -725,6 +739,8 @@ class PausedRecord:
     work_type: str
     since_wall_ms: int
     """For display only."""
+    why: Annotated[str, Since(7)] = ""
+    """Set if the leader paused the type, and will resume it."""
 
 
 @record

@@ -114,6 +114,8 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
             "files": files,
             "saved_at": saved_at,
         }
+    if one.wait is not None and one.waiting:
+        shown["waiting"] = one.waiting
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:
@@ -270,6 +272,7 @@ def work_status(tables: Tables) -> dict[str, Any]:
             _original_id(tables, node_id): len(held) for node_id, held in sorted(tables.indexes.leases.items())
         },
         "paused_types": sorted(tables.paused),
+        "paused_because": {name: one.why for name, one in sorted(tables.paused.items()) if one.why},
     }
 
 

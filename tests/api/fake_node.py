@@ -454,6 +454,7 @@ class FakeCluster:
         if not is_worker:
             node.replicator = FileReplicator(
                 replica=replica,
+                archive=node.archive,
                 consensus=consensus,
                 members=node.membership.members,
                 settings=settings.data,

@@ -114,7 +114,7 @@ def test_few_earlier_models_are_kept_and_they_cover_every_distance() -> None:
         assert all(any(near <= each <= 4 * near for each in back) for near in (4, 16, 64, 256, 1024) if near <= best)
 
 
-async def test_the_files_of_earlier_best_models_are_kept_until_the_best_model_is_cleared() -> None:
+async def test_the_files_of_former_best_models_are_kept_until_they_are_unpinned() -> None:
     queue = Queue()
     for model in (FIRST, SECOND, THIRD):
         queue.done(ops.PromoteModel("hex8_2p", model))
@@ -122,7 +122,17 @@ async def test_the_files_of_earlier_best_models_are_kept_until_the_best_model_is
     assert queue.machine.tables.configs["hex8_2p"].earlier == ((0, FIRST), (1, SECOND))
     assert await referenced(queue.machine.tables) == {FIRST.hex(), SECOND.hex(), THIRD.hex()}
     queue.done(ops.PromoteModel("hex8_2p", b""))
-    assert await referenced(queue.machine.tables) == set()
+    assert queue.machine.tables.configs["hex8_2p"].earlier == ()
+    queue.done(ops.UnpinFile(SECOND))
+    assert await referenced(queue.machine.tables) == {FIRST.hex(), THIRD.hex()}
+
+
+async def test_every_model_that_was_ever_the_best_is_kept_in_every_experiment() -> None:
+    queue, models = Queue(), [number.to_bytes(32) for number in range(1, 1201)]
+    for number, model in enumerate((*models, models[1])):
+        queue.done(ops.PromoteModel("hex8_2p" if number % 12 else "hex8_2p:trial", model))
+    restored(queue)
+    assert await referenced(queue.machine.tables) == {model.hex() for model in models}
 
 
 @pytest.mark.parametrize(("work_id", "is_held"), [("l.g4.rating.2.0", False), ("l.g4.judge.0", True)])

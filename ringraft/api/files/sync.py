@@ -126,13 +126,16 @@ def routes() -> list[Route]:
     plan_example = {"copies": [{"sha256": EXAMPLE, "size_bytes": 4, "from": "n1", "to": "n2"}], "removals": [],
                     **dict.fromkeys(counts, 0), "copies_count": 1, "copies_bytes": 4, "lacking": 1}  # fmt: skip
     node = shape({"node_id": TEXT, "files": COUNT, "size_bytes": COUNT, "room_bytes": COUNT, "is_short": FLAG,
-                  "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER})  # fmt: skip
+                  "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER,
+                  "full_in_s": NUMBER_OR_NULL})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
+    problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT})
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),
-                    "faults": array(fault), "store": STORE})  # fmt: skip
+                    "missing": COUNT, "problems": array(problem), "faults": array(fault), "store": STORE})  # fmt: skip
     status_example = {"is_settled": True, "files": 120, "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
-                      "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": [],
+                      "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": [], "missing": 0,
+                      "problems": [],
                       "store": None}  # fmt: skip
     answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": array(TEXT),
                       "fetch": array(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),
@@ -157,8 +160,8 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The planned copies and removals. They are not executed.", planned, plan_example)],
               problems=("conflict",), consistency=at_leader,
               doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
-                  "is deleted unless an item, campaign, schedule or pin refers to it, it is one of the ten newest "
-                  "models of its variant, or the newest model was trained on it."),
+                  "is deleted unless an item, campaign, schedule, pin or window refers to it, it is one of the ten "
+                  "newest models of its variant, or it was ever the best model."),
         Route("POST", "/sync/plan", execute, plan_roles, "Copy and remove files now, as planned", "data",
               answers=[Answer(200, "The files that nodes are told to fetch and to remove.", planned, plan_example)],
               problems=("conflict",), consistency=at_leader, body=Object({}), body_required=False, body_example={},

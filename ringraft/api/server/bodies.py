@@ -29,7 +29,7 @@ from ringraft.base.schema import (
 from ringraft.state.datasets import COUNT_MAX, WINDOW_FILES_MAX
 from ringraft.state.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.decide.dataset import STATE_FILES_MAX
-from ringraft.state.model import GANG_SIZE_MAX, Limits, WindowSize
+from ringraft.state.model import GANG_SIZE_MAX, WAITING_CHARS_MAX, Limits, WindowSize
 
 WAIT_S_MAX = 60
 WORK_TYPES_MAX = 64
@@ -199,7 +199,8 @@ def bodies(limits: Limits) -> dict[str, Object]:
     completion = _completion(limits)
     lease_s = Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)
     exited = Field(Nullable(Boolean()), "True once the program has exited. Its CPUs, memory and GPUs are then free.")
-    renewal = _by_token(progress=Field(Anything(), "At most 64 KiB."), has_exited=exited).fields
+    waiting = Field(Nullable(String(WAITING_CHARS_MAX)), "Why the worker cannot go on. An empty text clears it.")
+    renewal = _by_token(progress=Field(Anything(), "At most 64 KiB."), has_exited=exited, waiting=waiting).fields
     choice = {"work_id": Field(ID, "One item."), "group": Field(NAME, "All items of this group.")}
     return {
         "add": item_object(limits, is_open=True),

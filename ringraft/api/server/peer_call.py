@@ -19,19 +19,27 @@ class PeerError(Exception):
     """A voter did not return a usable response."""
 
 
-async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, Any]) -> dict[str, Any]:
-    """Send ``GET path`` to a voter. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
+async def ask_voter(
+    service: Service, node_id: str, path: str, query: dict[str, Any], sent: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Send ``GET path`` to a voter, or POST ``sent``. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
     url = service.node_url(node_id)
     if url is None:
         raise PeerError(f"no address of {node_id} is known")
-    target = Forwarded("GET", path, query, None).target
+    method, data = ("GET", b"") if sent is None else ("POST", json.dumps(sent).encode())
+    target = Forwarded(method, path, query, None).target
     principal = Principal(service.node_id, Role.PEER, service.node_id)
-    signature = service.sign(principal, node_id, generate_key()[5:21], "GET", target)
-    headers = {SIGNATURE_HEADER: signature}
+    signature = service.sign(principal, node_id, generate_key()[5:21], method, target, data)
+    headers = {SIGNATURE_HEADER: signature} | ({"Content-Type": "application/json"} if data else {})
     async with (
         asyncio.timeout(REQUEST_S),
-        service.node.client.get(
-            url.rstrip("/") + target, headers=headers, allow_redirects=False, **service.node.channel.towards(node_id)
+        service.node.client.request(
+            method,
+            url.rstrip("/") + target,
+            data=data or None,
+            headers=headers,
+            allow_redirects=False,
+            **service.node.channel.towards(node_id),
         ) as answer,
     ):
         raw = b""

@@ -119,7 +119,7 @@ WORK_ITEM = shape(
         "artifacts": ANY,
         "history": array(HISTORY_ENTRY),
     },
-    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP},
+    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP, "waiting": TEXT},
 )
 PROBLEM = shape(
     {

@@ -175,6 +175,7 @@ class Submission:
                 lease["token"],
                 self._payload(lease.get("progress"), f"/leases/{i}/progress", faults),
                 bool(lease.get("has_exited")),
+                lease.get("waiting"),
             )
             for i, lease in enumerate(body["leases"])
         )

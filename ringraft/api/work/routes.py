@@ -270,6 +270,7 @@ STATUS = shape(
         "backpressure": responses.ANY,
         "leases_by_node": responses.COUNTS,
         "paused_types": array(TEXT),
+        "paused_because": {"type": "object", "additionalProperties": TEXT},
     }
 )
 STATUS_EXAMPLE = {
@@ -285,6 +286,7 @@ STATUS_EXAMPLE = {
     "backpressure": {"active": False},
     "leases_by_node": {"w1": 1},
     "paused_types": [],
+    "paused_because": {},
 }
 WHY = shape(
     {

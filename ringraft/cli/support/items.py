@@ -109,7 +109,8 @@ async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item
     while open_ids:
         for work_id in list(open_ids):
             item: Item = await client.get(f"/work/item/{work_id}")
-            mark = (item["state"], (item.get("lease") or {}).get("node_id"), item.get("progress"), item["attempt"])
+            node_id = (item.get("lease") or {}).get("node_id")
+            mark = (item["state"], node_id, item.get("progress"), item.get("waiting"), item["attempt"])
             if seen.get(work_id) != mark:
                 seen[work_id] = mark
                 yield item

@@ -198,12 +198,14 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     """The item's fields, the most useful first. ``attempts`` replaces ``attempt`` and ``max_attempts``."""
     first = {name: item[name] for name in ("work_id", "work_type", "state")}
     yield from first.items()
+    if item.get("waiting"):
+        yield "waiting", item["waiting"].removeprefix("waiting ")
     yield "node", items.node_of(item)
     yield "attempts", items.attempts(item)
     if item.get("started_at"):
         end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
         yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
-    omitted = {*first, "attempt", "max_attempts", "history"}
+    omitted = {*first, "attempt", "max_attempts", "history", "waiting"}
     if not item.get("depends_on"):
         omitted.add("on_dependency_failure")
     for name, value in item.items():
@@ -308,6 +310,8 @@ def _progress(item: dict[str, Any]) -> Iterator[str]:
         yield f"on {item['lease']['node_id']}"
     if item.get("progress"):
         yield as_text(item["progress"])
+    if item.get("waiting"):
+        yield item["waiting"]
     if item.get("error"):
         yield item["error"].splitlines()[0]
 

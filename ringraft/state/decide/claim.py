@@ -11,7 +11,7 @@ from ringraft.state.decide.item import check_token, item_event_data, lease_event
 from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.matching import capabilities_fault
-from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, Done, Rejected, WorkState
+from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
 from ringraft.state.scheduling.campaigns import CampaignItemFactory, could_create_campaign_item
 from ringraft.state.scheduling.fair_share import FairQueue
@@ -164,6 +164,7 @@ def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, 
         shared_gpus,
         item.checkpoint,
         item.exited_token if item.exited_token == grant.token else None,
+        item.wait if item.wait is not None and item.wait[0] == grant.token else None,
     )
 
 
@@ -320,6 +321,9 @@ def _renew_one(
         return {"work_id": ref.work_id, "ok": False, "code": "wrong_state"}
     if ref.progress is not None and len(ref.progress) > tables.limits.payload_bytes_max:
         return {"work_id": ref.work_id, "ok": False, "code": "too_large"}
+    if ref.waiting is not None and ref.token == item.grant.token:
+        item = item._replace(wait=(ref.token, ref.waiting[:WAITING_CHARS_MAX]) if ref.waiting else None)
+    assert item.grant is not None
     if item.members:
         own = member_with(item, ref.token)
         if own is not None and own.is_done and tables.version >= MEMBER_DONE_SINCE:

@@ -24,6 +24,9 @@ WEIGHTS_MAX = 1024
 PAUSED_TYPES_MAX = 1024
 """The most work types that can be paused at once."""
 
+PAUSE_REASONS_SINCE = 7
+"""Since this version, the leader can pause a type."""
+
 
 def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decision | Rejected:
     if not 0 <= op.priority <= PRIORITY_MAX:
@@ -53,13 +56,14 @@ def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decis
 
 def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "paused", "work_type": op.work_type})
-    if op.work_type in tables.paused:
+    known = tables.paused.get(op.work_type)
+    if known is not None and (op.why or not known.why):
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
-    if len(tables.paused) >= PAUSED_TYPES_MAX:
+    if known is None and len(tables.paused) >= PAUSED_TYPES_MAX:
         message = f"{PAUSED_TYPES_MAX} work types are paused, which is the limit: resume one first"
         return Rejected("conflict", message)
-    record = PausedRecord(op.work_type, at.wall_ms)
-    events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
+    record = PausedRecord(op.work_type, at.wall_ms, op.why)
+    events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type} | ({"why": op.why} if op.why else {})),)
     return Decision(
         answer, events=events, records={("paused", op.work_type): record}, key_lifetime=key_lifetime(tables, at)
     )
@@ -67,8 +71,11 @@ def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision 
 
 def resume_type(tables: Tables, op: ops.ResumeType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "resumed", "work_type": op.work_type})
-    if op.work_type not in tables.paused:
+    known = tables.paused.get(op.work_type)
+    if known is None or (op.is_automatic and not known.why):
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
+    if known.why and not op.is_automatic:
+        return Rejected("conflict", f"{op.work_type} is paused because {known.why}; it resumes once that has ended")
     events = (("WORK_TYPE_RESUMED", {"work_type": op.work_type}),)
     return Decision(
         answer, events=events, records={("paused", op.work_type): None}, key_lifetime=key_lifetime(tables, at)

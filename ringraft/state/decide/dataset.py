@@ -16,7 +16,7 @@ import msgpack
 from ringraft.state import commands as ops
 from ringraft.state.datasets import COUNT_MAX, SEPARATOR, Played, Totals, joined, key_of
 from ringraft.state.decide.file import with_models
-from ringraft.state.decide.promotion import GAMES, promote_in
+from ringraft.state.decide.promotion import GAMES, awaiting_recall, promote_in
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.records import DatasetRecord, End, GamesPageRecord, Item, TallyRecord
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
@@ -135,7 +135,7 @@ def carry_over(tables: Tables, at: EntryContext) -> Decision:
 
     Their games, rows and sizes were not recorded, and count as 0.
     """
-    records: Records = {}
+    records: Records = {("config", key): awaiting_recall(one) for key, one in tables.configs.items()}
     for key in sorted(tables.configs.keys() | tables.indexes.rules.keys()):
         config, lineage = tables.configs.get(key), tables.lineages.get(key)
         tallies = {name: tables.tallies[name] for name in sorted(tables.indexes.rules.get(key, ()))}
@@ -152,7 +152,7 @@ def carry_over(tables: Tables, at: EntryContext) -> Decision:
         records |= _appended(tables, DatasetRecord(key, at.index), items)
         records |= {("tally", name): replace(one, files=(), file_counts=()) for name, one in tallies.items()}
         if config is not None:
-            records["config", key] = replace(config, files=())
+            records["config", key] = replace(records["config", key], files=())
     return Decision(Done({}), records=records)
 
 

@@ -90,6 +90,7 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.SetTarget: campaign.set_target,
     ops.EndCampaign: campaign.end,
     ops.PromoteModel: promotion.promote,
+    ops.RecallModels: promotion.recall,
     ops.StartLoop: loop.start,
     ops.ControlLoop: loop.control,
     ops.ChangeLoop: loop.change,

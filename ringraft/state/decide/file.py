@@ -10,6 +10,7 @@ from dataclasses import replace
 from ringraft.state import commands as ops
 from ringraft.state.datasets import DATASETS_SINCE, key_of
 from ringraft.state.decide.control import key_lifetime
+from ringraft.state.decide.promotion import without_former
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import GameRecord, Item, LineageRecord, PinRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
@@ -53,11 +54,13 @@ def pin(tables: Tables, op: ops.PinFile, at: EntryContext) -> Decision | Rejecte
 
 
 def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
-    if op.sha256 not in tables.pins:
+    """Remove a pin. A former best model is protected as if by a pin, so a file without one loses that protection."""
+    records = {("pin", op.sha256): None} if op.sha256 in tables.pins else without_former(tables, op.sha256)
+    if not records:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})
     events = (("FILE_UNPINNED", {"sha256": op.sha256.hex()}),)
-    return Decision(answer, events=events, records={("pin", op.sha256): None}, key_lifetime=key_lifetime(tables, at))
+    return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
 def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:

@@ -39,6 +39,12 @@ CONFIGS_SINCE = 5
 FILES_MAX = 256
 """The most game files recorded per variant."""
 
+FORMER_SINCE = 7
+"""The version since which every former best model is recorded."""
+
+FORMER_MAX = 20_000
+"""The most former best models of one variant or experiment. Beyond it, the oldest is no longer protected."""
+
 CONFIGS_MAX = 1024
 """The most variant records. Beyond it, the variant with the oldest games and no model is evicted."""
 
@@ -68,7 +74,8 @@ def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord |
     changed: dict[RecordId, ConfigRecord | None] = {("config", record.class_key): record}
     if record.class_key in tables.configs or len(tables.configs) < CONFIGS_MAX:
         return changed
-    without = [(one.games_wall_ms or 0, name) for name, one in tables.configs.items() if not one.model]
+    unused = [one for one in tables.configs.values() if not (one.model or one.former or one.recalled)]
+    without = [(one.games_wall_ms or 0, one.class_key) for one in unused]
     return changed | {("config", min(without)[1]): None} if without else {}
 
 
@@ -81,7 +88,7 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext)
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != PLAN_TYPE or not class_key or not result or tables.version < CONFIGS_SINCE:
         return None
-    given = _promotion_of(result)
+    given = promotion_of(result)
     if given is None:
         return None
     model, over = given
@@ -115,6 +122,9 @@ def promote_in(tables: Tables, class_key: str, model: bytes, work_id: str, at: E
     if known.model and tables.version >= RATING_GAMES_SINCE:
         # Clearing the best model starts a new line, whose models may not be able to play the earlier ones.
         record = replace(record, earlier=with_replaced(known.earlier, known.model) if model else ())
+    if tables.version >= FORMER_SINCE:
+        former = (one for one in (*known.former, known.model) if one and one != model)
+        record = replace(record, former=tuple(former)[-FORMER_MAX:])
     records: dict[RecordId, Any] = dict(_with(tables, record))
     if not records:
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
@@ -123,6 +133,35 @@ def promote_in(tables: Tables, class_key: str, model: bytes, work_id: str, at: E
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
     return Decision(answer, events=events, records=records)
+
+
+def awaiting_recall(record: ConfigRecord) -> ConfigRecord:
+    """A variant's record at the upgrade to ``FORMER_SINCE``."""
+    return replace(record, awaits_recall=record.promotions > bool(record.model))
+
+
+def recall(tables: Tables, op: ops.RecallModels, at: EntryContext) -> Decision | Rejected:
+    if any(len(model) != MODEL_BYTES for model in op.models):
+        return Rejected("invalid_field", f"a model's SHA-256 must have {MODEL_BYTES} bytes")
+    known, answer = tables.configs.get(op.class_key), Done({"status": "recalled"})
+    if known is None or not known.awaits_recall:
+        return Decision(answer)
+    record = replace(known, recalled=op.models[-FORMER_MAX:], awaits_recall=False)
+    return Decision(answer, records={("config", op.class_key): record})
+
+
+def without_former(tables: Tables, model: bytes) -> dict[RecordId, Any]:
+    """The changes that stop protecting a former best model. It is no longer an opponent either."""
+    return {
+        ("config", key): replace(
+            one,
+            former=tuple(each for each in one.former if each != model),
+            recalled=tuple(each for each in one.recalled if each != model),
+            earlier=tuple(each for each in one.earlier if each[1] != model),
+        )
+        for key, one in tables.configs.items()
+        if model in one.former or model in one.recalled
+    }
 
 
 def _without_speeds(tables: Tables, class_key: str) -> dict[RecordId, Any]:
@@ -135,7 +174,7 @@ def _without_speeds(tables: Tables, class_key: str) -> dict[RecordId, Any]:
     }
 
 
-def _promotion_of(result: bytes) -> tuple[bytes, bytes] | None:
+def promotion_of(result: bytes) -> tuple[bytes, bytes] | None:
     """(new model, model that it beat) from an item's result; None if the result has no valid promotion."""
     try:
         found = msgpack.unpackb(result, strict_map_key=False)

@@ -234,8 +234,9 @@ def pack_item(item: Item) -> bytes:
         item.progress, item.error, item.history, item.end,
     )  # fmt: skip
     # The trailing fields are written only when set.
-    if item.exited_token is not None:
-        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint, item.exited_token))
+    if item.exited_token is not None or item.wait is not None:
+        later = (item.set_priority, item.members, item.shared_gpus, item.checkpoint, item.exited_token)
+        return _pack((*parts, *later) if item.wait is None else (*parts, *later, item.wait))
     if item.checkpoint is not None:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
     if item.shared_gpus:

@@ -102,6 +102,7 @@ OPS: dict[str, type[Any]] = {
     "remove_game": ops.RemoveGame,
     "import_games": ops.ImportGames,
     "delete_dataset": ops.DeleteDataset,
+    "recall_models": ops.RecallModels,
     "start_loop": ops.StartLoop,
     "control_loop": ops.ControlLoop,
     "change_loop": ops.ChangeLoop,
@@ -112,6 +113,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
     **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
     **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
+    ops.RecallModels: 7,
     **dict.fromkeys((ops.StartLoop, ops.ControlLoop, ops.ChangeLoop, LoopRecord, UsageRecord), 7),
 }
 """The version that introduced each command or record type newer than ``BASELINE``.

@@ -218,8 +218,8 @@ def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
     """Explain why an active campaign creates no items for any node; empty if it would create one."""
     order, tally = campaign.order, tables.tallies[campaign.campaign_id.lower()]
-    if order.work_type in tables.paused:
-        return f"the work type {order.work_type} is paused"
+    if (paused := tables.paused.get(order.work_type)) is not None:
+        return f"the work type {order.work_type} is paused" + (f": {paused.why}" if paused.why else "")
     if is_quarantined(tables, class_of(order)):
         message = f"{order.work_type}/{order.class_key} is in quarantine"
         return f"{message} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"

@@ -147,7 +147,7 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) ->
 def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers) -> dict[str, Any]:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
-    A leased item has no reasons, and Ready is never combined with another reason.
+    A leased item has a reason only while its worker cannot go on. Ready is never combined with another reason.
 
     ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
     is no rate, or if the item waits for more than its turn.
@@ -187,6 +187,8 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
         yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
+    if one.waiting:
+        yield "WorkerWait", f"its worker is {one.waiting}"
     if one.state in FINAL or one.state in LEASED:
         return
     fault = tables.faults.get(one.spec.shape[:2])
@@ -197,7 +199,7 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     paused = tables.paused.get(one.spec.new.work_type)
     if paused is not None:
         message = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
-        yield "QueuePaused", f"{message}: resume it"
+        yield "QueuePaused", f"{message}: {paused.why or 'resume it'}"
     held_until_ms = _held_until_wall_ms(tables, one)
     if held_until_ms == HELD_WALL_MS:
         yield "QueuePaused", f"its loop {loop_id_of(one.spec.id)} is paused: resume it"

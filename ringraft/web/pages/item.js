@@ -75,6 +75,7 @@ export function view(data, { path: [, id], params }) {
     session.health.leader_id === null &&
       notice("amber", "There is no leader. This is the item as this node last saw it."),
     item.error && item.state !== "COMPLETED" && errorNotice(item),
+    item.waiting && h("div", { id: "waiting" }, notice("amber", `Its worker is ${item.waiting}`)),
     typeof item.result?.warning === "string" && notice("amber", `Warning: ${item.result.warning}`),
     h(
       "div.grid.two-one",

@@ -35,13 +35,14 @@ from ringraft.worker.attempt.states import (
     StepEnded,
     advance,
 )
+from ringraft.worker.attempt.waiting import Waiting, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing
 from ringraft.worker.files.checkpoints import Checkpoints
 from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
-from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
+from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows
 from ringraft.worker.machine.gpus import Gpus
@@ -68,6 +69,8 @@ logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
 REPLICATE_RETRY_S: Final = 1.0
+RETRIES_PER_NOTE: Final = 300
+"""A refused upload is noted on the item at first, and again after this many retries."""
 BATCHED_S_MAX: Final = 1.0
 """An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
@@ -144,6 +147,7 @@ class Attempt:
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
+        self._waiting: Waiting | None = None
         self._trainer_state: Restored | None = None
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
@@ -237,6 +241,8 @@ class Attempt:
         if self._is_aborted:
             self._is_aborted = False
             self.task.uncancel()
+        if self._waiting is not None:
+            self._waiting.set("")
         return StepEnded(outcome)
 
     async def _check(self) -> Outcome | None:
@@ -281,7 +287,7 @@ class Attempt:
         services = self._services
         self._log = log = services.logs.open(self.work_id, self.token)
         self._closers.append(log.close)
-        log.redactor, log.copy = self._redactor, self._capture.write
+        log.redactor, log.copy, log.on_note = self._redactor, self._capture.write, self._on_note
         if self._bundle is None:
             return None
         assert self._executor.setup is not None
@@ -297,6 +303,14 @@ class Attempt:
         self._context = replace(self._context, bundle=bundle)
         await services.bundles.evict()
         return None
+
+    def _on_note(self, text: str) -> None:
+        """Show a ``Wait`` on the item, until the next note or the end of the step."""
+        if self._waiting is None and isinstance(text, Wait):
+            self._waiting = Waiting(self._services.cluster, self._item)
+            self._closers.append(self._waiting.close)
+        if self._waiting is not None:
+            self._waiting.set(self._redactor.text(text) if isinstance(text, Wait) else "")
 
     async def _start(self) -> Outcome | None:
         """Short items and self-play do not wait for the answer, unless the lease may have expired.
@@ -476,6 +490,7 @@ class Attempt:
         return None
 
     async def _upload(self) -> Outcome:
+        retries = 0
         while True:
             try:
                 await self._services.staging.send(self._files, is_training_data=self.is_selfplay)
@@ -483,8 +498,11 @@ class Attempt:
             except StoreError as error:
                 return Outcome("fail", storage_failure(error))
             except TransferFailed as error:
-                message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
-                logger.warning(message, self.work_id, error)
+                if retries % RETRIES_PER_NOTE == 0:
+                    message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                    logger.warning(message, self.work_id, error)
+                    self._log.note(upload_wait(error))
+                retries += 1
             await asyncio.sleep(REPLICATE_RETRY_S)
 
     async def _save(self) -> None:

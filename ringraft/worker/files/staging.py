@@ -34,6 +34,12 @@ Reuse = Callable[[str, Path, Callable[[Path], None]], None]
 """``InputCopies.place`` for one attempt."""
 
 
+class Wait(str):
+    """A note for an item's log that says why its attempt cannot go on. It starts with ``waiting``."""
+
+    __slots__ = ()
+
+
 class Transfer(Protocol):
     """Transfers files between nodes. Implemented in ``ringraft.data.transfer``."""
 
@@ -76,10 +82,12 @@ class Staging:
         if missing and self._wait_s:
             some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
             message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
-            note(f"waiting up to {self._wait_s:g} s for files that no node has: {message}")
+            note(Wait(f"waiting up to {self._wait_s:g} s for files that no node has: {message}"))
         while missing and asyncio.get_running_loop().time() < ends_s:
             await asyncio.sleep(FETCH_RETRY_S)
             missing = await self.try_fetch(missing, note)
+            if not missing:
+                note("the files have arrived")
         return missing
 
     async def try_fetch(self, names: Collection[str], note: Callable[[str], None] | None = None) -> dict[str, str]:
@@ -103,7 +111,7 @@ class Staging:
                     if note is None:
                         raise
                     if not has_waited:
-                        note(f"waiting for the object store: {fault}")
+                        note(Wait(f"waiting for the object store: {fault}"))
                     has_waited = True
                 await asyncio.sleep(FETCH_RETRY_S)
 

@@ -32,6 +32,7 @@ class ItemLog:
         self.redactor = Redactor()
         self.copy: Callable[[bytes], None] = lambda data: None
         """A callback that receives all written output, after redaction."""
+        self.on_note: Callable[[str], None] = lambda text: None
         self._file: BinaryIO | None = None
         self._size = 0
 
@@ -64,6 +65,7 @@ class ItemLog:
 
     def note(self, text: str) -> None:
         """Append a message from the worker."""
+        self.on_note(text)
         self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
 
     def last_line(self, chars_max: int) -> str:

@@ -1,0 +1,159 @@
+"""Checks that every file that the state refers to exists."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final
+
+import aiohttp
+from aiohttp import web
+
+from ringraft.api.files.routes import EXAMPLE, SHA256
+from ringraft.api.files.sync import leader_replicator
+from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.responses import COUNT, TEXT, TEXT_OR_NULL, array, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.service import Service
+from ringraft.auth.principals import Role
+from ringraft.base.schema import Array, Boolean, Field, Object
+from ringraft.consensus.base import ProposalError
+from ringraft.duties.file_references import KINDS, OTHER
+from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing
+
+log = logging.getLogger(__name__)
+
+BARRIER_S: Final = 5.0
+CHECK_DEADLINE_S: Final = 900.0
+IDLE_FACTOR: Final = 20
+"""The periodic check rests for this many times its duration, so that a large state costs the leader little."""
+REFERENCES_SHOWN: Final = 1000
+FILES_SHOWN: Final = 20
+
+
+class FileCheck:
+    """Looks for missing files while this node leads, and leaves the result in ``FileReplicator.missing``."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._lock = asyncio.Lock()
+        self._due_s = 0.0
+        self.requested: asyncio.Task[Missing | Undecided] | None = None
+
+    async def run(self) -> None:
+        """Check the files that the catalog lacks, if that is due."""
+        replicator, clock = self._service.node.replicator, self._service.node.clock
+        assert replicator is not None
+        began_s = clock.monotonic_s()
+        if replicator.leads() and replicator.has_settled() and began_s >= self._due_s:
+            await self.check(is_thorough=False)
+            self._due_s = clock.monotonic_s() + IDLE_FACTOR * min(clock.monotonic_s() - began_s, replicator.every_s)
+
+    async def close(self) -> None:
+        if self.requested is not None:
+            self.requested.cancel()
+
+    async def check(self, *, is_thorough: bool) -> Missing | Undecided:
+        """A thorough check asks the voters also for the files that they have announced."""
+        node = self._service.node
+        replicator = node.replicator
+        assert replicator is not None
+        async with self._lock:
+            catalog = replicator.catalog
+            voters = {self._service.node_id: True}
+            voters |= {one.node_id: one.connected for one in self._service.status().voters if one.node_id not in voters}
+            asked = {name for name, is_up in voters.items() if is_up and is_thorough}
+
+            def is_cleared(sha256: str) -> bool:
+                found = catalog.holders(sha256)
+                return (found is not None and not found[1] <= asked) or self._is_stored(sha256)
+
+            try:
+                await node.replica.read_barrier(deadline_s=BARRIER_S)
+                found = await find_missing(lambda: node.replica.machine.tables, voters, is_cleared, self._ask)
+            except (Undecided, ProposalError) as fault:
+                log.info("cannot check the files now action=check_waits fault=%s", fault)
+                return Undecided(str(fault) or type(fault).__name__)
+            if found.files - replicator.missing.files:
+                message = "no node has some files action=files_missing count=%d first=%r"
+                log.error(message, len(found.files), found.references[0].by)
+            replicator.missing = found
+            return found
+
+    def _is_stored(self, sha256: str) -> bool:
+        """Whether the object store has the file. Raises Undecided."""
+        replicator = self._service.node.replicator
+        objects = None if replicator is None else replicator.objects
+        if objects is not None and not objects.is_listed:
+            raise Undecided("the leader has not listed the object store yet")
+        return objects is not None and objects.size(sha256) is not None
+
+    async def _ask(self, node_id: str, files: Sequence[str]) -> Collection[str]:
+        if node_id == self._service.node_id:
+            return await _lacking(self._service, files)
+        try:
+            answer = await ask_voter(self._service, node_id, "/data/lacking", {}, {"files": files})
+        except (PeerError, TimeoutError, aiohttp.ClientError, OSError) as fault:
+            raise Undecided(f"{node_id} cannot be asked for its files: {str(fault) or type(fault).__name__}") from None
+        return list(answer["files"])
+
+
+FILE_CHECK: Final = web.AppKey("file_check", FileCheck)
+
+
+async def _lacking(service: Service, files: Sequence[str]) -> list[str]:
+    store = service.node.files.store
+    return await asyncio.to_thread(lambda: [sha256 for sha256 in files if not store.has(sha256)])
+
+
+async def lacking(call: Call) -> Reply:
+    """Return those of the files that this node does not have."""
+    return Reply({"files": await _lacking(call.service, call.body["files"])})
+
+
+async def check(call: Call) -> Reply:
+    """Run a thorough check, or wait for the one that runs."""
+    leader_replicator(call)
+    checker = call.request.app[FILE_CHECK]
+    task = checker.requested
+    if task is None or (task.done() and not call.query.get("continues")):
+        task = checker.requested = asyncio.create_task(checker.check(is_thorough=True))
+    await asyncio.wait([task], timeout=call.left_s() / 2)
+    found = task.result() if task.done() else None
+    if isinstance(found, Missing):
+        rows = list(_rows(found))
+        counts = {"checked": found.checked, "missing": len(found.files), "references": len(found.references)}
+        return Reply({"state": "done", "why": None, **counts, "items": rows, "voters_down": list(found.down)})
+    unknown = {"state": "running", "why": None} if found is None else {"state": "undecided", "why": str(found)}
+    return Reply(unknown | {"checked": 0, "missing": 0, "references": 0, "items": [], "voters_down": []})
+
+
+def _rows(found: Missing) -> Iterator[dict[str, Any]]:
+    for one in found.references[:REFERENCES_SHOWN]:
+        yield {"kind": one.kind, "by": one.by, "count": len(one.files), "files": list(one.files[:FILES_SHOWN])}
+
+
+def routes() -> list[Route]:
+    kinds = enum(*(kind for kind in KINDS if kind != OTHER))
+    row = shape({"kind": kinds, "by": TEXT, "count": COUNT, "files": array(TEXT)})
+    checked = shape({"state": enum("done", "running", "undecided"), "why": TEXT_OR_NULL, "checked": COUNT,
+                     "missing": COUNT, "references": COUNT, "items": array(row),
+                     "voters_down": array(TEXT)})  # fmt: skip
+    example = {"state": "done", "why": None, "checked": 120, "missing": 1, "references": 1, "voters_down": [],
+               "items": [{"kind": "best_model", "by": "the best model of hex8_2p", "count": 1,
+                          "files": [EXAMPLE]}]}  # fmt: skip
+    return [
+        Route("GET", "/data/check", check, (Role.READER,), "Find the files that are referred to and missing", "data",
+              answers=[Answer(200, f"`items` has the first {REFERENCES_SHOWN} of the `references` to missing files, "
+                                   f"each with its first {FILES_SHOWN} files.", checked, example)],
+              problems=("conflict",), consistency=Consistency.LEADER,
+              query={"continues": Field(Boolean(), "Return the result of the last check instead of starting one.")},
+              doc="While `state` is `running`, ask again with `continues`. It is `undecided` if a voter or the object "
+                  "store cannot be asked."),
+        Route("POST", "/data/lacking", lacking, (Role.READER, Role.PEER), "Ask which files this node lacks", "data",
+              answers=[Answer(200, "The files that are not on this node.", shape({"files": array(TEXT)}),
+                              {"files": []})],
+              body=Object({"files": Field(Array(SHA256.type, ASKED_AT_ONCE), "The files' hashes.", required=True)}),
+              body_example={"files": [EXAMPLE]}, is_local=True),
+    ]  # fmt: skip

@@ -1,0 +1,57 @@
+"""Tells the cluster why an attempt cannot go on, so that the reason shows on the item."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.client import ApiError, ClientError
+from ringraft.client.work import UNFIT
+from ringraft.state.model import WAITING_CHARS_MAX
+from ringraft.worker.files.staging import Wait
+from ringraft.worker.reporting.reports import Cluster
+
+RETRY_S: Final = 5.0
+LONG_HASH: Final = re.compile(r"\b([0-9a-f]{12})[0-9a-f]{52}\b")
+
+
+def upload_wait(error: Exception) -> Wait:
+    """The error names the file once for each voter, so its hash is shortened."""
+    return Wait("waiting to upload its results: " + LONG_HASH.sub(r"\1", str(error)))
+
+
+class Waiting:
+    """Sends each new reason with a renewal of its own, which an older voter can refuse without harm to the lease."""
+
+    def __init__(self, cluster: Cluster, item: Mapping[str, Any]) -> None:
+        self._cluster = cluster
+        self._item = item
+        self._reason = self._sent = ""
+        self._sending: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    def set(self, reason: str) -> None:
+        """An empty ``reason`` says that the wait is over."""
+        self._reason = reason[:WAITING_CHARS_MAX]
+        if self._reason != self._sent and not self._is_closed and (self._sending is None or self._sending.done()):
+            self._sending = asyncio.create_task(self._send())
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._sending is not None:
+            self._sending.cancel()
+
+    async def _send(self) -> None:
+        lease, is_sure = self._item["lease"], True
+        while (reason := self._reason) != self._sent or not is_sure:
+            leases = [{"work_id": self._item["work_id"], "token": lease["token"], "waiting": reason}]
+            try:
+                await self._cluster.post("/work/renew", {"node_id": lease["node_id"], "leases": leases})
+            except ClientError as error:
+                if not (isinstance(error, ApiError) and error.status in UNFIT):
+                    is_sure = False
+                    await asyncio.sleep(RETRY_S)
+                    continue
+            self._sent, is_sure = reason, True

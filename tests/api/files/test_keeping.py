@@ -1,0 +1,271 @@
+"""What the leader keeps and what it misses: retention by kind, former best models, the check, and full disks."""
+
+import hashlib
+
+import msgpack
+import pytest
+
+from ringraft.api.files.check import FILE_CHECK
+from ringraft.archive.row import to_row
+from ringraft.duties.disk_space import SAMPLES_MIN, DiskSpace
+from ringraft.state import commands as ops
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Command, Limits, NewItem
+from tests.api.fake_node import ApiClient, FakeCluster
+
+HEX, DAY_S, MIB = "hex8_2p", 86_400, 1 << 20
+VOTERS = ("n1", "n2", "n3")
+
+
+def name_of(label):
+    return hashlib.sha256(str(label).encode()).hexdigest()
+
+
+class Cluster(FakeCluster):
+    async def start(self, **settings):
+        for name in VOTERS:
+            await self.add_node(name, **{f"data.{key}": value for key, value in settings.items()})
+        self.lead("n1")
+        self.form()
+        return self
+
+    @property
+    def files(self):
+        return self.nodes[self.leader].replicator
+
+    @property
+    def tables(self):
+        return self.nodes[self.leader].replica.machine.tables
+
+    def do(self, op):
+        return self.append(Command(op))
+
+    def begin(self, work_type, config=None, **fields):
+        work_id = self.do(ops.Add(NewItem(work_type, msgpack.packb(config or {}), class_key=HEX, **fields))).value[
+            "work_id"
+        ]
+        assert self.do(ops.Claim("w", (work_type,), 1, None, None)).value["claimed"] == [work_id]
+        return work_id, self.tables.item(work_id).grant.token
+
+    def finish(self, work_type, result, artifacts=None):
+        work_id, token = self.begin(work_type)
+        self.do(ops.Complete(work_id, token, msgpack.packb(result), msgpack.packb(artifacts)))
+        self.clock.advance_ms(1000)
+
+    def play(self, label, size_bytes=100):
+        self.finish("selfplay", {"games": 1}, [{"name": "g", "sha256": name_of(label), "bytes": size_bytes}])
+
+    async def retire(self):
+        """Move the finished items from the queue to the leader's archive."""
+        node = self.nodes[self.leader]
+        finished = [item for item in self.tables.items.after(-1) if item.end is not None]
+        await node.real_archive.store(
+            [to_row(item, node.replica.machine.pack(item)) for item in finished], (), self.index
+        )
+        self.clock.advance_ms(7_200_000)
+        while any(item.end is not None for item in self.tables.items.after(-1)):
+            self.do(ops.Tick())
+
+    async def announce(self, ages=None, room=None, size_bytes=100):
+        for node in VOTERS:
+            files = [
+                {"sha256": name_of(one), "size_bytes": size_bytes, "age_s": age} for one, age in (ages or {}).items()
+            ]
+            room_bytes = (room or {}).get(node, 1 << 40)
+            await self.files.take({"node_id": node, "is_all": True, "room_bytes": room_bytes, "files": files})
+
+    async def expiring(self, ages):
+        await self.announce(ages)
+        removed = {one.sha256 for one in (await self.files.preview()).removals}
+        return {label for label in ages if name_of(label) in removed}
+
+    def put(self, label, *nodes):
+        for node in nodes:
+            self.nodes[node].files.store.put([str(label).encode()], 1, "file")
+
+    async def get(self, path, node="n3"):
+        async with ApiClient(self.nodes[node]) as api:
+            status, body, _ = await api.get(path)
+        assert status == 200, body
+        return body
+
+    async def problems(self):
+        await self.nodes[self.leader].server.app[FILE_CHECK].check(is_thorough=False)
+        return {one["code"]: one for one in (await self.get("/sync/status"))["problems"]}
+
+    def space(self):
+        node = self.nodes[self.leader]
+        return DiskSpace(node.replica, node.consensus, self.files, node.settings.data, self.clock)
+
+
+@pytest.fixture
+async def cluster():
+    found = Cluster()
+    yield found
+    await found.close()
+
+
+async def history(cluster):
+    """Six games of which two are in the window, 12 models of which the first was the best, and a checkpoint."""
+    cluster.do(ops.Configure(Limits(training_window=2)))
+    for number in range(6):
+        cluster.play(f"game{number}")
+    for number in range(12):
+        cluster.finish("training", {"model": name_of(f"model{number}")})
+    for label in ("model0", "model11"):
+        cluster.do(ops.PromoteModel(HEX, bytes.fromhex(name_of(label))))
+    work_id, token = cluster.begin("render")
+    cluster.do(ops.Start(work_id, token))
+    cluster.do(ops.SaveCheckpoint(work_id, token, serial=1, files=(bytes.fromhex(name_of("saved")),), size_bytes=1))
+    cluster.do(ops.Cancel(work_id))
+    await cluster.retire()
+    return [*(f"game{n}" for n in range(6)), *(f"model{n}" for n in range(12)), "saved", "other"]
+
+
+OLD_GAMES = {"game0", "game1", "game2", "game3"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "age_days", "expired"),
+    [
+        ({}, 29, set()),
+        ({}, 31, {*OLD_GAMES, "model1", "saved", "other"}),
+        ({"games_retention_s": DAY_S}, 2, OLD_GAMES),
+        ({"models_retention_s": DAY_S, "checkpoints_retention_s": 3 * DAY_S}, 2, {"model1"}),
+        (
+            {"retention_s": DAY_S, "games_retention_s": 9 * DAY_S, "checkpoints_retention_s": 9 * DAY_S},
+            2,
+            {"model1", "other"},
+        ),
+        ({"games_bytes_max": 250}, 1, {"game0", "game1"}),
+        ({"games_bytes_max": 0}, 1, OLD_GAMES),
+    ],
+)
+async def test_each_kind_of_file_expires_after_its_own_time(cluster, settings, age_days, expired):
+    labels = await history(await cluster.start(**settings))
+    assert await cluster.expiring(dict.fromkeys(labels, age_days * DAY_S)) == expired
+
+
+async def test_the_check_names_what_refers_to_a_file_that_no_voter_has(cluster):
+    await cluster.start()
+    for label in ("former", "best"):
+        cluster.do(ops.PromoteModel(f"{HEX}:trial", bytes.fromhex(name_of(label))))
+    cluster.play("game")
+    cluster.finish(
+        "render",
+        {"checksum": name_of("no file")},
+        [{"name": "a", "path": "s3://b/a", "sha256": name_of("a"), "bytes": 1}],
+    )
+    await cluster.retire()
+    work_id, _ = cluster.begin("evaluation", {"candidate": name_of("input"), "commit": name_of("no file")})
+    await cluster.announce({"best": 0})  # The leader's catalog is out of date.
+    found = await cluster.get("/data/check")
+    assert (found["state"], found["checked"], found["missing"]) == ("done", 4, 4)
+    assert [(one["by"], one["files"]) for one in found["items"]] == [
+        (f"the best model of {HEX}:trial", [name_of("best")]),
+        (f"an input of item {work_id}", [name_of("input")]),
+        (f"a former best model of {HEX}:trial", [name_of("former")]),
+        (f"the window of {HEX}", [name_of("game")]),
+    ]
+    assert (await cluster.problems())["files_missing"]["is_urgent"]
+
+    for label, node in (("best", "n1"), ("input", "n2"), ("game", "n3")):
+        cluster.put(label, node)
+    cluster.do(ops.UnpinFile(bytes.fromhex(name_of("former"))))
+    assert (await cluster.get("/data/check"))["missing"] == 0
+    assert await cluster.problems() == {}
+
+
+async def test_a_new_leader_that_knows_no_file_yet_raises_no_alarm(cluster):
+    await cluster.start()
+    cluster.play("game")
+    cluster.put("game", "n3")
+    cluster.lead("n2")
+    assert await cluster.problems() == {}
+    assert (await cluster.get("/data/check", "n1"))["missing"] == 0
+    await cluster.nodes["n3"].server.close()
+    assert (await cluster.get("/data/check", "n1"))["state"] == "undecided", "the only holder does not answer"
+    assert not cluster.files.missing.files
+
+
+async def test_a_checkpoint_that_is_replaced_during_the_check_is_not_missing(cluster, monkeypatch):
+    await cluster.start()
+    work_id, token = cluster.begin("render")
+    cluster.do(ops.Start(work_id, token))
+
+    def save(serial):
+        cluster.do(
+            ops.SaveCheckpoint(work_id, token, serial=serial, files=(bytes.fromhex(name_of(serial)),), size_bytes=1)
+        )
+
+    async def ask(node_id, files):
+        save(2)
+        return files
+
+    save(1)
+    assert (await cluster.get("/data/check"))["items"][0]["by"] == f"the checkpoint of item {work_id}"
+    monkeypatch.setattr(cluster.nodes["n1"].server.app[FILE_CHECK], "_ask", ask)
+    assert (await cluster.get("/data/check"))["missing"] == 0
+
+
+async def test_self_play_pauses_while_too_few_voters_have_room_and_any_leader_resumes_it(cluster):
+    await cluster.start()
+    cluster.play("game", 10 * MIB)
+    waiting = cluster.do(ops.Add(NewItem("selfplay", b"\x80"))).value["work_id"]
+
+    async def is_paused_with(**room):
+        await cluster.announce(room=room)
+        await cluster.space().run()
+        return "selfplay" in cluster.tables.paused
+
+    assert not await is_paused_with(n1=0), "two voters keep the games"
+    assert await is_paused_with(n1=0, n2=9 * MIB)
+    assert cluster.do(ops.Claim("w", None, 1, None, None)).value["claimed"] == []
+    assert (
+        "no disk space for more games on n1, n2" in (await cluster.get(f"/work/why/{waiting}"))["reasons"][0]["detail"]
+    )
+    assert cluster.do(ops.ResumeType("selfplay")).code == "conflict"
+    cluster.lead("n2")
+    await cluster.space().run()
+    assert "selfplay" in cluster.tables.paused, "a leader that has heard of no disk changes nothing"
+    assert await is_paused_with(n1=0, n2=11 * MIB), "the next item would pause it again"
+    assert not await is_paused_with(n1=0, n2=20 * MIB)
+
+    assert await is_paused_with(n1=0, n2=0)
+    cluster.do(ops.PauseType("selfplay"))
+    assert await is_paused_with(), "an operator's pause stays"
+
+
+@pytest.mark.parametrize(("is_steady", "expected"), [(True, "about 3 days"), (False, None)])
+async def test_steady_growth_is_a_warning_days_ahead_and_one_upload_is_none(cluster, is_steady, expected):
+    await cluster.start()
+    space = cluster.space()
+    for number in range(SAMPLES_MIN):
+        size_bytes = number * 30 * MIB if is_steady else (number > 3) * 600 * MIB
+        await cluster.announce({"all": 0}, {"n2": 3 * DAY_S * MIB}, size_bytes)
+        await space.run()
+        cluster.clock.advance_ms(30_000)
+    found = (await cluster.problems()).get("disk_filling")
+    assert (found and found["detail"]) == (
+        expected and f"the disk of n2 will be full in {expected} at the present growth of its files"
+    )
+    assert "selfplay" not in cluster.tables.paused
+
+
+async def test_models_that_were_promoted_before_the_upgrade_are_kept_as_far_as_the_archive_knows(cluster, monkeypatch):
+    monkeypatch.setattr("tests.api.fake_node.COMMAND_VERSION", 6)
+    monkeypatch.setattr("tests.api.fake_node.StateMachine", lambda strict: StateMachine(strict=strict, version=6))
+    await cluster.start()
+    cluster.do(ops.PromoteModel(HEX, bytes.fromhex(name_of(0))))
+    for number in (1, 2, 3):
+        cluster.finish("plan", {"promote": {"model": name_of(number), "over": name_of(number - 1)}})
+    await cluster.retire()
+    ages = dict.fromkeys((0, 1, 2, 3, "other"), 31 * DAY_S)
+    assert await cluster.expiring(ages) == set(), "nothing is deleted during the upgrade"
+    for name in VOTERS:
+        cluster.do(ops.AnnounceVoter(name, f"d-{name}", 2, 7, f"{name}:1"))
+    assert await cluster.expiring(ages) == set(), "nor before the archive has been read"
+    await cluster.files.run()
+    assert await cluster.expiring(ages) == {"other"}
+    await cluster.announce({3: 0})
+    assert await cluster.problems() == {}, "the earlier release may have deleted them"
