@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import hmac
 import json
+import math
 import os
 import shutil
 import socket
@@ -31,6 +32,8 @@ PORT_FLAGS: Final = tuple(
 START_S: Final = 120.0
 FAULTS: Final = ("down", "hung", "slow", "full", "refusing")
 SLOW_S: Final = 0.5
+PACKET_BYTES: Final = 1500
+BURST_S: Final = 0.01
 REFUSALS: Final = {"full": (507, "InsufficientStorage"), "refusing": (403, "InvalidAccessKeyId")}
 
 
@@ -59,7 +62,11 @@ def seaweedfs(directory: Path, ports: Sequence[int] = ()) -> Iterator[str]:
         *(f"-{flag}={port}" for flag, port in zip(PORT_FLAGS, ports, strict=True)),
     ]  # fmt: skip
     with (directory / "weed.log").open("w") as log:
-        server = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        # A server that has just started waits 15 s before it creates a second volume.
+        environment = os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"}
+        server = subprocess.Popen(
+            command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+        )
     try:
         host, until_s = f"127.0.0.1:{ports[0]}", time.monotonic() + START_S
         for path in (f"/{BUCKET}", f"/{BUCKET}/ready"):
@@ -103,7 +110,10 @@ def _put(host: str, path: str) -> bool:
 class FaultyProxy:
     """Passes connections on to a server, on a thread of its own. Set ``fault`` to one of ``FAULTS``, or to None."""
 
-    def __init__(self, endpoint: str) -> None:
+    def __init__(self, endpoint: str, bytes_per_s: float = math.inf) -> None:
+        """``bytes_per_s`` limits each direction, over all connections."""
+        self._bytes_per_s = bytes_per_s
+        self._busy_until_s = {True: 0.0, False: 0.0}
         self.fault: str | None = None
         self._port = int(endpoint.rpartition(":")[2])
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -156,5 +166,9 @@ class FaultyProxy:
                         while await source.read(1 << 20):
                             pass
                         return
+                if len(data) > PACKET_BYTES:  # Single packets pass between those of other connections.
+                    busy, now_s = self._busy_until_s, time.monotonic()
+                    busy[client is None] = max(now_s - BURST_S, busy[client is None]) + len(data) / self._bytes_per_s
+                    await asyncio.sleep(busy[client is None] - now_s)
                 target.write(data)
                 await target.drain()

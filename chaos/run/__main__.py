@@ -36,7 +36,7 @@ from chaos.run.plan import ENVIRONMENTS, FAULTS, MODES, WORKLOADS, RunPlan
 from chaos.run.progress import ProgressDisplay
 from chaos.run.runner import Runner
 from chaos.run.shrink import shrink as find_shortest
-from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, rows, run_all
+from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, rows, run_all, store_plans
 from chaos.run.table import bugs, render
 
 EXIT_VIOLATION, EXIT_UNSUPPORTED = 1, 2
@@ -226,7 +226,8 @@ reports_option = click.option(
 @record_option
 def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
     """Run the standard suite over all modes; exit with 1 if a run fails, and 2 if one cannot run."""
-    sys.exit(_run_all(list(plans(env or _default_environment(), SUITE_RUNS, duration)), jobs, reports, record))
+    runs = [*plans(env or _default_environment(), SUITE_RUNS, duration), *store_plans(duration)]
+    sys.exit(_run_all(runs, jobs, reports, record))
 
 
 @main.command()

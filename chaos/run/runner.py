@@ -18,6 +18,7 @@ from chaos.checkers.history import VERBS, FinalState, History, Violation
 from chaos.checkers.report import report
 from chaos.checkers.run_settings import RunSettings
 from chaos.disk.votes import Votes
+from chaos.live import object_store
 from chaos.live.builds import older_build
 from chaos.live.environment import Ability, Environment, Setup, Unsupported, why_unsupported
 from chaos.live.loopback import Loopback
@@ -38,6 +39,7 @@ from chaos.workloads.context import HistoryRecorder, Workload, WorkloadContext
 from chaos.workloads.locks import Locks
 from chaos.workloads.queue import Queue
 from chaos.workloads.selfplay import SelfPlay
+from chaos.workloads.store import FailingStore
 from chaos.workloads.zombies import Zombies
 from ringraft.client import Client, ClientError
 
@@ -96,11 +98,22 @@ class Runner:
 
     async def run(self) -> Outcome:
         """Execute the run and return its outcome. Raises CannotRun before anything has started."""
+        store = next((one for one in self._workloads if isinstance(one, FailingStore)), None)
+        if store is None:
+            return await self._run({})
+        if self.plan.env != "loopback" or "upgrade" in self.plan.workloads:
+            raise CannotRun("the workload store needs --env loopback, and does not go with the workload upgrade")
+        if object_store.find_weed() is None:
+            raise CannotRun(f"the workload store {object_store.MISSING}")
+        with store.serving(self._folder.absolute() / "store") as settings:
+            return await self._run(settings)
+
+    async def _run(self, settings: Mapping[str, str]) -> Outcome:
         environment: Environment = Netns(folder=self._folder) if self.plan.env == "netns" else Loopback(self._folder)
         setup = self._setup(environment)
         self.schedule, self.outcome.skipped = scheduled(self.plan, setup, environment.abilities())
         needs = frozenset(need for fault in self.schedule.faults for need in fault.nemesis().needs)
-        setup = replace(setup, prepare=needs)
+        setup = replace(setup, prepare=needs, settings={**setup.settings, **settings})
         try:
             async with environment:
                 try:
@@ -131,10 +144,10 @@ class Runner:
             if reason := why_unsupported(environment, Ability.BUILD):
                 raise CannotRun(reason)
             build = Path(self.plan.build) if self.plan.build else older_build(self._folder / "build")
-        workers = max(self.plan.workers, 2 if {"selfplay", "checkpoints"} & set(self.plan.workloads) else 0)
+        workers = max(self.plan.workers, 2 if {"selfplay", "checkpoints", "store"} & set(self.plan.workloads) else 0)
         # A short lease lets a dead worker's item be retried within the run.
         of_workers = {"worker.lease_s": "5", "worker.slots": "1", "raft.snapshot_entries": "50"}
-        if "checkpoints" in self.plan.workloads:
+        if {"checkpoints", "store"} & set(self.plan.workloads):
             of_workers |= WORKER_SETTINGS | {"worker.slots": "2"}
         return Setup(self.plan.nodes, workers, settings, of_workers, mutant=self.plan.mutant, first_build=build)
 
@@ -329,6 +342,7 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
         "locks": lambda: Locks(rate_max=rate_max),
         "selfplay": SelfPlay,
         "checkpoints": Checkpoints,
+        "store": FailingStore,
     }
     return [made[name]() for name in plan.workloads if name in made]
 

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from chaos.live.object_store import find_weed
 from chaos.run.plan import MODES, RunPlan
 
 SUITE_RUNS, SUITE_S = 6, 60.0
@@ -50,6 +51,12 @@ def plans(env: str, runs: int, duration_s: float) -> Iterator[RunPlan]:
             env=env,
             workloads=kind.workloads,
         )
+
+
+def store_plans(duration_s: float) -> list[RunPlan]:
+    """The run with a failing object store, if SeaweedFS is installed. The store is reachable only on loopback."""
+    plan = RunPlan(workers=2, duration_s=duration_s, seed=FIRST_SEED, workloads=("queue", "store"))
+    return [] if find_weed() is None else [plan]
 
 
 def left(runs: Iterable[RunPlan], record: Path) -> list[RunPlan]:

@@ -23,7 +23,6 @@ from chaos.workloads.caller import Caller
 from chaos.workloads.context import WorkloadContext
 from ringraft.client import Client, ClientError, Queue, TransferError
 
-PREFIX = "resume-"
 WORK_TYPE = "resumable"
 ATTEMPTS = 50
 """Enough attempts that killed workers do not make an item fail."""
@@ -48,6 +47,8 @@ class Observed:
 
 class Checkpoints:
     """Runs one item at a time, so that the drain at the end of a run stays short."""
+
+    PREFIX = "resume-"
 
     def __init__(self) -> None:
         self._items: dict[str, Observed] = {}
@@ -74,7 +75,7 @@ class Checkpoints:
     async def _run_one(self, context: WorkloadContext, queue: Queue, adder: Caller, folder: Path) -> None:
         # A retry after a lost response sends the same id and body, so it cannot add a second item.
         number = len(self._items)
-        work_id, data = f"{PREFIX}{number}", f"input {number}\n".encode() * 1000
+        work_id, data = f"{self.PREFIX}{number}", f"input {number}\n".encode() * 1000
         (folder / "data").write_bytes(data)
         config = {"data": await queue.put_file(folder / "data"), "fail_at": 0 if number % 2 else 1}
         item = {"work_id": work_id, "work_type": WORK_TYPE, "max_attempts": ATTEMPTS, "priority": 60, "config": config}
@@ -91,7 +92,7 @@ class Checkpoints:
             await asyncio.sleep(POLL_S)
 
     def owns(self, work_id: str) -> bool:
-        return work_id.startswith(PREFIX)
+        return work_id.startswith(self.PREFIX)
 
     def check(self, context: WorkloadContext, finals: list[FinalState]) -> list[Violation]:
         violations = [

@@ -139,7 +139,7 @@ class StoreUpkeep:
         except ProposalError:
             return
         except (StoreFault, ArchiveBusy, sqlite3.Error) as fault:
-            log.error("%s failed action=store_upkeep_failed fault=%s", name, fault)
+            log.warning("%s failed action=store_upkeep_failed fault=%s", name, fault)
             self._store.upkeep_faults[name], again_s = str(fault), min(RETRY_S, self._settings.data.sync_s)
             self._store.suspect()
         else:

@@ -8,10 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ringraft.config import aws_variables
+from ringraft.data.objects.access import BadAccess, access_of
 from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, SECRET, ask
+from ringraft.fleet.unit import STORE_KEYS
 
 TOKEN_PLACEHOLDER = "a new token"
 """The placeholder that a dry run shows for a token."""
@@ -38,6 +41,23 @@ async def credential_of(
     if probed["has_token"] and not is_first_tls and not await _is_refused(pool, host, cluster.voters):
         return None
     return TOKEN_PLACEHOLDER if dry else await _new_token(pool, host, cluster.voters)
+
+
+def store_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> dict[str, str]:
+    """Return the file that gives a voter this machine's ``AWS_`` credentials. Without any, the voter keeps its own.
+
+    Raises HostFailed.
+    """
+    if not cluster.sends_store_keys(host):
+        return {}
+    given = cluster.settings.get
+    try:
+        access = access_of(given("data.store", ""), aws_variables(), given("data.store_endpoint"), None, None)
+    except BadAccess as fault:
+        if probed.get("has_store_keys"):
+            return {}
+        raise HostFailed(Kind.FAILED, str(fault)) from None
+    return {STORE_KEYS: access.as_file()}
 
 
 async def _is_refused(pool: HostPool, host: Host, voters: Sequence[Host]) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE, Certificates, is_shared
-from ringraft.fleet.credentials import credential_of
+from ringraft.fleet.credentials import credential_of, store_keys_of
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host, cluster_file, node_file
 from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
@@ -16,7 +16,7 @@ from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import SignatureError, check
 from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
-from ringraft.fleet.unit import unit_text
+from ringraft.fleet.unit import STORE_KEYS, unit_text
 from ringraft.tls.authority import InvalidAuthority
 
 INSTALL_S = 3600.0
@@ -84,6 +84,9 @@ class Deployment:
             log_dir=None if has_unit else f"{prefix}/logs",
             secret_file=None if credential.is_token else file,
             token_file=file if credential.is_token else None,
+            store_keys_file=f"{prefix}/etc/{STORE_KEYS}"
+            if self.cluster.sends_store_keys(host) and not has_unit
+            else None,
             tls=None if not has_tls else {} if has_unit else _tls(f"{prefix}/etc"),
             given=self.cluster.settings,
             join=join,
@@ -228,6 +231,7 @@ async def configure(
     unit = None
     if has_unit:
         credentials = {"has_secret": credential.exists, "has_token": credential.is_token, "has_tls": has_tls}
+        credentials["has_store"] = plan.cluster.sends_store_keys(host)
         unit = unit_text(pool.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
     try:
         files = plan.files(host, pool.prefix, credential, has_unit=has_unit, has_tls=has_tls, join=join)
@@ -239,6 +243,7 @@ async def configure(
             "this host trusts a different certificate authority than the one on this machine; pass the directory of "
             "certificates that the cluster was deployed with (--tls DIR)",
         )
+    files |= store_keys_of(host, plan.cluster, probed)
     return await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=unit, dry=dry)
 
 

@@ -70,6 +70,14 @@ class Cluster:
         """True if workers need the cluster secret too, because the membership mode is ``swim``."""
         return self.settings.get("membership.mode") == "swim"
 
+    def sends_store_keys(self, host: Host) -> bool:
+        """True if the host needs the store's credentials, and the host list names no file that it has already."""
+        return (
+            host.is_voter
+            and bool(self.settings.get("data.store"))
+            and not self.settings.get("data.store_credentials_file")
+        )
+
     @property
     def voters_work(self) -> bool:
         """True if the voters also run work."""
@@ -190,6 +198,7 @@ def node_file(
     log_dir: str | None,
     secret_file: str | None,
     token_file: str | None = None,
+    store_keys_file: str | None = None,
     tls: Mapping[str, str] | None = None,
     given: Mapping[str, Any],
     join: Sequence[str] = (),
@@ -217,6 +226,8 @@ def node_file(
         # A node that is listed in cluster.voters would try to bootstrap a new cluster.
         node["roles"] = ["voter", *(["worker"] if has_worker(given) else [])]
         content["cluster"] = {"voters": {}, "join": list(join)}
+    if store_keys_file is not None:
+        content["data"] = {"store_credentials_file": store_keys_file}
     held = {"secret_file": secret_file, "token_file": token_file}
     held = {name: file for name, file in held.items() if file is not None}
     if held:

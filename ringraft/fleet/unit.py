@@ -29,6 +29,8 @@ SystemCallFilter=@system-service
 SystemCallErrorNumber=EPERM
 UMask=0077
 """
+STORE_KEYS = "store-keys"
+"""The file in ``etc`` with a voter's credentials for the object store."""
 VOTER_ONLY = """\
 ProtectClock=yes
 ProtectKernelModules=yes
@@ -69,7 +71,13 @@ ExecPaths={STATE_DIRECTORY} {HOME}
 
 
 def unit_text(
-    prefix: str, *, only_votes: bool, has_secret: bool, has_token: bool = False, has_tls: bool = False
+    prefix: str,
+    *,
+    only_votes: bool,
+    has_secret: bool,
+    has_token: bool = False,
+    has_tls: bool = False,
+    has_store: bool = False,
 ) -> str:
     """Return ``ringraft-node.service`` for a prefix. The secret and certificate are passed as systemd credentials.
 
@@ -79,6 +87,7 @@ def unit_text(
     files = f"--config {prefix}/etc/cluster.yaml --config {prefix}/etc/node.yaml"
     held = {f"auth.{'token' if has_token else 'secret'}_file": "secret"} if has_secret else {}
     held |= {"tls.cert_file": "node.pem", "tls.key_file": "node.pem", "tls.ca_file": "ca.pem"} if has_tls else {}
+    held |= {"data.store_credentials_file": STORE_KEYS} if has_store else {}
     secret = "".join(f" --set {key}=${{CREDENTIALS_DIRECTORY}}/{name}" for key, name in held.items())
     credential = "".join(f"LoadCredential={name}:{prefix}/etc/{name}\n" for name in dict.fromkeys(held.values()))
     return f"""\

@@ -7,17 +7,32 @@ import hashlib
 import json
 import os
 import random
+import shutil
+import sys
 import time
 from contextlib import closing
+from dataclasses import replace
+from functools import partial
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 
 from chaos.live import object_store
 from chaos.live.object_store import BUCKET, CREDENTIALS, PORT_FLAGS, FaultyProxy, find_weed, seaweedfs
-from ringraft.client import SyncQueue
+from ringraft.base.clock import SystemClock
+from ringraft.client import Client, Queue, SyncQueue, presigned
+from ringraft.data.checkpoints import Origin
 from ringraft.data.objects.bucket import Bucket
+from ringraft.data.objects.layout import file_key, folder_of, parts_of
+from ringraft.data.objects.service import ObjectStore
+from ringraft.data.objects.transfers import StoreTransfers
+from ringraft.duties import store_upkeep
+from ringraft.rescue.live import backup_frames
+from ringraft.state.commands import Configure
+from ringraft.state.model import Command
 from tests import forking
+from tests.api import fake_node
 from tests.breadth import sampled
 from tests.integration.cluster import Cluster, call, clean_environment, eventually, fresh, refused_start
 from tests.node.processes import free_ports
@@ -258,3 +273,205 @@ def test_a_wrong_bucket_is_reported_at_start_and_by_doctor(tmp_path, endpoint):
     assert "keys cannot be read" in refused_start(
         "ringraft.cli.voter", "--data-dir", str(tmp_path / "v"), *wrong, *absent
     )
+
+
+GAME = """
+import json, pathlib, random, sys
+stage, seed, *values = sys.argv[1:]
+if stage == "match":
+    wins = sum(random.Random(f"{seed} {game}").random() < 0.7 for game in range(int(values[0])))
+    print(json.dumps({"wins": wins, "draws": 0, "losses": int(values[0]) - wins}))
+elif stage == "selfplay":
+    pathlib.Path(values[0], "games").write_text(seed)
+else:
+    steps, games = pathlib.Path(values[1], "steps"), pathlib.Path(values[2]).read_text().split()
+    steps.write_text(str(int(steps.read_text() if steps.exists() else 0) + 1))
+    seen = [pathlib.Path(path).read_text() for path in games]
+    pathlib.Path(values[0], "model").write_text(json.dumps({"steps": int(steps.read_text()), "games": seen}))
+"""
+
+
+def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_lost(tmp_path, endpoint):
+    def trained(steps):
+        """The best model, once it has had at least this many trainings."""
+        best = cluster.get("n1", "/models/toy_2p").body.get("model")
+        return best and (model := json.loads(cluster.fetch(best).read_text()))["steps"] >= steps and model
+
+    def rated():
+        return {row["agent"] for row in cluster.get("n1", "/elo/leaderboard?config=toy_2p").ok()["items"]}
+
+    program = [sys.executable, "-I", "-S", "toy.py"]
+    stages = {
+        "selfplay": ["{out}"], "train": ["{out}", "{state}", "{files_list}"],
+        "match": ["{num_games}", "{candidate}", "{opponent}"],
+    }  # fmt: skip
+    game = {stage: {"command": [*program, stage, "{seed}", *words]} for stage, words in stages.items()}
+    (tmp_path / "toy").mkdir()
+    (tmp_path / "toy/toy.py").write_text(GAME)
+    (tmp_path / "toy/game.yaml").write_text(yaml.safe_dump({"name": "toy", "gate": False, **game}))
+    with closing(Stored(tmp_path, endpoint, "--set", "backup.every_s=1", voters=1)) as cluster:
+        runs_code = ("--set", "worker.allow_code=true", "--set", "worker.slots=2", "--set", "worker.lease_s=5")
+        cluster.start().trainer("w1", *runs_code)
+        cluster.cli("game", "add", tmp_path / "toy")
+        start = {"board_type": "toy", "endless": True, "num_games": 4, "window_games": 100_000}
+        cluster.post("n1", "/loop/start", start).ok()
+        before, agents = eventually(lambda: trained(2), 200), eventually(rated, 200)
+        for _ in range(2):  # The first backup may have begun earlier.
+            last = cluster.store()["last_backup"]
+            eventually(lambda last=last: cluster.store()["last_backup"] != last)
+        original = cluster.store()["folder"]
+        cluster.close()
+        for node in cluster.nodes.values():
+            shutil.rmtree(node.data_dir)
+
+        where = ("--node-id", "n1", "--data-dir", tmp_path / "n1", "--peers", cluster.peers)
+        assert f"--set data.store={cluster.url}\n" in cluster.cli("backup", "restore", cluster.url, *where)
+        cluster.nodes["n1"].start().wait_ready()
+        assert cluster.leader() and cluster.store()["folder"] != original
+        eventually(lambda: rated() >= agents)
+        restored = trained(before["steps"])
+        cluster.trainer("w2", *runs_code)
+        after = eventually(lambda: trained(restored["steps"] + 2), 200)
+        assert after["games"][: len(before["games"])] == before["games"]
+
+
+class Leader:
+    """One voter in this process, whose files expire at once. Its upkeep runs only when a test says so."""
+
+    def __init__(self, endpoint, prefix, formation_id, directory):
+        self.cluster, self.directory = fake_node.FakeCluster(), directory / formation_id
+        self.folder = folder_of("c", formation_id)
+        access = partial(object_store.access, endpoint, prefix)
+        self.store = ObjectStore(access, node_id="n1", folder=lambda: self.folder, clock=SystemClock())
+
+    async def start(self, **data):
+        self.directory.mkdir()
+        node = await self.cluster.add_node("n1")
+        self.cluster.lead("n1")
+        self.cluster.form()
+        self.cluster.append(Command(Configure(node.settings.limits())))
+        data = replace(node.settings.data, **{"retention_s": -5, **data})
+        node.objects = self.store
+        self.upkeep = node.store_upkeep = store_upkeep.StoreUpkeep(
+            self.store, replica=node.replica, consensus=node.consensus, leads=node.replicator.leads,
+            backup=lambda: backup_frames(lambda: node.replica.machine, None, "c", "n1"), cache=self.directory / "lists",
+            settings=replace(node.settings, data=data, backup=replace(node.settings.backup, every_s=1e-6, keep=2)),
+        )  # fmt: skip
+        self.node, self.client = node, Client([node.url], token=fake_node.SECRET, timeout_s=60)
+        await self.store.probe()
+        await self.upkeep.run()
+        return self
+
+    async def put(self, data, *, pin=False):
+        (self.directory / "file.bin").write_bytes(data)
+        sha256 = await Queue(self.client).put_file(self.directory / "file.bin")
+        if pin:
+            await self.client.post("/data/pin", {"sha256": sha256})
+        return sha256
+
+    async def round(self):
+        """Write a backup, and delete what has expired."""
+        self.upkeep.collect_soon()
+        await self.upkeep.run()
+        assert self.store.fault is None
+
+    async def has(self, sha256):
+        return await parts_of(self.store.bucket, self.folder, sha256) is not None
+
+    async def keys(self, folder):
+        return sorted([one.key async for one in self.store.bucket.objects(f"{self.folder}/{folder}")])
+
+
+@pytest.fixture
+async def leader(endpoint, tmp_path):
+    prefix, started = fresh("runs/p"), []
+
+    async def start(formation_id="f", **data):
+        started.append(await Leader(endpoint, prefix, formation_id, tmp_path).start(**data))
+        return started[-1]
+
+    yield start
+    for one in started:
+        await one.client.close()
+        await one.cluster.close()
+
+
+async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_it(leader):
+    one = await leader()
+    await one.store.bucket.write(stranger := f"{one.folder}/files/aa/notes.txt", b"not a file of the cluster")
+    pinned, loose = await one.put(noise(), pin=True), await one.put(noise())
+    await one.round()
+    assert (await one.has(pinned), await one.has(loose)) == (True, False)
+    await one.client.post("/data/unpin", {"sha256": pinned})
+    await one.round()
+    assert await one.has(pinned)
+    await one.round()
+    assert (await one.keys("files"), await one.keys("incoming")) == ([stranger], [])
+    assert len(await one.keys("backups")) == 4
+
+
+async def test_a_leader_that_cannot_confirm_its_office_deletes_nothing(leader):
+    one = await leader()
+    loose = await one.put(noise())
+    one.cluster.lagging.add("n1")
+    await one.round()
+    assert await one.has(loose)
+
+
+async def test_a_copy_reads_the_originals_files_and_deletes_them_only_after_adopting_them(leader, tmp_path):
+    original, unrelated = await leader(), await leader("other")
+    shared, loose = await original.put(data := noise()), await original.put(noise())
+    copy = await leader("r-1.f")
+    await copy.client.post("/data/pin", {"sha256": shared})
+    for _ in range(3):
+        await copy.round()
+        await unrelated.round()
+    assert await original.has(loose) and len(await original.keys("backups")) == 2
+    assert (await Queue(copy.client).get_file(shared, tmp_path)).read_bytes() == data
+    assert await unrelated.store.locate(shared) is None
+    await original.round()
+    assert (await original.has(shared), await original.has(loose)) == (True, False)
+
+    loose = await original.put(noise())
+    heir = await leader("r-2.f", store_adopts=(original.folder,))
+    for _ in range(2):
+        await heir.round()
+    assert (await original.has(shared), await original.has(loose), await original.keys("backups")) == (True, False, [])
+
+
+@pytest.mark.parametrize("size", [200_000, 250_001])
+async def test_a_file_above_the_limit_of_one_put_is_stored_in_parts(leader, monkeypatch, tmp_path, size):
+    monkeypatch.setattr(presigned, "PART_BYTES", 100_000)
+    one, data = await leader(), noise(size)
+    sha256 = await one.put(data)
+    assert await one.keys("files") == [file_key(one.folder, sha256, part) for part in range(3)]
+    (tmp_path / f".ringraft-{sha256}.part").write_bytes(data[:150_000])
+    path = await Queue(one.client).get_file(sha256, tmp_path)
+    assert (path.name, path.read_bytes()) == ("file.bin", data)
+    through = await one.client.send(
+        "GET", one.node.url, f"/data/file/{sha256}", None, {"Range": "bytes=99990-100010"}, 60
+    )
+    assert through.content == data[99_990:100_011]
+    await one.store.indexes[one.folder].list(one.store.bucket)
+    assert one.store.size(sha256) == size
+    await one.round()
+    assert await one.keys("files") == []
+
+
+async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkeypatch):
+    monkeypatch.setattr(store_upkeep, "REPLACED_KEPT_S", 0.0)
+    one = await leader(retention_s=1e6)
+    await one.client.post("/work/add", {"work_type": "t", "work_id": "a"})
+    (item,) = (await one.client.post("/work/claim", {"node_id": "w1", "work_types": ["t"]}))["items"]
+    lease, files = {"work_id": "a", "token": item["lease"]["token"]}, one.node.files
+    transfers = StoreTransfers(
+        files, one.node.client, nodes=list, credential=lambda *_: {}, copies=3, is_durable=False, cluster=one.client,
+        node_id="w1", ask_every_s=1,
+    )  # fmt: skip
+    saves = [files.store.put([Origin("a", lease["token"], serial).header()], 99, "save").sha256 for serial in (1, 2, 3)]
+    for sha256 in saves:
+        await transfers.deliver(sha256)
+    other = await one.put(noise())
+    await one.client.post("/work/checkpoint", {**lease, "checkpoint": {"serial": 2, "files": [saves[1]], "bytes": 1}})
+    await one.round()
+    assert [await one.has(sha256) for sha256 in (*saves, other)] == [False, True, True, True]

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.extras import missing_extra
+from ringraft.base.store_url import SCHEME
+from ringraft.cli.admin.stored_backup import local_backup
 from ringraft.cli.fleet.local import local
 from ringraft.cli.fleet.release import RELEASE, build, key, release_of
 from ringraft.cli.fleet.report import print_results, print_survey
@@ -238,15 +240,15 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
 @fleet.command("deploy")
 @click.option("--dry-run", is_flag=True, help="Inspect the machines and show the plan, but change nothing.")
 @click.option("--skip-config-sync", is_flag=True, help="Do not change the settings on the machines.")
-@click.option("--restore", "backup", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE",
-              help="Restore this backup first, if all voters were lost.")  # fmt: skip
+@click.option("--restore", "backup", metavar="FILE",
+              help="Restore this backup first, if all voters were lost. It may be s3://bucket/prefix.")  # fmt: skip
 @options(RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def deploy_command(
     shared: FleetOptions,
     dry_run: bool,
     skip_config_sync: bool,
-    backup: Path | None,
+    backup: str | None,
     secret_file: Path | None,
     health_s: float,
     tls_directory: Path,
@@ -265,8 +267,12 @@ async def deploy_command(
     from ringraft.fleet.restore import restore_cluster
     from ringraft.fleet.survey import running_scheme
 
-    if backup is not None:
-        require_path(backup, option="--restore")
+    if backup is not None and not backup.startswith(SCHEME):
+        require_path(Path(backup), option="--restore")
+    elif backup is not None and not f"{backup}/".startswith(
+        f"{shared.cluster.settings.get('data.store')}".rstrip("/") + "/"
+    ):
+        raise click.UsageError(f"the files of {backup} are in that store; set it as data.store in the host list")
     secret = read_secret(secret_file)
     if backup is not None and not set(shared.cluster.voters) <= set(shared.hosts):
         raise click.UsageError("--restore applies to all voters at once; remove --nodes")
@@ -283,7 +289,11 @@ async def deploy_command(
                         ExitCode.ERROR,
                         "voters are running, and --restore applies only when all voters are lost; nothing was done",
                     )
-                restored = await restore_cluster(pool, plan, backup)
+                given = shared.cluster.settings.get
+                file, _ = await local_backup(
+                    backup, Path(workspace), given("data.store_endpoint"), None, given("data.store_region")
+                )
+                restored = await restore_cluster(pool, plan, file)
                 if not all(result.is_ok for result in restored):
                     echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
                     return _report_results(shared, restored, release=release.release_id)

@@ -160,7 +160,7 @@ class ObjectStore:
         """Load changed credentials, list the prefix and write an object. Sets ``probe_fault``."""
         try:
             if (access := await asyncio.to_thread(self._access)) != self.bucket.access:
-                self.bucket.use(access)
+                await asyncio.to_thread(self.bucket.use, access)
             async with self.bucket.within(ANSWER_S):
                 # Listing comes first, because some stores create a misspelled bucket when it is written to.
                 names = await self.bucket.folders()
@@ -169,7 +169,7 @@ class ObjectStore:
                     await self.bucket.write(f"{folder}/probe-{self._node_id}", b"probe")
         except (StoreFault, BadAccess) as fault:
             if self.probe_fault != str(fault):
-                log.error("%s action=store_fails", fault)
+                log.warning("%s action=store_fails", fault)
             self.probe_fault = str(fault)
         else:
             if self.probe_fault is not None:

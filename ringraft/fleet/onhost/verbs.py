@@ -36,7 +36,7 @@ from ringraft.fleet.onhost.prefix import (
 
 POLL_S = 0.1
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
-SECRETS = ("secret", "node.pem")
+SECRETS = ("secret", "node.pem", "store-keys")
 
 
 def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
@@ -55,6 +55,7 @@ def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         "has_systemd": Path("/run/systemd/system").is_dir() and os.geteuid() == 0,
         "has_unit": here.has_unit(),
         "has_data": here.has_data(),
+        "has_store_keys": (here.etc / "store-keys").is_file(),
         "has_secret": (here.etc / "secret").is_file(),
         "has_token": here.has_token(),
         "authority": here.authority.read_text("ascii") if here.authority.is_file() else None,

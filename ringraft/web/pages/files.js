@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, duration, shortHash } from "../format.js";
+import { ago, bytes, count, duration, shortHash } from "../format.js";
 import { clusterTabs } from "../tabs.js";
 import {
   badge,
@@ -41,6 +41,18 @@ export function view(status, { params }) {
     status.faults
       .slice(0, FAULTS_SHOWN)
       .map((fault) => notice("amber", `${fault.node_id} could not fetch ${shortHash(fault.sha256)}: ${fault.detail}`)),
+    status.store?.fault && notice("red", status.store.fault),
+    status.store &&
+      card(
+        `Object store ${status.store.url}`,
+        { id: "object-store" },
+        figures(
+          ["Files", count(status.store.files)],
+          ["Size", bytes(status.store.size_bytes)],
+          ["To move from the leader", count(status.store.unmoved)],
+          ["Last backup", status.store.last_backup ? ago(status.store.last_backup.made_at) : "None"],
+        ),
+      ),
     card(
       null,
       { id: "summary" },

@@ -67,7 +67,7 @@ async def test_an_upload_recovers_from_a_damaged_part(queue, nodes, file):
 
 async def test_an_upload_that_no_other_node_takes_is_an_error(queue, nodes, file, monkeypatch):
     for name in ("n2", "n3"):
-        monkeypatch.setattr(nodes[name].files.store, "_file_bytes_max", 10)
+        monkeypatch.setattr(nodes[name].files.store, "file_bytes_max", 10)
     with pytest.raises(ApiError, match="no other node accepted a copy"):
         await queue.put_file(file)
 
