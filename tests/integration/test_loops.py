@@ -1,0 +1,124 @@
+"""Training loops on a real cluster: experiments, endless loops, and the commands that steer them."""
+
+import json
+
+import pytest
+import yaml
+
+from tests import forking
+from tests.integration.cluster import Cluster, eventually
+
+pytestmark = pytest.mark.timeout(300)
+WAIT_S = 120
+SECRET = "s" * 32
+SECURED = {"RINGRAFT_AUTH__SECRET": SECRET}
+PLAY = 'sleep 0.2; echo "$1 $2" > "$3/games"'
+TRAIN = 'echo "good $1" > "$2/model"'
+MATCH = """grep -q bad "$1" "$2" 2>/dev/null && echo cannot read the model >&2 && exit 1
+echo "{\\"wins\\": $3, \\"draws\\": 0, \\"losses\\": 0}"
+"""
+SMALL = ("num_games=4", "games_per_item=2", "judge_games=2")
+
+
+class Loops(Cluster):
+    def cli(self, *words, code=0):
+        address = ",".join(node.url for name, node in self.nodes.items() if name.startswith("n") and node.alive)
+        environment = forking.clean_environment() | {"RINGRAFT_ADDR": address, "RINGRAFT_TOKEN": SECRET}
+        found = forking.run("ringraft", *words, environment=environment, timeout_s=WAIT_S)
+        assert found.returncode == code, found.stderr
+        return found
+
+    def add_game(self, name, train=TRAIN):
+        stages = {
+            "selfplay": (PLAY, "{seed}", "{params.visits}", "{out}"),
+            "train": (train, "{seed}", "{out}"),
+            "match": (MATCH, "{candidate}", "{opponent}", "{num_games}"),
+        }
+        directory = self.directory / name
+        directory.mkdir(exist_ok=True)
+        manifest = {"name": name, "params": {"visits": 8, "size": 5}}
+        for stage, (script, *arguments) in stages.items():
+            (directory / f"{stage}.sh").write_text(script)
+            manifest[stage] = {"command": ["sh", f"{stage}.sh", *arguments], "max_attempts": 1}
+        (directory / "game.yaml").write_text(yaml.safe_dump(manifest))
+        self.cli("game", "add", str(directory))
+
+    def start_loop(self, game, *words):
+        return self.cli("loop", "start", f"board_type={game}", *SMALL, *words).stdout.strip()
+
+    def until(self, loop, condition):
+        node = next(name for name, node in self.nodes.items() if node.alive)
+
+        def look():
+            answer = self.get(node, f"/loop/status?id={loop}&consistency=linearizable")
+            return answer.status == 200 and condition(answer.body) and answer.body
+
+        return eventually(look, WAIT_S)
+
+    def ends_of(self, loop):
+        events = self.get(self.leader(), "/events?newest=true&limit=1000").ok()["items"]
+        ends = (event for event in events if event["type"] in ("LOOP_FINISHED", "LOOP_FAILED"))
+        return [(event["type"], event["data"]) for event in ends if event["data"]["id"] == loop]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    found = Loops(tmp_path_factory.mktemp("loops"), environment=SECURED)
+    found.headers = {"Authorization": f"Bearer {SECRET}"}
+    try:
+        found.start()
+        voters = ",".join(node.url.partition("//")[2] for node in found.nodes.values())
+        settings = ("--set", "worker.allow_code=true", "--set", "worker.slots=3")
+        found.worker("w1", "--join", voters, *settings, environment=SECURED)
+        yield found
+    finally:
+        found.close()
+
+
+def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_continued(cluster):
+    cluster.add_game("mend", train=TRAIN.replace("good", "bad"))
+    failed = cluster.cli("loop", "start", "board_type=mend", "name=a", "generations=1", *SMALL, "--wait", code=3)
+    [loop] = [row["id"] for row in cluster.get("n1", "/loop/list").ok()["items"] if row["name"] == "a"]
+    assert f"ringraft loop resume {loop}" in failed.stderr
+    assert cluster.get("n1", "/models/mend_2p:a").ok()["model"] is None
+    cluster.add_game("mend")
+    cluster.cli("loop", "set", loop, "final_games=2", 'params={"visits": 9}')
+    cluster.cli("loop", "resume", loop)
+    done = cluster.until(loop, lambda report: report["state"] in ("done", "failed"))
+    assert (done["state"], done["name"], done["params"], done["generation"]) == ("done", "a", {"visits": 9}, 1)
+    [(_, failure), (last, _)] = cluster.ends_of(loop)
+    assert (failure["work_id"], last) == (f"{loop}.g1.judge.0", "LOOP_FINISHED")
+    assert "cannot read the model" in failure["error"]
+
+    again = cluster.cli(
+        "loop", "start", "board_type=mend", "name=a", "generations=1", "final_games=2", *SMALL, "--wait"
+    )
+    assert "best model (generation 3)" in again.stderr
+    models = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["models"]
+    assert [(one["generation"], one["work_id"].split(".")[1]) for one in models] == [(1, "g1"), (2, "g2"), (3, "g3")]
+    assert cluster.get("n1", "/training/progress?config=mend_2p").ok()["models"] == []
+
+
+def test_an_endless_loop_is_steered_outlives_its_leader_and_is_continued(cluster):
+    cluster.add_game("ever")
+    loop = cluster.start_loop("ever", "name=b", "endless=true", 'params={"size": 7}')
+    report = cluster.until(loop, lambda report: report["generation"] >= 2)
+    assert report["best"] and [entry["score"] for entry in report["history"][:2]] == [None, 1.0]
+    assert "already trains" in cluster.cli("loop", "start", "board_type=ever", "name=b", "endless=true", code=1).stderr
+
+    cluster.cli("loop", "pause", loop)
+    paused = cluster.until(loop, lambda report: report["items"].keys() <= {"PENDING", "BLOCKED"})
+    cluster.cli("loop", "set", loop, "window_games=6", 'params={"visits": 600}')
+    cluster.nodes[cluster.leader()].kill()
+    report = json.loads(cluster.cli("loop", "status", loop, "--json").stdout)
+    assert (report["state"], report["games"]) == ("paused", paused["games"])
+    cluster.cli("loop", "resume", loop)
+    report = cluster.until(loop, lambda report: report["generation"] >= paused["generation"] + 2)
+    assert (report["params"], report["files"]) == ({"size": 7, "visits": 600}, 3)
+
+    cluster.cli("loop", "cancel", loop)
+    report = cluster.until(loop, lambda report: report["state"] == "cancelled")
+    assert report["items"] == {} and [name for name, _ in cluster.ends_of(loop)] == ["LOOP_FINISHED"]
+    following = cluster.until(cluster.start_loop("ever", "name=b", "endless=true"), lambda report: report["history"])
+    assert following["history"][0]["against"] == report["best"]
+    assert following["history"][0]["number"] > report["generation"]
