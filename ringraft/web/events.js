@@ -33,6 +33,7 @@ const on = (data) => data.node_id && [" on ", node(data)];
 const by = (data) => (data.by && data.by !== "anybody" ? ` by ${data.by}` : "");
 const why = (text) => (text ? `: ${text}` : "");
 const campaign = (data) => ["Campaign ", h("a", { href: href("campaigns") }, data.campaign_id)];
+const loop = (data) => ["Loop ", h("a", { href: href(["plan", "loop", data.id]) }, data.id)];
 const game = (config) => h("a", { href: href(["training", config]) }, gameName(config));
 const kindOfWork = (data) => [data.work_type, data.config].filter(Boolean).join(" ");
 const assignments = (values) =>
@@ -77,6 +78,13 @@ const SENTENCES = {
   ],
   FILE_PINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was pinned${by(d)}`],
   FILE_UNPINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was unpinned`],
+  LOOP_STARTED: ["blue", (d) => [loop(d), " started to train ", game(d.name ? `${d.config}:${d.name}` : d.config)]],
+  LOOP_PAUSED: ["amber", (d) => [loop(d), " was paused"]],
+  LOOP_RESUMED: ["green", (d) => [loop(d), " was resumed"]],
+  LOOP_CHANGED: ["gray", (d) => [loop(d), " has new settings"]],
+  LOOP_GENERATION: ["gray", (d) => [loop(d), ` ${d.promoted ? "promoted" : "rejected"} generation ${d.generation}`]],
+  LOOP_FINISHED: ["green", (d) => [loop(d), ` is ${d.state}`]],
+  LOOP_FAILED: ["red", (d) => [loop(d), " failed at ", item(d), why(d.error)]],
   CAMPAIGN_CREATED: ["blue", (d) => [campaign(d), ` started to make ${d.work_type} items`]],
   CAMPAIGN_PAUSED: ["amber", (d) => [campaign(d), ` was paused${why(d.why)}`]],
   CAMPAIGN_RESUMED: ["green", (d) => [campaign(d), " was resumed"]],

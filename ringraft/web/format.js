@@ -43,7 +43,11 @@ export function someOf(names, max = 3) {
 }
 
 /** "connect4_2p" becomes "connect4", and "hex8_3p" becomes "hex8, 3 players". */
-export const gameName = (config) => config.replace(/_2p$/, "").replace(/_(\d)p$/, ", $1 players");
+export const gameName = (config) =>
+  config
+    .replace(/_2p(?=$|:)/, "")
+    .replace(/_(\d)p(?=$|:)/, ", $1 players")
+    .replace(":", ": ");
 
 export function bytes(value) {
   if (!Number.isFinite(value)) return NONE;

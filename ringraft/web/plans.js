@@ -4,7 +4,7 @@ import { href } from "./address.js";
 import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { count, hundredths, NONE, record, shortHash, signed, words } from "./format.js";
+import { count, hundredths, NONE, plural, record, shortHash, signed, words } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
 export const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
@@ -29,7 +29,22 @@ export function planBadge({ state, decision, passed }) {
 
 const decisionBadge = (decision) => badge(words(decision), DECISION_COLORS[decision]);
 
-const configOf = (plan) => (plan.board_type ? `${plan.board_type}_${plan.num_players ?? 2}p` : "");
+/** The variant or the experiment of a plan. */
+export const configOf = (plan) =>
+  plan.board_type ? `${plan.board_type}_${plan.num_players ?? 2}p${plan.name ? `:${plan.name}` : ""}` : "";
+
+export const isLoopId = (id) => /^loop-[0-9a-f]{12}$/.test(id);
+/** An endless loop's gauntlets are a part of it, and its page has their results. */
+const isGateOfLoop = (plan) => /^loop-[0-9a-f]{12}\.g\d+\.gate$/.test(plan.id);
+
+/** How far a loop or a search is. A loop that continues another also continues its numbers. */
+export function generationsOf({ generation = 0, generations, first_generation: first = 1, endless }) {
+  if (endless) return `Generation ${count(generation)}, endless`;
+  if (!generations) return undefined;
+  return first > 1
+    ? `Generation ${count(first - 1 + generation)} of ${count(first - 1 + generations)}`
+    : `${count(generation)} of ${plural(generations, "generation")}`;
+}
 
 /** The newest plans of all kinds, the running ones first. */
 export async function listPlans() {
@@ -41,7 +56,8 @@ export async function listPlans() {
     }),
   );
   const order = (a, b) => isRunning(b) - isRunning(a) || Date.parse(b.created_at) - Date.parse(a.created_at);
-  listed = { plans: lists.flat().sort(order), atMs: performance.now() };
+  const plans = lists.flat().filter((plan) => !isGateOfLoop(plan));
+  listed = { plans: plans.sort(order), atMs: performance.now() };
   return listed.plans;
 }
 

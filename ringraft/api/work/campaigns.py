@@ -261,7 +261,7 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     ]
     if order.games is not None and config.get("judge", {}) is None:
         fix = 'to promote every model that can play, use judge={"gate": false}'
-        found.append(f"with judge=null no trained model becomes the best, so self-play and training get none; {fix}")
+        found.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
     elif order.games is not None and found[0] is None:
         for work_type in ("plan", "evaluation"):
             evaluation_order = replace(order, work_type=work_type, requirements=b"")
@@ -335,6 +335,7 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
         "takes_best": order.takes_best,
         "class": order.class_key,
         "experiment": order.experiment or None,
+        "loop": order.loop or None,
         "state": record.state,
         "why": record.why or (idle_because(tables, record) if record.state == ACTIVE else ""),
         "error": tally.error,
@@ -389,7 +390,7 @@ def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
 CAMPAIGN = shape(
     {
         "campaign_id": TEXT, "work_type": TEXT, "config": MAP, "class": TEXT, "takes_best": FLAG,
-        "experiment": TEXT_OR_NULL,
+        "experiment": TEXT_OR_NULL, "loop": TEXT_OR_NULL,
         "state": enum("ACTIVE", "PAUSED", "DONE", "CANCELLED"), "why": TEXT, "error": TEXT,
         "held": FLAG, "target": COUNT_OR_NULL,
         "done": COUNT, "open": COUNT, "left": COUNT_OR_NULL, "unit": TEXT, "item_units": COUNT_OR_NULL,
@@ -406,7 +407,7 @@ EXAMPLE: Body = {
     "items": {"minted": 33, "live": 2, "completed": 31, "failed": 0}, "games": {"wins": 0, "draws": 0, "losses": 0},
     "priority": 50, "share": 10, "max_attempts": 3, "timeout_s": None, "requirements": {},
     "stop": {"elo": None, "sprt": None}, "training": None, "created_at": AT, "changed_at": AT,
-    "completed_at": AT, "experiment": None,
+    "completed_at": AT, "experiment": None, "loop": None,
 }  # fmt: skip
 
 

@@ -19,7 +19,7 @@ import {
   words,
 } from "../format.js";
 import { busyChart, busyPercent, gpuName, gpuVerdict, runningGpus } from "../gpus.js";
-import { isRunning, listPlans, PLAN_KINDS, planLink } from "../plans.js";
+import { generationsOf, isRunning, listPlans, PLAN_KINDS, planLink } from "../plans.js";
 import { session } from "../session.js";
 import { eloChart, strengthVerdict } from "../strength.js";
 import {
@@ -315,7 +315,7 @@ function runningCard({ plans, campaigns }) {
         ),
       ),
     ...campaigns
-      .filter((one) => one.state === "ACTIVE")
+      .filter((one) => one.state === "ACTIVE" && !one.loop)
       .map((one) =>
         h(
           "li",
@@ -334,8 +334,9 @@ function runningCard({ plans, campaigns }) {
   );
 }
 
-function planProgress({ generation, generations, created_at: createdAt }) {
-  if (!generations) return muted(`Started ${ago(createdAt)}`);
-  const text = `${count(generation)} of ${plural(generations, "generation")}`;
+function planProgress(plan) {
+  const { generation, generations } = plan;
+  const text = plan.state === "paused" ? "Paused" : generationsOf(plan);
+  if (!generations) return muted(text ?? `Started ${ago(plan.created_at)}`);
   return h("div.progress", bar([[generation, "green"]], text, generations), muted(text));
 }

@@ -5,9 +5,9 @@ import { href } from "../address.js";
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { count, NONE, number, percent, record, shortHash, signed, words } from "../format.js";
-import { isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
-import { badge, card, empty, figures, json, muted, notice, table } from "../widgets.js";
+import { count, duration, gameName, NONE, number, percent, record, shortHash, signed, words } from "../format.js";
+import { configOf, isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
+import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
 
 const VIEWS = { loop, gauntlet, tournament, cmaes };
 
@@ -27,11 +27,11 @@ export function view(report, { path: [, kind, id] }) {
     role: "submitter",
     verb: "Cancel",
     title: `Cancel ${report.id}`,
-    path: "work/cancel",
-    body: { group: report.id },
+    ...(report.busy_s ? { path: "loop/cancel", body: { id } } : { path: "work/cancel", body: { group: report.id } }),
     text: "Its unfinished items are cancelled. Its games, models and ratings stay.",
     done: `${report.id} is cancelled.`,
   });
+  const config = configOf(report);
   const trouble = report.why ?? report.error ?? report.first_error;
   return [
     h(
@@ -41,7 +41,7 @@ export function view(report, { path: [, kind, id] }) {
         { "aria-label": "Breadcrumbs" },
         training,
         ` / ${PLAN_KINDS[kind]}`,
-        report.board_type && ` of ${report.board_type}`,
+        report.board_type && [" of ", h("a", { href: href(["training", config]) }, gameName(config))],
       ),
       h(
         "div.heading",
@@ -49,16 +49,34 @@ export function view(report, { path: [, kind, id] }) {
         h(
           "div.actions",
           h("a.button", { href: href("work", { group: report.id }) }, "List its items"),
+          report.busy_s && loopButton(report),
           isRunning(report) && cancel,
         ),
       ),
     ),
-    trouble && notice(report.state === "failed" ? "red" : "amber", trouble),
+    trouble && notice(report.state === "failed" ? "red" : "amber", linked(trouble, report.failed_item)),
     report.warning && notice("amber", `Warning: ${report.warning}`),
-    report.board_type
+    report.board_type && (kind !== "loop" || report.history)
       ? VIEWS[kind](report)
       : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
   ];
+}
+
+/** The text, with a link in place of the item's id, or else after it. */
+function linked(text, workId) {
+  if (!workId) return text;
+  const at = text.indexOf(workId);
+  return at < 0 ? [text, " ", itemLink(workId)] : [text.slice(0, at), itemLink(workId), text.slice(at + workId.length)];
+}
+
+function loopButton({ id, state }) {
+  if (state === "done" || state === "cancelled") return false;
+  const [verb, past, text] = ["paused", "failed"].includes(state)
+    ? ["Resume", "running", "It continues with the newest version of its game."]
+    : ["Pause", "paused", "None of its items starts. Those that run go on."];
+  const path = `loop/${verb.toLowerCase()}`;
+  const done = `${id} is ${past}.`;
+  return actionButton({ role: "submitter", verb, title: `${verb} ${id}`, path, body: { id }, text, done });
 }
 
 const interval = (elo) =>
@@ -88,17 +106,23 @@ function gauntlet(report) {
   ];
 }
 
-function loop({ generation, generations, step, best, final, history, state }) {
+function loop(report) {
+  const { generation, generations, step, best, final, history, state, endless, params, settings, games } = report;
+  const before = (report.first_generation ?? 1) - 1;
+  const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
   const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Match", end: "Final match" };
   return [
     card(
       null,
       {},
       figures(
-        ["Generations", ofTotal(generation, generations)],
+        endless
+          ? ["Generation", count(generation), "endless"]
+          : ["Generations", ofTotal(before + generation, before + generations)],
         state === "running" && ["Now", steps[step] ?? step],
         ["Best model", shortHash(best)],
         final && ["Last model against the first", gain(final), record(final)],
+        games > 0 && ["Self-play games", count(games), `${duration(busyS)} of slot time in all`],
       ),
     ),
     history.length > 0 &&
@@ -108,7 +132,7 @@ function loop({ generation, generations, step, best, final, history, state }) {
         table(
           "Generations",
           [
-            ["Generation", (one) => one.generation + 1],
+            ["Generation", (one) => one.number ?? one.generation + 1],
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
             ["Against", (one) => h("code", shortHash(one.against)), "wide"],
             ["Verdict", (one) => (one.promoted ? badge("Promoted", "green") : badge("Rejected"))],
@@ -120,6 +144,7 @@ function loop({ generation, generations, step, best, final, history, state }) {
           (one) => one.generation,
         ),
       ),
+    card("Settings", { id: "settings" }, json({ params, ...settings }, "Settings")),
   ];
 }
 

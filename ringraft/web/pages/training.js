@@ -6,7 +6,16 @@ import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
 import { metricPlots } from "../metrics.js";
-import { listPlans, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, planLink, testChart } from "../plans.js";
+import {
+  generationsOf,
+  listPlans,
+  loadGauntlet,
+  opponentsTable,
+  PLAN_KINDS,
+  planBadge,
+  planLink,
+  testChart,
+} from "../plans.js";
 import { ancestry, bestModel, eloChart, gamesChart, lossCharts, strengthVerdict } from "../strength.js";
 import {
   badge,
@@ -33,6 +42,8 @@ const MODELS_PER_PAGE = 15;
 const GAUNTLETS_SHOWN = 3;
 const RUNS_SHOWN = 30;
 
+const keyOf = (campaign) => (campaign.experiment ? `${campaign.class}:${campaign.experiment}` : campaign.class);
+
 export const title = ({ path }) => (path[1] ? `Training ${gameName(path[1])}` : "Training");
 
 export async function load({ path, params }) {
@@ -53,7 +64,7 @@ export async function load({ path, params }) {
   const newest = progress.models.findLast((model) => model.work_id !== null);
   const metrics =
     newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
-  const own = campaigns.items.filter((one) => one.class === config);
+  const own = campaigns.items.filter((one) => !one.loop && keyOf(one) === config);
   return { configs, progress, plans, gauntlets: gauntlets.filter(Boolean), campaigns: own, newest, metrics };
 }
 
@@ -120,7 +131,7 @@ const provisional = (model) =>
   h("span", { title: "This rating rests on games that decided a promotion." }, muted("provisional "));
 const loss = (value) => (Math.abs(value) < 0.01 ? number(value) : thousandths(value));
 const fileName = (config, model) =>
-  `${config}-generation-${model.generation}-${model.name?.split("/").at(-1) ?? shortHash(model.model)}`;
+  `${config.replace(":", "-")}-generation-${model.generation}-${model.name?.split("/").at(-1) ?? shortHash(model.model)}`;
 
 function summary(progress, verdict, span) {
   const { config, games, models } = progress;
@@ -235,7 +246,7 @@ function runsCard(plans, nameOf) {
     plan.why ??
     plan.error ??
     (plan.candidate && `${nameOf(plan.candidate)}, ${plural(plan.games, "game")}`) ??
-    (plan.generations && `${count(plan.generation)} of ${plural(plan.generations, "generation")}`) ??
+    generationsOf(plan) ??
     (plan.matches && `${count(plan.played)} of ${count(plan.matches)} matches`);
   return card(
     "Loops, gauntlets and tournaments",

@@ -18,6 +18,7 @@ import {
   sum,
   words,
 } from "../format.js";
+import { isLoopId } from "../plans.js";
 import { session } from "../session.js";
 import { workTabs } from "../tabs.js";
 import {
@@ -136,8 +137,8 @@ function groupSummary(group, byState) {
   const rows = [{ kind: "group", group, by_state: byState }];
   const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
   return card(
-    `Group ${group}`,
-    { id: "group", aside: buttons },
+    `${isLoopId(group) ? "Training loop" : "Group"} ${group}`,
+    { id: "group", aside: isLoopId(group) ? loopLink(group) : buttons },
     h("div.progress", stateBar(byState), muted(describeStates(byState))),
   );
 }
@@ -182,6 +183,9 @@ function checkbox(label, rows) {
   });
 }
 
+const loopLink = (id) => h("a", { href: href(["plan", "loop", id]) }, "Its generations, settings and controls");
+const aboutGroup = (row) => (isLoopId(row.group) ? loopLink(row.group) : shortHash(row.summary));
+
 function rowsTable(rows, params) {
   const either = (ofItem, ofGroup) => (row) => (row.kind === "group" ? ofGroup?.(row) : ofItem(row));
   const itemName = (item) => [
@@ -191,7 +195,7 @@ function rowsTable(rows, params) {
   ];
   const groupName = (row) => [
     h("a.id.group", { href: hrefWith({ group: row.group }) }, row.group),
-    h("small", `Group of ${count(sum(Object.values(row.by_state)))}`),
+    h("small", `${isLoopId(row.group) ? "Training loop, items:" : "Group of"} ${count(sum(Object.values(row.by_state)))}`),
   ];
   return table(
     "Work items",
@@ -208,7 +212,7 @@ function rowsTable(rows, params) {
       ],
       [
         "Details",
-        either(details, (row) => [describeStates(row.by_state), h("small", shortHash(row.summary))]),
+        either(details, (row) => [describeStates(row.by_state), h("small", aboutGroup(row))]),
         "grow wide",
       ],
       [
