@@ -3,23 +3,37 @@
 import { href } from "./address.js";
 import { count, plural, someOf } from "./format.js";
 import { isUp } from "./gpus.js";
+import { isRunning } from "./plans.js";
 
 const problem = (color, text, target) => ({ color, text, href: target });
 const names = (machines) => someOf(machines.map((machine) => machine.node_id));
 
-export function problems({ health, machines, work, quarantine, campaigns, files }) {
+export function problems({ health, machines, work, quarantine, campaigns, files, plans }) {
   const all = [
     ...clusterProblems(health).filter((one) => !(files?.store?.fault && one.text.endsWith(files.store.fault))),
     ...machineProblems(machines.items),
     ...queueProblems(work, quarantine?.items ?? []),
     ...campaigns
-      .filter((one) => one.state === "PAUSED" && (one.why || one.error))
+      .filter((one) => one.state === "PAUSED" && !one.loop && (one.why || one.error))
       .map((one) =>
         problem("amber", `Campaign ${one.campaign_id} is paused: ${one.why || one.error}`, href("campaigns")),
       ),
+    ...loopProblems(plans.filter((plan) => plan.kind === "loop")),
     ...(files ? fileProblems(files) : []),
   ];
   return all.filter(Boolean).sort((a, b) => (b.color === "red") - (a.color === "red"));
+}
+
+/** The loops that no worker can run, and the failed ones that no other loop has followed. */
+function loopProblems(loops) {
+  const isFollowed = (one) => loops.some((other) => other.config === one.config && other.created_at > one.created_at);
+  return loops
+    .filter((one) => one.why && (one.state === "failed" ? one.failed_item && !isFollowed(one) : isRunning(one)))
+    .map(({ id, state, why }) =>
+      state === "failed"
+        ? problem("red", `${id} failed: ${why}`, href(["plan", "loop", id]))
+        : problem("amber", `${id} is stuck: ${why}`, href(["plan", "loop", id])),
+    );
 }
 
 export function clusterProblems(health) {

@@ -29,6 +29,7 @@ from ringraft.state.datasets import joined, size_of, span_of
 from ringraft.state.decide.loop import STAGES
 from ringraft.state.loops import campaign_id
 from ringraft.state.records import ACTIVE, FAILED, CampaignOrder, EndlessOrder, LoopRecord, ShapeKey
+from ringraft.state.scheduling.games import game_of
 from ringraft.state.scheduling.policy import eligible_workers, is_quarantined, unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.training import unpacked_map
@@ -257,7 +258,10 @@ def _order(call: Call, name: str, config: Body) -> EndlessOrder:
     )
     if faults:
         raise problem_from_faults(faults)
-    return EndlessOrder(play, train, msgpack.packb(parts.gate), msgpack.packb(parts.opening))
+    # A trainer with a state goes on from it whatever the gate decides, so it need not wait for the decision.
+    game = game_of(call.node.replica.machine.tables, train.work_type, train.class_key)
+    gates_max = 2 if game is not None and game.has_state else 1
+    return EndlessOrder(play, train, msgpack.packb(parts.gate), msgpack.packb(parts.opening), gates_max)
 
 
 def routes() -> list[Route]:

@@ -1,6 +1,7 @@
 // Campaigns: each campaign's progress towards its target, and buttons to pause, resume or cancel it.
 
 import { actionButton } from "../actions.js";
+import { href } from "../address.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
 import { count, gameName, hundredths, record, words } from "../format.js";
@@ -103,7 +104,8 @@ function notes({ state, why, error, training, stop: { sprt }, games }) {
   ];
 }
 
-function buttons({ campaign_id: id, state }) {
+function buttons({ campaign_id: id, state, loop }) {
+  if (loop) return h("a", { href: href(["plan", "loop", loop]) }, "Its loop");
   return h(
     "div.actions",
     VERBS.filter(({ from }) => from.includes(state)).map(({ verb, past, text }) =>
