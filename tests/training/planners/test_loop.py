@@ -335,3 +335,60 @@ def test_with_a_dataset_no_step_or_training_lists_files(body, size):
     queue.run(repeats=True)
     assert queue.last()["state"] == "done" and not any("files" in item["config"] for item in queue.items.values())
     assert [item["game_dataset"] for item in queue.items.values() if item["work_type"] == "training"] == [size] * 3
+
+
+def test_the_second_round_of_games_waits_for_the_first_model_and_ids_count_from_the_first_generation():
+    queue, report = run_own(plain_programs, first_generation=4)
+    assert [entry["number"] for entry in report["history"]] == [4, 5, 6]
+    assert queue.items["loop-1.g5.play.0"]["config"]["model"] == content("loop-1.g4.train.0")
+
+
+@pytest.mark.parametrize("generation", ["g0", "g1", "g2"])
+def test_a_training_with_too_little_data_gets_more_games(generation):
+    def play(item):
+        is_early = item["work_id"] == f"loop-1.{generation}.train.0"
+        return FinishedItem("COMPLETED", {"model": None}) if is_early else plain_programs(item)
+
+    queue, report = run_own(play)
+    assert report["state"] == "done" and sorted(entry["games"] for entry in report["history"]) == [200, 200, 400]
+    seeds = [each["seed"] for each in matches(queue, "play")]
+    assert len(set(seeds)) == len(seeds) == 40
+
+
+@pytest.mark.parametrize("part", [".g1.play.", ".g2.play.", ".g3.play.", ".g2.train.", ".g2.judge.", ".final."])
+def test_a_resumed_loop_repeats_what_failed_under_new_ids(part):
+    broken = {part}
+
+    def play(item):
+        is_broken = any(each in item["work_id"] for each in broken)
+        return FinishedItem("FAILED", None, "no engine") if is_broken else plain_programs(item)
+
+    queue, report = run_own(play, first_generation=1)
+    assert part in report["failed_item"] and report["failed_error"] == "no engine"
+    broken.clear()
+    config = [item for item in queue.items.values() if item["work_type"] == "plan"][-1]["config"]
+    number = config["plan"] + 1
+    queue.add(plan_item(f"loop-1.{number}", "loop-1", config | {"plan": number, "resumed": True}))
+    queue.run(repeats=True)
+    assert (queue.last()["state"], queue.last()["generation"], queue.last()["final"]["games"]) == ("done", 3, 200)
+
+
+@pytest.mark.parametrize("can_play_alone", [False, True])
+def test_a_loop_replaces_a_best_model_only_if_that_cannot_play_at_all(can_play_alone):
+    old = "ee" * 32
+
+    def play(item):
+        players = {item["config"].get("candidate"), item["config"].get("opponent")}
+        is_broken = old in players and not (can_play_alone and players == {old})
+        return FinishedItem("FAILED", None, "cannot read the model") if is_broken else plain_programs(item)
+
+    queue, report = run_own(play, best=old, model=None)
+    assert (report["state"], queue.best == old) == (("failed", True) if can_play_alone else ("done", False))
+
+
+def test_changed_settings_reach_the_next_step():
+    queue = PlanQueue(plain_programs, cluster={"changes": {"params": {"piles": 4}, "generations": 1, "window": None}})
+    queue.add(plan_item("loop-1", "loop-1", OWN | {"window": 1}))
+    queue.run()
+    training = queue.items["loop-1.g0.train.0"]["config"]
+    assert (training["params"], len(training["files"]), queue.last()["generation"]) == ({"piles": 4}, 100, 1)
