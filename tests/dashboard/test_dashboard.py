@@ -226,6 +226,19 @@ async def test_a_machine_is_drained_and_a_campaign_paused(page, cluster):
     await page.shows("#events", "w1 takes work again.")
 
 
+async def test_a_loop_shows_its_settings_and_why_it_waits_and_is_steered(page, cluster):
+    body = {"board_type": "hex8", "name": "wide", "endless": True, "requirements": {"cpus": 4096}}
+    loop = cluster.post("n1", "/loop/start", body).ok()["id"]
+    await sign_in(page, cluster.nodes["n1"].url, f"#/plan/loop/{loop}")
+    await page.shows("#settings", "4096")
+    await page.shows(".notice", "items wait")
+    assert "hex8: wide" in await page.text(".crumbs")
+    await confirm(page, f"[aria-label='Pause {loop}']", "is paused")
+    await confirm(page, f"[aria-label='Resume {loop}']", "is running")
+    await confirm(page, f"[aria-label='Cancel {loop}']", "is cancelled")
+    assert cluster.get("n1", f"/loop/status?id={loop}").ok()["state"] == "cancelled"
+
+
 async def test_a_reader_is_told_which_token_an_action_needs(page, cluster):
     made = cluster.post("n1", "/admin/tokens", {"role": "reader", "name": "viewer"}).ok()
     await sign_in(page, cluster.nodes["n1"].url, "#/item/stuck", made["token"])

@@ -22,6 +22,8 @@ VOTER_S = 1.0
 
 For a voter that does not answer, the cluster's ``/status`` is shown.
 """
+LOOPS_READ = 10
+"""The newest loops that are checked for a failure. Those that have not ended are always listed."""
 
 Answer = dict[str, Any]
 
@@ -67,7 +69,9 @@ async def collect(client: Client) -> Answer:
     rows = cluster["voters"]
     answers = await asyncio.gather(*(_ask(client, row["url"], "/raft/status", deadline_s=VOTER_S) for row in rows))
     own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
-    return {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
+    seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
+    loops = await _ask(client, cluster.get("url"), f"/loop/list?limit={LOOPS_READ}")
+    return seen | {"loops": loops["items"] if loops else []}
 
 
 async def cluster_status(client: Client) -> Answer:

@@ -11,7 +11,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, clip, format_duration, plural
+from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import Table
 
@@ -76,10 +76,27 @@ def view(seen: Answer) -> RenderableType:
         parts += ["", Table(("WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
     parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     parts += list(_demands(work.get("demands") or ()))
+    parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
         parts += ["", Table(("WHEN#", "!EVENT", "DETAIL~"), map(_event, newest))]
     return Group(*parts)
+
+
+def _loop_problems(loops: Sequence[Answer]) -> Iterator[Text]:
+    """A line for each loop that no worker can run, and for each failed one that no other loop has followed."""
+
+    def line_of(loop: Answer) -> list[Any]:
+        return [loop.get(key) for key in ("board_type", "num_players", "name")]
+
+    for loop in loops:
+        is_followed = any(line_of(one) == line_of(loop) and one["created_at"] > loop["created_at"] for one in loops)
+        if loop.get("failed_item") and not is_followed:
+            yield Text(clip(f"{loop['id']} failed: {escape_controls(loop['why'])}", DEMAND_CHARS_MAX), "red")
+        elif loop.get("why") and loop["state"] in ("running", "pending"):
+            yield Text(
+                clip(f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}", DEMAND_CHARS_MAX), "yellow"
+            )
 
 
 def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:

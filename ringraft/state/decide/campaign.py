@@ -71,7 +71,8 @@ def create(
     campaign_id = op.campaign_id if op.campaign_id is not None else f"k{at.index:x}-{at.added:x}"
     name = campaign_id.lower()
     known = tables.campaigns.get(name)
-    if known is not None:
+    # A failed loop creates its campaigns again when it is resumed.
+    if known is not None and not (known.has_ended and op.order.loop):
         if known.order == op.order and not known.has_ended:
             return Decision(Done({"status": "exists", "campaign_id": known.campaign_id}))
         return Rejected("conflict", f"a different campaign is already named {campaign_id}: choose another name")
@@ -80,7 +81,7 @@ def create(
     count = len(tables.campaigns) + sum(
         -1 if one is None else key not in tables.campaigns for key, one in others.items()
     )
-    if count >= limit and (known is None or tables.version < LOOPS_SINCE):
+    if count >= limit and known is None:
         dropped = _oldest_ended(tables, others)
         if dropped is None:
             return full("campaigns_max", limit, "campaigns that have not ended")
