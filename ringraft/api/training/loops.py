@@ -23,7 +23,7 @@ from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import ID, Checker, Fault, Field, Object
+from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.datasets import joined, size_of, span_of
 from ringraft.state.decide.loop import STAGES
@@ -45,7 +45,8 @@ FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
 NAMED = {"id": Field(ID, "The loop's id.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
-CHANGE = Object({**NAMED, **CHANGEABLE})
+CHANGE = Object({**NAMED, **{name: Field(Anything(), "As in `/loop/start`.", refers=True) for name in CHANGEABLE}})
+CHANGES = Checker(Object(CHANGEABLE))
 WINDOWS = ("window", "window_games")
 MORE_FIELDS = (
     "name", "params", "endless", "settings", "changes", "first_generation", "games", "busy_s", "created_at", "ended_at",
@@ -117,6 +118,8 @@ class Loops(plans.Plans):
         given, before = {key: value for key, value in body.items() if key != "id"}, _settings(record)
         if not given:
             raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
+        if faults := CHANGES.faults(given):
+            raise problem_from_faults(faults)
         asked = {key: value for key, value in before.items() if key in KIND.body.fields}
         if not given.keys().isdisjoint(WINDOWS):
             asked = {key: value for key, value in asked.items() if key not in WINDOWS}

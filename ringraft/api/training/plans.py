@@ -320,7 +320,19 @@ def routes_of(plans: Plans, kind: Kind, more: tuple[str, ...] = (), problems: tu
     )
     fields = {"id": TEXT, "state": TEXT, "error": TEXT_OR_NULL, "created_at": TIME}
     simple = [field for field, value in done.items() if not isinstance(value, list | dict)]
-    others = (*simple, "board_type", "num_players", "name", "next", "why", "files_left_out", "gauntlet", "final", "best", *more)
+    others = (
+        *simple,
+        "board_type",
+        "num_players",
+        "name",
+        "next",
+        "why",
+        "files_left_out",
+        "gauntlet",
+        "final",
+        "best",
+        *more,
+    )
     row = shape(fields, optional={field: ANY for field in others if field not in fields})
     example = {"id": name, "error": None, "created_at": "2026-01-31T12:00:00.000Z"} | {f: done[f] for f in simple}
     limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")

@@ -68,6 +68,7 @@ def _summary(report: Report) -> list[str]:
     if final := report.get("final"):
         elo = final["elo"]
         gain = f"{elo['value']:+.0f} Elo (95%: {elo['low']:+.0f} to {elo['high']:+.0f})"
+        gain = f"at least {elo['low']:+.0f} Elo (95%)" if final["wins"] == final["games"] else gain
         lines.append(f"The best won {final['wins']} of {final['games']} games against the first: {gain}.")
     if report.get("ended_at"):
         took = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["created_at"])
