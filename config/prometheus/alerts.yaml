@@ -94,3 +94,31 @@ groups:
         annotations:
           summary: "{{ $value }} background loops of {{ $labels.instance }} have failed; see that node's log."
           runbook: docs/failures.md#a-node-is-degraded
+      - alert: RingraftFilesMissing
+        expr: max by (job) (ringraft_data_files_missing) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} files that the state refers to are on no node."
+          runbook: docs/failures.md#files-are-missing
+      - alert: RingraftDiskFilling
+        expr: min by (job) (ringraft_data_disk_full_seconds) < 259200
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: A voter's disk will be full in {{ $value | humanizeDuration }}.
+          runbook: docs/failures.md#disks-fill-up
+      - alert: RingraftDiskFull
+        expr: ringraft_data_room_bytes == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for files."
+          runbook: docs/failures.md#disks-fill-up
+      - alert: RingraftSelfPlayPaused
+        expr: max by (job) (ringraft_data_selfplay_paused) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: Self-play is paused, because the voters have no disk space for more games.
+          runbook: docs/failures.md#disks-fill-up

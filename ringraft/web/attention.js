@@ -70,12 +70,13 @@ function machineProblems(machines) {
 
 function queueProblems(work, quarantined) {
   const waiting = (type) => href("work", { work_type: type, state: "PENDING" });
+  const byOperator = work.paused_types.filter((type) => !work.paused_because?.[type]);
   return [
     work.backpressure.active && problem("red", "The queue is full, and new items are refused.", href("work")),
     ...work.demands.map(({ work_type: type, count: items, detail }) =>
       problem("amber", `${plural(items, `${type} item`)} cannot run: ${detail}`, waiting(type)),
     ),
-    ...work.paused_types.map((type) =>
+    ...byOperator.map((type) =>
       problem(
         "amber",
         `The type ${type} is paused, with ${count(work.queues[type]?.ready ?? 0)} ready. Run "ringraft work resume ${type}".`,
@@ -94,10 +95,14 @@ function queueProblems(work, quarantined) {
   ];
 }
 
-function fileProblems({ waiting, nodes, store }) {
+/** A problem of `/sync/status` as a sentence. */
+export const fileProblemText = ({ detail, fix }) => `${detail[0].toUpperCase()}${detail.slice(1)}; ${fix}.`;
+
+function fileProblems({ waiting, nodes, store, problems: listed = [] }) {
   const full = nodes.filter((node) => node.is_short);
   return [
     store?.fault && problem("red", `Object store: ${store.fault}`, href("files")),
+    ...listed.map((one) => problem(one.is_urgent ? "red" : "amber", fileProblemText(one), href("files"))),
     waiting && problem("amber", `${plural(waiting, "file")} with too few copies cannot be copied now.`, href("files")),
     full.length && problem("amber", `Low on disk space: ${names(full)}`, href("files")),
   ];

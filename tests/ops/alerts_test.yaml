@@ -19,6 +19,10 @@ tests:
       - {series: 'ringraft_training_unpromoted_seconds{job="ringraft", instance="n1"}', values: '3600x240'}
       - {series: 'ringraft_leases_fenced_total{job="ringraft", instance="n1"}', values: '2x240'}
       - {series: 'ringraft_background_loops_failed{job="ringraft", instance="n1"}', values: '0x240'}
+      - {series: 'ringraft_data_files_missing{job="ringraft", instance="n1"}', values: '0x240'}
+      - {series: 'ringraft_data_disk_full_seconds{job="ringraft", instance="n1"}', values: '900000x240'}
+      - {series: 'ringraft_data_room_bytes{job="ringraft", instance="n1"}', values: '5000000000x240'}
+      - {series: 'ringraft_data_selfplay_paused{job="ringraft", instance="n1"}', values: '0x240'}
       - {series: 'ringraft_raft_fsync_seconds_bucket{job="ringraft", instance="n1", le="0.005"}', values: '0+100x240'}
       - {series: 'ringraft_raft_fsync_seconds_bucket{job="ringraft", instance="n1", le="+Inf"}', values: '0+100x240'}
     promql_expr_test:
@@ -39,6 +43,10 @@ tests:
       - {series: 'ringraft_training_unpromoted_seconds{job="ringraft", instance="n1"}', values: '200000x240'}
       - {series: 'ringraft_leases_fenced_total{job="ringraft", instance="n1"}', values: '0+5x240'}
       - {series: 'ringraft_background_loops_failed{job="ringraft", instance="n1"}', values: '1x240'}
+      - {series: 'ringraft_data_files_missing{job="ringraft", instance="n1"}', values: '3x240'}
+      - {series: 'ringraft_data_disk_full_seconds{job="ringraft", instance="n1"}', values: '9000x240'}
+      - {series: 'ringraft_data_room_bytes{job="ringraft", instance="n1"}', values: '0x240'}
+      - {series: 'ringraft_data_selfplay_paused{job="ringraft", instance="n1"}', values: '1x240'}
       - {series: 'ringraft_time_seconds{job="ringraft", instance="n1"}', values: '100+15x240'}
       - {series: 'ringraft_raft_fsync_seconds_bucket{job="ringraft", instance="n1", le="0.1"}', values: '0+1x240'}
       - {series: 'ringraft_raft_fsync_seconds_bucket{job="ringraft", instance="n1", le="1"}', values: '0+100x240'}
@@ -46,4 +54,4 @@ tests:
     promql_expr_test:
       - expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))'
         eval_time: 1h
-        exp_samples: [{labels: '{}', value: 13}]
+        exp_samples: [{labels: '{}', value: 17}]

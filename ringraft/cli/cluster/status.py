@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.cli.files.check import file_problems
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import print_json, stdout_console
 from ringraft.cli.support.watch import watchable
@@ -71,7 +72,10 @@ async def collect(client: Client) -> Answer:
     own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
     seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
     loops = await _ask(client, cluster.get("url"), f"/loop/list?limit={LOOPS_READ}")
-    return seen | {"loops": loops["items"] if loops else []}
+    return seen | {
+        "loops": loops["items"] if loops else [],
+        "file_problems": await file_problems(client, cluster) or [],
+    }
 
 
 async def cluster_status(client: Client) -> Answer:

@@ -50,6 +50,8 @@ def health(seen: Answer) -> tuple[str, str]:
         return "degraded", f"no answer from {names(down)}; writes work, {spare}"
     if fault := (cluster.get("store") or {}).get("fault"):
         return "degraded", fault
+    if urgent := [one for one in seen.get("file_problems", ()) if one["is_urgent"]]:
+        return "degraded", urgent[0]["detail"]
     if work["backpressure"]["active"]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
@@ -76,6 +78,7 @@ def view(seen: Answer) -> RenderableType:
         parts += ["", Table(("WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
     parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     parts += list(_demands(work.get("demands") or ()))
+    parts += [Text(escape_controls(f"files: {one['detail']}; {one['fix']}")) for one in seen.get("file_problems", ())]
     parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS
+from ringraft.cli.files.check import file_problems
 from ringraft.cli.support.output import plural
 from ringraft.cli.support.reasons import readable
 from ringraft.client import ApiError, Client, ClientError
@@ -104,6 +105,7 @@ async def cluster_findings(client: Client) -> list[Finding]:
     found += [await _digests(client, voters)]
     found += [await _secrets(client)]
     found += _workers(listed, work)
+    found += _files(await file_problems(client, cluster))
     found += _cgroups(cluster)
     return found
 
@@ -273,6 +275,13 @@ def _is_loopback(url: str) -> bool:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
         return False
+
+
+def _files(problems: Sequence[Answer] | None) -> Iterator[Finding]:
+    if problems == []:
+        yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
+    for one in problems or ():
+        yield (fail if one["is_urgent"] else warn)("files", "cluster", one["detail"], one["fix"])
 
 
 def _cgroups(asked: Answer) -> Iterator[Finding]:

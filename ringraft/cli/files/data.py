@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from ringraft.cli.files import transfer
+from ringraft.cli.files import check, transfer
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.items import paginate
@@ -31,6 +31,7 @@ def data() -> None:
 
 data.add_command(transfer.put)
 data.add_command(transfer.get)
+data.add_command(check.check)
 
 
 async def _all(target: Target, path: str) -> list[dict[str, Any]]:
@@ -98,7 +99,7 @@ async def pin(target: Target, sha256: str, note: str | None) -> int:
 @click.argument("sha256")
 @cluster_command
 async def unpin(target: Target, sha256: str) -> int:
-    """Let a pinned file be garbage collected again.
+    """Let a pinned file or a former best model be garbage collected.
 
     \b
     Examples:
@@ -186,6 +187,8 @@ async def status(target: Target) -> int:
         f"{plural(found['files'], 'file')}, {found['lacking']} with fewer than {found['copies']} copies, "
         f"{found['coming']} copies in progress"
     )
+    for problem in found.get("problems", ()):
+        echo_err(f"{problem['detail']}; {problem['fix']}")
     if store := found.get("store"):
         held = (
             "being listed"

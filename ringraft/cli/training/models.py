@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import click
 
+from ringraft.cli.files.check import is_stored
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -99,6 +100,9 @@ async def promote(target: Target, config: str, sha256: str) -> int:
     async with target.client() as client:
         if sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256):
             sha256 = await put_model(client, Path(sha256))
+        elif SHA256.match(sha256) and not await is_stored(client, sha256):
+            message = f"no node has the file {sha256}; nothing was promoted. Give the model's path to upload it"
+            raise CommandFailed(ExitCode.NOT_FOUND, message)
         body = {"config": config, "model": None if sha256 == NONE else sha256}
         done = await client.post("/models", body, key=client.new_key())
     if target.as_json:

@@ -1,6 +1,7 @@
 // Files: the replication of games, models and artifacts.
 
 import { get } from "../api.js";
+import { fileProblemText } from "../attention.js";
 import { h } from "../dom.js";
 import { ago, bytes, count, duration, shortHash } from "../format.js";
 import { clusterTabs } from "../tabs.js";
@@ -38,6 +39,7 @@ export function view(status, { params }) {
     clusterTabs("files"),
     !status.is_settled &&
       notice("gray", "The nodes are still reporting their files to the leader. The figures may be too low."),
+    (status.problems ?? []).map((one) => notice(one.is_urgent ? "red" : "amber", fileProblemText(one))),
     status.faults
       .slice(0, FAULTS_SHOWN)
       .map((fault) => notice("amber", `${fault.node_id} could not fetch ${shortHash(fault.sha256)}: ${fault.detail}`)),
@@ -58,6 +60,7 @@ export function view(status, { params }) {
       { id: "summary" },
       figures(
         ["Files", count(status.files)],
+        ["Missing", count(status.missing ?? 0)],
         ["Copies wanted", count(status.copies)],
         ["With too few copies", count(status.lacking)],
         ["Being copied", count(status.coming)],
@@ -77,6 +80,7 @@ export function view(status, { params }) {
             ["Files", (node) => count(node.files), "number"],
             ["Size", (node) => bytes(node.size_bytes), "number wide"],
             ["Free", (node) => bytes(node.room_bytes), "number"],
+            ["Full in", (node) => (typeof node.full_in_s === "number" ? duration(node.full_in_s) : null), "number wide"],
             ["Reported", (node) => `${duration(node.told_s)} ago`, "number wide"],
           ],
           pageOf(nodes, params, PAGE_SIZE),

@@ -43,8 +43,11 @@ def test_write_commands_report_their_result_and_shutdown_needs_yes(live: Command
     assert (code, "--yes" in err) == (2, True)
 
 
-def test_a_model_is_promoted_and_unset(live: Command) -> None:
-    name = "0f" * 32
+def test_a_model_is_promoted_and_unset(live: Command, tmp_path) -> None:
+    code, _, err = live("model", "promote", "cli_2p", "0f" * 32)
+    assert (code, "no node has the file" in err) == (4, True)
+    (tmp_path / "net").write_text("a model that the leader has not heard of yet")
+    name = live("data", "put", str(tmp_path / "net"))[1].strip()
     assert live("model", "promote", "cli_2p", name) == (0, "", f"cli_2p: the best model is now {name}\n")
     code, out, _ = live("model", "list", "-o", "wide")
     assert code == 0 and name in out

@@ -1,5 +1,6 @@
 """Tables never cut an id, a state or a heading: the fitting rules, and every command's table on a real terminal."""
 
+import hashlib
 import io
 import json
 import re
@@ -102,7 +103,7 @@ stdout_console().print(screen.cluster_table({"voters": [voter], "leader_id": nam
 """
 LONG = "sweep-learning-rate-0.0003-seed-17"
 ERROR = "RuntimeError: CUDA out of memory. Tried to allocate 20.00 GiB on GPU 0 with 79.15 GiB of capacity. " * 3
-MODEL = "ab" * 32
+MODEL = hashlib.sha256(b"weights").hexdigest()
 TOKEN = {
     "token_id": "5d1c0a9e3b7f", "role": "worker", "node_id": "lambda-gh200-node-12", "name": LONG, "by": "admin",
     "created_at": "2026-01-01T00:00:00.000Z", "expires_at": "2036-01-01T00:00:00.000Z", "is_expired": False,
@@ -126,11 +127,11 @@ def fill(live, tmp_path):
     run("lock", "acquire", LONG, "--holder", "lambda-gh200-us-east-3-node-12-48211", "--ttl", "600")
     run("audit", "note", "maintenance", "--detail", ERROR[:200])
     run("elo", "result", "hex8", f"{MODEL}@64", "mcts-64", "--wins", "1200", "--losses", "800")
-    run("model", "promote", "hex8_2p", MODEL)
     run("work", "limits", "--set", "t-manual=4", "--node", "w1")
     run("work", "weights", "--type", f"{LONG}=20")
     (tmp_path / "model.pt").write_bytes(b"weights")
     run("data", "pin", run("data", "put", str(tmp_path / "model.pt")), "--note", ERROR[:150])
+    run("model", "promote", "hex8_2p", MODEL)
     run("context", "add", LONG, "--addr", "lambda-gh200-us-east-3-node-12.example.com:8770")
     run("tls", "ca", "--dir", str(tmp_path))
     run("tls", "cert", "node-12", "--dir", str(tmp_path), "--host", f"{LONG}.example.com", "--host", "10.0.0.12")
