@@ -6,7 +6,6 @@ zlib give different bytes for the same input. All calls block on the disk.
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import hashlib
 import heapq
@@ -21,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from pathspec import GitIgnoreSpec
+from ringraft.base import gitignore
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
 """The size is limited because every worker downloads every version. Models and data sets belong in input files."""
@@ -36,10 +35,11 @@ ALWAYS_LEFT_OUT: Final = frozenset({".git", "__pycache__"})
 ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 """A directory that holds one of these is a virtual environment, whatever its name."""
 LARGEST_SHOWN: Final = 5
+IGNORED_SHOWN: Final = 20
 CHUNK_BYTES: Final = 1 << 20
 
-_Rules = tuple[tuple[str, GitIgnoreSpec], ...]
-"""Ignore rules with the directory that they apply to, outermost first."""
+_Rules = tuple[tuple[str, str, list[gitignore.Rule]], ...]
+"""The directory, name and rules of each ignore file that applies, in ascending precedence."""
 
 
 class BundleError(Exception):
@@ -55,15 +55,27 @@ class Bundle:
     """The size of the archive."""
     files: int
     """The number of files and links in it."""
+    warnings: tuple[str, ...] = ()
 
 
-def pack(directory: Path, to: Path, *, left_out: Iterable[str] = ()) -> Bundle:
-    """Write the archive of ``directory``, without the relative paths ``left_out``, to ``to``. Raises BundleError."""
+def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files: Iterable[str] = ()) -> Bundle:
+    """Write the archive of ``directory``, without the relative paths ``left_out``, to ``to``.
+
+    ``setup_files`` must be in it. Raises BundleError.
+    """
     root = Path(os.path.realpath(directory))
     if not root.is_dir():
         raise BundleError(f"{directory} is not a directory")
     try:
-        members = _collect(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)})
+        tracked = gitignore.tracked(root)
+        tracked |= {name[:end] for name in tracked for end, letter in enumerate(name) if letter == "/"}
+        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked, set())
+        members = _collect(walk)
+        if missing := set(map(posixpath.normpath, setup_files)) - {member.name for member in members}:
+            raise BundleError(
+                f"the setup file {min(missing)} is not in the bundle; "
+                f"give a path relative to {directory} that no ignore file lists"
+            )
         with tarfile.open(to, "w", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
             for member in members:
                 if member.isreg():
@@ -72,7 +84,7 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = ()) -> Bundle:
                     archive.addfile(member)
         with to.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
-        return Bundle(sha256, to.stat().st_size, sum(not member.isdir() for member in members))
+        return Bundle(sha256, to.stat().st_size, sum(not one.isdir() for one in members), _warnings(walk, members))
     except OSError as error:
         raise BundleError(f"cannot pack {directory}: {error}") from error
 
@@ -84,10 +96,21 @@ def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> 
         archive.addfile(member, file)
 
 
-def _collect(root: Path, left_out: set[Path]) -> list[tarfile.TarInfo]:
+@dataclass(frozen=True, slots=True)
+class _Walk:
+    root: Path
+    left_out: set[Path]
+    tracked: set[str]
+    """The files that git tracks, and their directories."""
+    wanted: set[str]
+    """Filled with the paths that a ``!`` pattern includes."""
+
+
+def _collect(walk: _Walk) -> list[tarfile.TarInfo]:
     """Return the bundle's members, top-level ones first. Checks limits and links before any content is read."""
     members: list[tarfile.TarInfo] = []
-    for member in _walk(root, "", (), left_out):
+    root = walk.root
+    for member in _walk(walk, "", (), is_ignored=False):
         members.append(member)
         if len(members) > BUNDLE_FILES_MAX:
             raise BundleError(f"{root} has more than {BUNDLE_FILES_MAX} files, the limit of a bundle. {_hint(members)}")
@@ -106,26 +129,35 @@ def _collect(root: Path, left_out: set[Path]) -> list[tarfile.TarInfo]:
     return sorted(members, key=lambda member: (member.name.count("/"), os.fsencode(member.name)))
 
 
-def _walk(root: Path, prefix: str, rules: _Rules, left_out: set[Path]) -> Iterator[tarfile.TarInfo]:
-    """Yield the members under ``prefix``. A directory that holds only ignored files is skipped too."""
+def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Iterator[tarfile.TarInfo]:
+    """Yield the members under ``prefix``. A directory that holds only ignored files is skipped too.
+
+    In a directory that ``is_ignored`` only tracked files are kept.
+    """
     if prefix.count("/") > DEPTH_MAX:
         raise BundleError(f"{prefix} is more than {DEPTH_MAX} directories deep; list it in .ringraftignore")
-    directory = root / prefix
-    rules += tuple((prefix, _read_rules(directory / name)) for name in IGNORE_FILES if (directory / name).is_file())
+    directory = walk.root / prefix
+    rules += tuple((prefix, name, _read_rules(path)) for name in IGNORE_FILES if (path := directory / name).is_file())
     names = sorted(os.listdir(directory))
     is_kept = not names
     for name in names:
         path, relative = directory / name, prefix + name
         found = path.lstat()
         is_directory = stat.S_ISDIR(found.st_mode)
-        if name in ALWAYS_LEFT_OUT or path in left_out or _is_ignored(relative + "/" * is_directory, rules):
+        verdict = _verdict(relative, rules, is_directory=is_directory)
+        is_excluded = is_ignored or verdict is True
+        is_tracked = relative in walk.tracked and not _verdict(relative, _own(rules), is_directory=is_directory)
+        if name in ALWAYS_LEFT_OUT or path in walk.left_out or (is_excluded and not is_tracked):
             continue
+        if verdict is False:
+            walk.wanted.add(relative)
         if any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
             continue
         if name in IGNORE_FILES:
             is_kept = True  # The usual way to keep an otherwise empty directory in git.
             continue
-        for member in _walk(root, relative + "/", rules, left_out) if is_directory else _leaf(path, relative, found):
+        below = _walk(walk, f"{relative}/", rules, is_ignored=is_excluded)
+        for member in below if is_directory else _leaf(path, relative, found):
             is_kept = True
             yield member
     if prefix and is_kept:
@@ -154,34 +186,52 @@ def _mode(mode: int) -> int:
     return 0o755 if mode & stat.S_IXUSR else 0o644
 
 
-def _read_rules(path: Path) -> GitIgnoreSpec:
+def _read_rules(path: Path) -> list[gitignore.Rule]:
     with path.open("rb") as file:
         data = file.read(IGNORE_FILE_BYTES_MAX + 1)
     if len(data) > IGNORE_FILE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_size(IGNORE_FILE_BYTES_MAX)}, the limit of an ignore file")
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # Windows PowerShell's ``>`` writes UTF-16.
-        text = data.decode("utf-16", "replace")
-    else:
-        text = data.decode("utf-8-sig", "surrogateescape")
-    return GitIgnoreSpec.from_lines(filter(_is_pattern, text.splitlines()), backend="simple")
+    return gitignore.parse(data)
 
 
-def _is_pattern(line: str) -> bool:
-    """Return True if the line is a valid ignore pattern. Git skips invalid lines too."""
-    try:
-        GitIgnoreSpec.from_lines([line], backend="simple")
-    except ValueError:
-        return False
-    return True
+def _own(rules: _Rules) -> _Rules:
+    """The rules of ``.ringraftignore`` files, which also hold for tracked files."""
+    return tuple(one for one in rules if one[1] == IGNORE_FILES[-1])
 
 
-def _is_ignored(name: str, rules: _Rules) -> bool:
-    """Return True if the path is ignored. The innermost ignore file with a matching pattern decides."""
-    for prefix, spec in reversed(rules):
-        verdict = spec.check_file(name.removeprefix(prefix)).include
-        if verdict is not None:
+def _verdict(name: str, rules: _Rules, *, is_directory: bool) -> bool | None:
+    """Whether the path is ignored, or None if no pattern matches. The innermost ignore file with a match decides."""
+    for prefix, _, some in reversed(rules):
+        if (verdict := gitignore.verdict(some, name.removeprefix(prefix), is_directory=is_directory)) is not None:
             return verdict
-    return False
+    return None
+
+
+def _warnings(walk: _Walk, members: Sequence[tarfile.TarInfo]) -> tuple[str, ...]:
+    """Name the members that git would leave out because of an ignore file outside the directory."""
+    outer = [(path, prefix, _read_rules(path)) for path, prefix in reversed(gitignore.outer_files(walk.root))]
+    ignored: dict[str, Path] = {}
+    shown: dict[Path, list[str]] = {}
+    for member in members if outer else ():
+        if (above := ignored.get(posixpath.dirname(member.name))) is not None:
+            ignored[member.name] = above
+        elif member.name not in walk.tracked and member.name not in walk.wanted:
+            for path, prefix, rules in outer:
+                if (verdict := gitignore.verdict(rules, prefix + member.name, is_directory=member.isdir())) is None:
+                    continue
+                if verdict:
+                    ignored[member.name] = path
+                    shown.setdefault(path, []).append(member.name + "/" * member.isdir())
+                break
+    warnings = []
+    for path, names in shown.items():
+        names.sort(key=lambda name: not posixpath.basename(name).startswith("."))  # Credentials are often hidden files.
+        more = f" and {len(names) - IGNORED_SHOWN} more" if len(names) > IGNORED_SHOWN else ""
+        warnings.append(
+            f"uploaded although {path} ignores them: {', '.join(names[:IGNORED_SHOWN])}{more}. To leave one out, "
+            f"list it in {walk.root / IGNORE_FILES[-1]}; write !NAME there to upload it without this warning"
+        )
+    return tuple(warnings)
 
 
 def _link_target(link: tarfile.TarInfo) -> str:

@@ -2,12 +2,16 @@
 
 import io
 import os
+import random
+import shutil
+import subprocess
 import tarfile
 
 import pytest
 
 from ringraft.base import bundle
 from ringraft.base.bundle import BundleError, pack, read_member, unpack
+from tests.breadth import by_tier
 
 
 def write(root, files):
@@ -107,3 +111,94 @@ def test_unpacking_stays_in_its_directory(tmp_path, members):
     with pytest.raises(BundleError):
         unpack(tmp_path / "b.tar", tmp_path / "out")
     assert sorted(os.listdir(tmp_path)) == ["b.tar", "out"]
+
+
+@pytest.fixture
+def git(tmp_path, monkeypatch):
+    """Runs git in the new repository ``repo``, without this machine's settings, and returns the names it prints."""
+    if shutil.which("git") is None:
+        pytest.skip("needs git")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("GIT_CONFIG_NOSYSTEM", "1")
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+
+    def run(*words):
+        done = subprocess.run(["git", *words], cwd=tmp_path / "repo", capture_output=True, check=True)
+        return set(filter(None, os.fsdecode(done.stdout).split("\0")))
+
+    (tmp_path / "repo").mkdir()
+    run("init", "-q")
+    return run
+
+
+def bundled(source, tmp_path):
+    pack(source, tmp_path / "b.tar")
+    with tarfile.open(tmp_path / "b.tar") as tar:
+        return {member.name for member in tar if not member.isdir()}
+
+
+def shipped(git):
+    return {name for name in git("ls-files", "-zco", "--exclude-standard") if not name.endswith(".gitignore")}
+
+
+NAMES = ["a", "b", "data", "a.py", "b.py", "keep.txt", ".env", "é", "a b", "c ", "[a]", "#", "!", "*", "1", "-", "]"]
+GLOBS = [
+    "*", "*", "**", "**", "***", "*.py", "?", "??", "a*", "*a**", "[a-c]", "[!a]*", "[^b].py", "[]]", "[c-a]", "[a-]",
+    "[[:digit:]]", "[[:nope:]]", "[[:alpha:].]*", "[a", "[]", "[!]", r"\[a]", r"\#", r"\!", r"\*", "c\\ ", r"[\]a]", "a\\", "",
+]  # fmt: skip
+
+
+def random_project(rng):
+    files = {}
+    for _ in range(25):
+        parts = [*rng.choices(["a", "b", "data", "é"], k=rng.randrange(4)), rng.choice(NAMES)]
+        files["/".join(parts)] = ""
+    files = {name: "" for name in files if not any(other.startswith(f"{name}/") for other in files)}
+    for directory in ["", *rng.choices([name.rpartition("/")[0] for name in files], k=2)]:
+        lines = [
+            rng.choice(["", "", "!"]) + rng.choice(["", "", "/"])
+            + "/".join(rng.choice(rng.choice([GLOBS, NAMES[:6], NAMES])) for _ in range(rng.choice([1, 1, 2, 3])))
+            + rng.choice(["", "", "", "/", "  "])
+            for _ in range(rng.randrange(1, 8))
+        ]  # fmt: skip
+        files[f"{directory}/.gitignore".lstrip("/")] = rng.choice(["\n", "\r\n"]).join(lines) + "\n"
+    return files
+
+
+def test_a_bundle_has_exactly_the_files_that_git_would_ship(tmp_path, git):
+    files = dict.fromkeys(["a.py", "a.txt", "sub/b.py", "sub/b.txt", "data/keep.txt", "data/x", "data/y/keep.txt"], "")
+    projects = [files | {".gitignore": rules} for rules in ("*\n!*/\n!*.py\n", "data/**\n!data/keep.txt\n")]
+    projects += [random_project(random.Random(seed)) for seed in range(by_tier(30, long=1500))]
+    for number, project in enumerate(projects):
+        write(tmp_path / "repo" / str(number), project)
+    expected = {}
+    for name in shipped(git):
+        expected.setdefault(int(name.partition("/")[0]), set()).add(name.partition("/")[2])
+    assert expected[0] == {"a.py", "sub/b.py"} and "data/keep.txt" in expected[1]
+    shutil.rmtree(tmp_path / "repo/.git")
+    for number, project in enumerate(projects):
+        rules = {name: text for name, text in project.items() if text}
+        assert bundled(tmp_path / "repo" / str(number), tmp_path) == expected.get(number, set()), rules
+
+
+def test_a_tracked_file_is_shipped_unless_ringraftignore_lists_it(tmp_path, git):
+    files = dict.fromkeys(["book.bin", "other.bin", "data/small/a", "data/large"], "") | {".gitignore": "*.bin\ndata\n"}
+    source = write(tmp_path / "repo/game", files)
+    git("add", "-f", "game/book.bin", "game/data/small/a")
+    assert bundled(source, tmp_path) == {"book.bin", "data/small/a"} == {name[5:] for name in shipped(git)}
+    write(source, {".ringraftignore": "data/\n"})
+    assert bundled(source, tmp_path) == {"book.bin"}
+
+
+def test_files_that_git_ignores_from_outside_are_uploaded_with_a_warning(tmp_path, git):
+    write(tmp_path, {"repo/.gitignore": ".env\n/game/runs/\n*.pt\n", "repo/.git/info/exclude": "notes\n"})
+    write(tmp_path, {".config/git/ignore": "*.key\n"})
+    names = {".env", "runs/1/log", "notes", "a.key", "net.pt", "train.py"}
+    source = write(tmp_path / "repo/game", dict.fromkeys(names, ""))
+    git("add", "-f", "game/net.pt")
+    assert bundled(source, tmp_path) == names
+    warnings = pack(source, tmp_path / "b.tar").warnings
+    assert {one.partition("them: ")[2].partition(". To")[0] for one in warnings} == {".env, runs/", "notes", "a.key"}
+    assert all(f"{source}/.ringraftignore" in one for one in warnings)
+    write(source, {".ringraftignore": ".env\nruns\n!notes\n*.key\n"})
+    assert pack(source, tmp_path / "b.tar").warnings == ()
