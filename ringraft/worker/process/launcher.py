@@ -24,6 +24,7 @@ import psutil
 
 from ringraft.worker.inherited import launcher_environment
 from ringraft.worker.process import fork_server
+from ringraft.worker.process.termination import Termination
 
 logger = logging.getLogger(__name__)
 
@@ -46,18 +47,19 @@ class Child:
         """True if the process has exited and its descendants may still be running."""
         self.exited = asyncio.Event()
         self.on_exit: Callable[[], None] | None = None
+        self.termination: Termination | None = None
         self._members: set[psutil.Process] = set()
         """The descendants at the time of SIGTERM. Those in another session cannot be found after their parent has died.
         """
         self._deferred: list[Callable[[], None]] = []
 
     def terminate(self) -> None:
-        """Send SIGTERM to the process group."""
+        """Send SIGTERM to the program (see ``termination.py``)."""
         if self.pid is None:
             self._deferred.append(self.terminate)
-        elif self.code is None:
+        elif self.code is None and self.termination is None:
             self._members = session_members(self.pid)
-            kill_group(self.pid, signal.SIGTERM)
+            self.termination = Termination(self.pid, self._members)
 
     def kill(self) -> None:
         """Kill the process and all its descendants."""
@@ -279,19 +281,10 @@ class PipeWriter:
             asyncio.get_running_loop().remove_writer(descriptor)
 
 
-def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
-    """Signal a process group, if it still exists."""
+def kill_group(pid: int) -> None:
+    """Kill a process group, if it still exists."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, number)
-
-
-def is_session_alive(pid: int) -> bool:
-    """Whether a process still runs in the session that ``pid`` led."""
-    for other in psutil.pids():
-        with contextlib.suppress(OSError, psutil.Error):
-            if os.getsid(other) == pid and psutil.Process(other).status() != psutil.STATUS_ZOMBIE:
-                return True
-    return False
+        os.killpg(pid, signal.SIGKILL)
 
 
 def session_members(pid: int) -> set[psutil.Process]:

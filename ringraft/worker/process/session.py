@@ -22,7 +22,7 @@ from ringraft.worker.files.scratch import make_short_link, remove_link
 from ringraft.worker.plan import Command
 from ringraft.worker.process.answers import Answers
 from ringraft.worker.process.cgroups import Group
-from ringraft.worker.process.launcher import Child, PipeReader, PipeWriter, is_session_alive
+from ringraft.worker.process.launcher import Child, PipeReader, PipeWriter
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import PROCESS_FILE, Finished, fatal_signal, write_new
 from ringraft.worker.reporting.logs import ItemLog
@@ -68,7 +68,6 @@ class Session:
         self._link: Path | None = None
         self._recording: asyncio.TimerHandle | None = None
         self._oom_message: str | None = None
-        self._is_terminated = False
 
     @classmethod
     async def start(
@@ -183,8 +182,7 @@ class Session:
             self._close()
 
     def terminate(self) -> None:
-        """Send SIGTERM to the process group."""
-        self._is_terminated = True
+        """Send SIGTERM to the program."""
         self.child.terminate()
 
     def kill(self) -> None:
@@ -254,12 +252,15 @@ class Session:
         """Kill what the exited process has left running, and remove its control group."""
         child = self.child
         if child.has_orphans and child.pid is not None:
-            if self._is_terminated and fatal_signal(child.code) == signal.SIGTERM:
+            termination = child.termination
+            if termination and (fatal_signal(child.code) == signal.SIGTERM or not termination.is_led_by_handler):
                 # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
-                while await asyncio.to_thread(is_session_alive, child.pid):  # noqa: ASYNC110
+                while termination.is_saving:  # noqa: ASYNC110
                     await asyncio.sleep(SESSION_POLL_S)
             child.kill()
             child.has_orphans = False
+        if child.termination is not None:
+            child.termination.close()
         group, self._group = self._group, None
         if group is not None:
             self._oom_message = group.oom_message()
