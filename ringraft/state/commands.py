@@ -171,6 +171,16 @@ class Retry:
 
 
 @record
+class Unarchive:
+    """Bring retired items back as they were, unless their ids are in use. Result: ``{count}``."""
+
+    bodies: tuple[bytes, ...]
+    """The items as the archive stores them."""
+    read_log_ms: int
+    """The log time before the archive was read."""
+
+
+@record
 class SetPriority:
     """Change the priority of a PENDING or BLOCKED item, or of those in a group.
 
@@ -227,7 +237,7 @@ class DrainNode:
 
 @record
 class UndrainNode:
-    """Resume granting work to a drained node. Result: ``{status: undrained, node_id}``."""
+    """Grant work again to a node that is drained or out of service. Result: ``{status: undrained, node_id}``."""
 
     node_id: str
 
@@ -744,7 +754,7 @@ Op = (
     | SetCurriculum | PromoteModel | RecallModels
     | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
     | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
-    | StartLoop | ControlLoop | ChangeLoop
+    | Unarchive | StartLoop | ControlLoop | ChangeLoop
 )  # fmt: skip
 
 
@@ -761,6 +771,8 @@ def weight(op: object) -> int:
     match op:
         case AddBatch(items=items) | CompleteBatch(items=items):
             return OP_WEIGHT + len(items)
+        case Unarchive(bodies=bodies):
+            return OP_WEIGHT + 2 * len(bodies)
         case Claim(max_items=count):
             return OP_WEIGHT + max(1, count)
         case Renew(leases=leases):

@@ -166,7 +166,7 @@ class Indexes:
             was = old.state if old.state is not PENDING else substate_of(old)
         if new is not None:
             if old is not None and old.spec is not new.spec:
-                # A grant has bound the item to a game (``with_late_game``), which may change its shape.
+                # The item was bound to a game, or avoids other workers. Either may change its shape.
                 self.replace(old, None)
                 old = was = None
             spec = new.spec
@@ -177,8 +177,8 @@ class Indexes:
             self._change_in_place(old, new)
         if (old is not None and old.members) or (new is not None and new.members):
             self._follow_members(spec, old, new)
-        # A ready item has no timer, and neither had an item that did not exist.
-        if now is not READY or old is not None:
+        # A ready item that never failed has no timer, and neither had an item that did not exist.
+        if now is not READY or old is not None or spec.retries is not None:
             self._arm(spec, new)
 
     def _move(self, spec: ItemSpec, was: str | None, now: str | None, old: Item | None, new: Item | None) -> None:

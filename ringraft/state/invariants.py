@@ -12,11 +12,13 @@ from ringraft.state.decide.audit import AUDIT_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.decide.credential import TOKENS_MAX
 from ringraft.state.decide.drain import DRAINED_MAX
+from ringraft.state.decide.failing_workers import ITEMS_MAX, WORKER_FAULTS_MAX
 from ringraft.state.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
 from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
 from ringraft.state.decide.promotion import CONFIGS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
+from ringraft.state.decide.retries import FAILURES_MAX, GIVEN_BACK_MAX, RETRIES_SINCE
 from ringraft.state.indexes import Indexes, substate_of
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import FINAL, LEASED, TOKENS_PER_ENTRY, WorkState
@@ -32,6 +34,7 @@ def check(machine: StateMachine) -> None:
     for name, item in tables.items.items():
         assert name == item.spec.id == item.spec.work_id.lower(), f"{name} is stored under the wrong key"
         check_item(tables, item)
+        check_retries(tables, item)
     seqs = [item.spec.seq for item in tables.items.values()]
     assert seqs == sorted(set(seqs)), "items are not ordered by sequence number"
     check_limits(tables)
@@ -42,6 +45,7 @@ def check(machine: StateMachine) -> None:
     check_weights(tables)
     check_record_tables(tables)
     check_faults(tables)
+    check_worker_faults(tables)
     check_voters(tables)
     check_campaigns(tables)
     check_loops(tables)
@@ -95,6 +99,28 @@ def check_item(tables: Tables, item: Item) -> None:
         state = unblocked_state(item.spec, tables.dependency_state)
         assert state is WorkState.BLOCKED, f"{name} is BLOCKED where it should be {state}"
     assert len(item.history) <= tables.limits.history_max, f"{name} has too long a history"
+
+
+def check_retries(tables: Tables, item: Item) -> None:
+    name, retries = item.spec.work_id, item.spec.retries
+    if retries is None:
+        return
+    assert tables.version >= RETRIES_SINCE, f"{name} has a field that older voters cannot read"
+    assert len(retries.failures) <= FAILURES_MAX, f"{name} remembers too many failures"
+    assert set(retries.avoided) <= {one[0] for one in retries.failures}, f"{name} avoids a worker that never failed it"
+    assert sum(one[2] for one in retries.failures) <= item.attempt, f"{name} could get back more attempts than it used"
+    most = GIVEN_BACK_MAX if item.spec.new.max_attempts > 1 else 0
+    assert retries.given_back <= most, f"{name} got {retries.given_back} attempts back"
+
+
+def check_worker_faults(tables: Tables) -> None:
+    assert len(tables.worker_faults) <= WORKER_FAULTS_MAX, "too many workers with failure records"
+    for (name, _), record in tables.worker_faults.items():
+        assert name in tables.nodes, f"the forgotten node {name} has a failure record"
+        assert 0 < len(set(record.items)) == len(record.items) <= min(ITEMS_MAX, record.failures), (
+            f"{name} lists duplicate or too many failed items"
+        )
+        assert record.proofs or not record.suspensions, f"{name} is out of service, but nothing succeeded elsewhere"
 
 
 def check_limits(tables: Tables) -> None:

@@ -211,7 +211,7 @@ class StateMachine:
                 continue
             self._digest.touch_item(old, new)
             if new is not None:
-                if old is None and new.spec.new.span is not None:
+                if old is None and new.spec.new.span is not None and new.end is None:
                     self._put_records(dataset.with_training(tables, new.spec.new))
                 if tables.campaigns and old is not None and (old.end is None) != (new.end is None):
                     ended_or_retried.append((old, new))
@@ -256,6 +256,8 @@ class StateMachine:
             self._put(kind, tables.by_kind[kind], name, record)
             if kind in ("drained", "game"):
                 tables.forget_matches()
+            elif kind == "worker_fault":
+                tables.worker_counts.clear()
 
     def _put_others(self, decision: Decision, at: EntryContext) -> None:
         tables, indexes = self._tables, self._tables.indexes

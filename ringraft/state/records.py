@@ -442,10 +442,30 @@ KeyId = tuple[str, str]
 
 
 @record
+class Retries:
+    """What an item's failed attempts mean for its next ones. A manual retry clears it."""
+
+    failures: tuple[tuple[str, int, bool], ...] = ()
+    """(lower-case node id, entry index, whether it used an attempt) of the newest failures."""
+    avoided: tuple[str, ...] = ()
+    """The workers that do not get the item for now."""
+    since_log_ms: int = 0
+    check_log_ms: int = 0
+    """When to check whether to go on avoiding them."""
+    idle_checks: int = 0
+    """The checks in a row at which every other suitable worker was idle."""
+    given_back: int = 0
+    """The number of attempts that did not count."""
+    free_token: int = 0
+    """The token of the newest lease that was lost without using an attempt."""
+
+
+@record
 class ItemSpec:
     """The part of an item that is fixed when it is added.
 
-    There is one exception: an item added before its game was registered gets the game's version when it is granted.
+    Two things change later, because they decide its shape: ``retries``, and the game's version of an item that was
+    added before its game was registered.
     """
 
     work_id: str
@@ -461,6 +481,7 @@ class ItemSpec:
     """The submitter whose share and quota the item counts against; empty for the cluster, campaigns and schedules."""
     trace: Annotated[str, Since(5)] = ""
     """Trace context of the request that added it, as ``TRACE-SPAN-FLAGS``."""
+    retries: Annotated[Retries | None, Since(7)] = None
     id: str = field(init=False)
     shape: ShapeKey = field(init=False)
     dependencies: tuple[str, ...] = field(init=False)
@@ -474,8 +495,9 @@ class ItemSpec:
         needs = new.requirements if new.game is None else with_code(new.requirements)
         if new.has_state:
             needs = with_state(needs, new.experiment)
+        excluded = new.excluded_nodes if spec.retries is None else new.excluded_nodes + spec.retries.avoided
         spec.shape = shape = _shape_key(
-            new.work_type, new.class_key, needs, new.target_node, new.excluded_nodes, new.gang_size, spec.submitter
+            new.work_type, new.class_key, needs, new.target_node, excluded, new.gang_size, spec.submitter
         )
         # Equal values, shared between items: a million copies would take 200 MiB.
         new.work_type, new.class_key, spec.submitter = shape[0], shape[1], shape[6]
@@ -629,6 +651,8 @@ class Item(Compact, frozen=True):
             return min(grant.expires_log_ms, grant.started_log_ms + timeout_ms)
         if self.end is not None:
             return self.end.retire_log_ms
+        if (retries := self.spec.retries) is not None and retries.avoided and self.is_ready:
+            return retries.check_log_ms
         return self.wake_log_ms
 
 
@@ -831,6 +855,32 @@ class FaultRecord:
     """The error of the newest failure."""
     since_wall_ms: int | None = None
     """When the quarantine began; None if the variant is not quarantined."""
+
+
+@record
+class WorkerFaultRecord:
+    """The failures of a work type on a worker since it last completed one, and whether they took it out of service."""
+
+    node_id: str
+    work_type: str
+    first_index: int
+    """The entry of the first failure."""
+    first_log_ms: int
+    last_log_ms: int = 0
+    failures: int = 0
+    items: tuple[tuple[str, str], ...] = ()
+    """(id, its campaign or empty) of the newest different items that failed, in lower case."""
+    error: str = ""
+    """The error of the newest failure."""
+    proofs: int = 0
+    """How often other workers completed what failed here."""
+    suspensions: int = 0
+    """How often it was taken out of service; 0 if it is in service."""
+    since_wall_ms: int = 0
+    until_log_ms: int = 0
+    """When its trial begins."""
+    until_wall_ms: int = 0
+    """For display only."""
 
 
 @record

@@ -92,8 +92,8 @@ class FrozenState:
         self._last = tables.items.newest_seq
         self._at = -1
         """Items up to this ``seq`` have been written."""
-        self._items: dict[int, Item] = {}
-        """The old versions of changed items that have not been written, by ``seq``."""
+        self._items: dict[int, Item | None] = {}
+        """The old versions of changed items that have not been written, by ``seq``; None for one that was archived."""
         self._gone: list[int] = []
         """A heap of the ``seq`` values in ``_items`` whose item has been removed."""
         self._keys: dict[KeyId, KeyRecord | None] = {}
@@ -103,7 +103,7 @@ class FrozenState:
     def save_old_versions(self, digest: Digest) -> None:
         """Save the old versions of the records that the last entry changed."""
         for seq, (old_item, new_item) in digest.touched_items():
-            if old_item is not None and self._at < seq <= self._last:
+            if self._at < seq <= self._last:
                 self._items.setdefault(seq, old_item)
                 if new_item is None:
                     heappush(self._gone, seq)
@@ -123,14 +123,17 @@ class FrozenState:
         while len(page) < PAGE_ITEMS:
             seq = self._last + 1 if stored is None else stored[0]
             if gone and gone[0] < seq:
-                self._at = heappop(gone)
-                page.append((self._at, saved.pop(self._at)))
+                # An item that came back from the archive may have been written already.
+                self._at = max(self._at, heappop(gone))
+                was: Item | bytes | None = saved.pop(self._at, None)
             elif stored is not None and seq <= self._last:
                 self._at = seq
-                page.append((seq, saved.pop(seq)) if seq in saved else stored)
+                was = saved.pop(seq) if seq in saved else stored[1]
                 stored = next(walk, None)
             else:
                 break
+            if was is not None:
+                page.append((self._at, was))
         return page
 
     def keys(self) -> Iterator[KeyRecord]:

@@ -57,6 +57,7 @@ from ringraft.state.records import (
     VoterRecord,
     VoterTable,
     WeightRecord,
+    WorkerFaultRecord,
 )
 
 DISMANTLE_STEP = 1000
@@ -75,6 +76,7 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     RestRecord: lambda one: ("rest", ""),
     PlaceRecord: lambda one: ("place", one.node_id),
     FaultRecord: lambda one: ("fault", (one.work_type, one.class_key)),
+    WorkerFaultRecord: lambda one: ("worker_fault", (one.node_id.lower(), one.work_type)),
     CampaignRecord: lambda one: ("campaign", one.campaign_id.lower()),
     TallyRecord: lambda one: ("tally", one.campaign_id.lower()),
     PaceRecord: lambda one: ("pace", one.node_id.lower()),
@@ -164,6 +166,7 @@ class Tables:
         "wall_ms",
         "weights",
         "worker_counts",
+        "worker_faults",
     )
 
     def __init__(self, version: int) -> None:
@@ -204,6 +207,8 @@ class Tables:
         """By (node id in lower case or ``*``, work type)."""
         self.faults: dict[ConfigKey, FaultRecord] = {}
         """The variants that have fast failures or are in quarantine."""
+        self.worker_faults: dict[tuple[str, str], WorkerFaultRecord] = {}
+        """By (lower-case node id, work type)."""
         self.submitters: dict[str, SubmitterRecord] = {}
         self.shares: dict[str, ShareRecord] = {}
         self.gang_reservations: dict[str, GatheringRecord] = {}
@@ -260,6 +265,7 @@ class Tables:
             "lineage": self.lineages,
             "node_limit": self.node_limits,
             "fault": self.faults,
+            "worker_fault": self.worker_faults,
             "submitter": self.submitters,
             "share": self.shares,
             "gathering": self.gang_reservations,

@@ -13,7 +13,7 @@ from ringraft.state.datasets import Totals, key_of
 from ringraft.state.encoding.codec import unpack_untouched
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, Span, WorkState
-from ringraft.state.records import Item, member_on, needs_code
+from ringraft.state.records import Checkpoint, Item, member_on, needs_code
 from ringraft.state.tables import Tables
 
 PAGE_SCAN_MAX = 10_000
@@ -106,21 +106,26 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
     if (saved := one.checkpoint) is not None:
-        files, saved_at = [sha256.hex() for sha256 in saved.files], rfc3339(saved.wall_ms)
-        shown["checkpoint"] = {
-            "token": saved.token,
-            "serial": saved.serial,
-            "bytes": saved.size_bytes,
-            "files": files,
-            "saved_at": saved_at,
-        }
+        shown["checkpoint"] = _checkpoint(saved)
     if one.wait is not None and one.waiting:
         shown["waiting"] = one.waiting
+    if spec.retries is not None and spec.retries.given_back:
+        shown["attempts_given_back"] = spec.retries.given_back
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:
         shown["traceparent"] = f"00-{spec.trace}"
     return shown
+
+
+def _checkpoint(saved: Checkpoint) -> dict[str, Any]:
+    return {
+        "token": saved.token,
+        "serial": saved.serial,
+        "bytes": saved.size_bytes,
+        "files": [sha256.hex() for sha256 in saved.files],
+        "saved_at": rfc3339(saved.wall_ms),
+    }
 
 
 def totals_view(totals: Totals) -> dict[str, int]:

@@ -97,6 +97,11 @@ class Item:
     campaign: str | None = None
     units: int = 0
     submitter: str = ""
+    failed_on: list[str] = field(default_factory=list)
+    avoided: set[str] = field(default_factory=set)
+    failed_log_ms: int = 0
+    check_log_ms: int = 0
+    idle_checks: int = 0
 
     @property
     def queue_class(self) -> tuple[str, str, str]:
@@ -523,6 +528,8 @@ class NaiveQueue:
                     log_times.append(item.backoff_until_log_ms)
                 elif item.new.not_before_wall_ms:
                     wall_times.append(item.new.not_before_wall_ms)
+            elif item.ready and item.avoided:
+                log_times.append(item.check_log_ms)
             elif item.is_final and not self._is_needed(item):
                 log_times.append(item.finished_log_ms + self.limits.retention_ms)
         return log_times, wall_times
@@ -542,9 +549,29 @@ class NaiveQueue:
                 self._lose(item, "expired")
         for item in self.oldest_first():
             self._wake(item)
+            if item.ready and item.avoided and item.check_log_ms <= self.log_ms:
+                self._check_avoided(item)
         for item in list(self.items.values()):
             if self.may_retire(item):
                 self._remove(item)
+
+    def _avoid(self, item: Item, node_id: str) -> None:
+        """Keep an item from the registered workers that failed it, if another could run it."""
+        if node_id not in self.nodes:
+            return
+        item.failed_on = [*item.failed_on, node_id][-8:]
+        item.avoided, item.idle_checks = set(item.failed_on), 0
+        item.failed_log_ms, item.check_log_ms = self.log_ms, self.log_ms + 30_000
+        if not any(self._could_ever_run(node, item) for node in self.nodes.values()):
+            item.avoided = set()
+
+    def _check_avoided(self, item: Item) -> None:
+        others = [name for name, node in self.nodes.items() if self._could_ever_run(node, item)]
+        item.idle_checks = 0 if any(map(self.held_by, others)) else item.idle_checks + 1
+        item.check_log_ms = self.log_ms + 30_000
+        is_overdue = self.log_ms >= item.failed_log_ms + 600_000 and item.new.max_attempts - item.attempt > 1
+        if not others or is_overdue or item.idle_checks == 2:
+            item.avoided = set()
 
     def may_retire(self, item: Item) -> bool:
         """Whether a final item's retention is over and no live item depends on it."""
@@ -1135,6 +1162,8 @@ class NaiveQueue:
         """Count a failed attempt. The item returns to PENDING if it has attempts left."""
         self._note(item, outcome)
         assert item.grant is not None
+        if outcome == "failed" or (outcome == "timeout" and not item.new.gang_size):
+            self._avoid(item, item.grant.node_id)
         if not item.grant.is_spent:  # An expiry has already counted the attempt if this is a late Fail.
             item.attempt += 1
             item.grant.is_spent = True
@@ -1206,7 +1235,7 @@ class NaiveQueue:
             if self._live_with_key(item.new.unique_key, self.items.values()):
                 raise Refused("conflict")
         for item in back:
-            item.attempt = 0
+            item.attempt, item.failed_on, item.avoided = 0, [], set()
             if item.grant:
                 item.grant.ended = "retried"  # A late result is no longer accepted.
             item.backoff_until_log_ms = 0
@@ -1316,4 +1345,4 @@ def may_have(item: Item, node_id: str, work_types: Sequence[str] | None) -> bool
     """Whether the item's target and excluded nodes, and the node's work types, allow the item on this node."""
     new = item.new
     is_offered = work_types is None or new.work_type in work_types
-    return is_offered and new.target_node in (None, node_id) and node_id not in new.excluded_nodes
+    return is_offered and new.target_node in (None, node_id) and node_id not in {*new.excluded_nodes, *item.avoided}

@@ -21,7 +21,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state.decide import preempt
+from ringraft.state.decide import failing_workers, preempt
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import (
     EVENTS_PER_ENTRY,
@@ -38,6 +38,7 @@ from ringraft.state.model import (
     WorkState,
 )
 from ringraft.state.records import CampaignOrder, VoterRecord
+from ringraft.state.scheduling import suspension
 from ringraft.state.scheduling.explain import pending_by_reason
 from tests.breadth import examples
 from tests.state.newest import newest
@@ -797,6 +798,13 @@ def preempt_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
 
 
+@pytest.fixture(autouse=True)
+def no_worker_is_suspect(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The model keeps every worker in service. ``test_failing_workers`` has the properties of the others."""
+    for module in (suspension, failing_workers):
+        monkeypatch.setattr(module, "FAILURES_MIN", failing_workers.ITEMS_MAX + 1)
+
+
 TestQueue = pytest.mark.timeout(3600)(QueueBesideModel.TestCase)
 TestQueue.settings = PROFILE
 
@@ -808,4 +816,5 @@ def test_the_strategies_cover_every_field_of_a_new_item() -> None:
         "on_dependency_failure", "not_before_wall_ms", "requirements", "target_node", "excluded_nodes",
         "unique_key", "group", "class_key", "strict", "gang_size", "gang_timeout_ms",
     }  # fmt: skip
-    assert {one.name for one in dataclasses.fields(NewItem)} == drawn | {"game", "grace_ms"}  # tested separately
+    tested_separately = {"game", "grace_ms", "experiment", "window", "span", "has_state"}
+    assert {one.name for one in dataclasses.fields(NewItem)} == drawn | tested_separately

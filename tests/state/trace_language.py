@@ -144,6 +144,8 @@ def build(verb: str, words: list[str], basis: int) -> Any:
             return ops.Fail(
                 plain[0], token(plain[1]), plain[2], options.get("retryable") != "no", options.get("holder")
             )
+        case "checkpoint":
+            return ops.SaveCheckpoint(plain[0], token(plain[1]), 1, (bytes(32),), 1)
         case "release":
             return ops.Release(plain[0], token(plain[1]), options.get("holder"))
         case "cancel" | "retry":

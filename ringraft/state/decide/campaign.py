@@ -32,7 +32,7 @@ from ringraft.state.records import (
     PaceRecord,
     TallyRecord,
 )
-from ringraft.state.scheduling.campaigns import CAMPAIGN_FIXES_SINCE, class_of
+from ringraft.state.scheduling.campaigns import CAMPAIGN_FIXES_SINCE, class_of, fails_alone
 from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map, wants_more_games
@@ -314,7 +314,9 @@ class _Counts:
             self._pace(item, units)
         elif item.state is WorkState.FAILED:
             error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= CAMPAIGN_FIXES_SINCE else ""
-            tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + 1, error=error)
+            nodes = {node_id for node_id, _, _ in item.spec.retries.failures} if item.spec.retries else set()
+            is_its_own = len(nodes) != 1 or not fails_alone(self._tables, campaign, min(nodes))
+            tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + is_its_own, error=error)
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:

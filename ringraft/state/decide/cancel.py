@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN, full
 from ringraft.state.decide.item import cancelled, item_event_data, place, unblocked_state
+from ringraft.state.decide.retries import with_retries
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
@@ -62,7 +63,7 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
     if op.work_id is not None and not chosen[0].is_final:
         message = f"{op.work_id} is {chosen[0].state.value}; only a FAILED or CANCELLED item can be retried"
         return Rejected("wrong_state", message, members={"state": chosen[0].state.value})
-    back = {item.spec.id: item for item in chosen if item.state in BROKEN}
+    back = {item.spec.id: with_retries(item, None) for item in chosen if item.state in BROKEN}
     fault = _check_unique_keys(tables, back) or _check_room(tables, back)
     if fault is not None:
         return fault

@@ -37,6 +37,7 @@ from ringraft.state.scheduling.policy import (
     offered_classes,
     room_for,
 )
+from ringraft.state.scheduling.suspension import suspension_of
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 MEMBER_DONE_SINCE = 5
@@ -240,6 +241,8 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
     for class_key, of_class in offered_classes(tables, op.work_types):
         is_full = room < 1 or not has_room(tables, spare.node_id, class_key[0])
         fits = DRAINING if is_off else "QuotaExceeded" if is_full else "Ready"
+        if fits == "QuotaExceeded" and suspension_of(tables, spare.node_id, class_key[0]) is not None:
+            fits = "WorkersUnhealthy"
         for key, shape in of_class.shapes.items():
             refused = spare.refuses(key)
             code = "NoMatchingWorker" if refused is not None else fits

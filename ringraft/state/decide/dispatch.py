@@ -31,6 +31,7 @@ from ringraft.state.decide import (
     schedule,
     share,
     time,
+    unarchive,
     voter,
 )
 from ringraft.state.model import Rejected
@@ -51,6 +52,7 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.Fail: finish.fail,
     ops.Cancel: cancel.cancel,
     ops.Retry: cancel.retry,
+    ops.Unarchive: unarchive.unarchive,
     ops.SetPriority: control.set_priority,
     ops.PauseType: control.pause_type,
     ops.ResumeType: control.resume_type,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import key_lifetime
+from ringraft.state.decide.failing_workers import Effects, keys_of
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import DrainedRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
@@ -32,14 +33,16 @@ def drain(tables: Tables, op: ops.DrainNode, at: EntryContext) -> Decision | Rej
 def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
     drained = tables.drained.get(name)
-    if drained is None:
-        known = original_id(tables, op.node_id)
-        if known is None:
-            return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
-        return Decision(Done({"status": "undrained", "node_id": known}), key_lifetime=key_lifetime(tables, at))
-    answer = Done({"status": "undrained", "node_id": drained.node_id})
-    events = (("NODE_UNDRAINED", {"node_id": drained.node_id}),)
-    return Decision(answer, events=events, records={("drained", name): None}, key_lifetime=key_lifetime(tables, at))
+    known = original_id(tables, op.node_id) if drained is None else drained.node_id
+    if known is None:
+        return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
+    effects = Effects(tables, at)
+    effects.clear(keys_of(tables, name))
+    if drained is not None:
+        effects.records["drained", name] = None
+        effects.events.append(("NODE_UNDRAINED", {"node_id": known}))
+    answer = Done({"status": "undrained", "node_id": known})
+    return Decision(answer, events=effects.events, records=effects.records, key_lifetime=key_lifetime(tables, at))
 
 
 def original_id(tables: Tables, node_id: str) -> str | None:

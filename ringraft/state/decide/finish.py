@@ -13,10 +13,10 @@ from ringraft.state import loops
 from ringraft.state.datasets import DATASETS_SINCE
 from ringraft.state.decide.add import Fault, NewItems, refusal
 from ringraft.state.decide.dataset import with_played, with_trainer_state
+from ringraft.state.decide.failing_workers import Effects
 from ringraft.state.decide.file import TRAINING, model_of, with_directory_model, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
-    after_failed_attempt,
     check_token,
     history_with,
     item_event_data,
@@ -29,6 +29,7 @@ from ringraft.state.decide.quarantine import after_failure, after_success
 from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
+from ringraft.state.scheduling.gang import member_with
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import (
     PLAN_ATTEMPTS,
@@ -91,11 +92,15 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     if item.spec.new.work_type in COMPLETION_EVENTS:
         events.append((COMPLETION_EVENTS[item.spec.new.work_type], data))
     items: dict[str, Item | None] = {item.spec.id: done}
-    if planned is None and not feeds_training and not tables.faults:
+    if planned is None and not feeds_training and not tables.faults and not tables.worker_faults:
         return Decision(_completed(end), items, events)
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
     if tables.version >= DATASETS_SINCE:
         records |= with_played(tables, item, end, at) | state
+    if tables.worker_faults:
+        effects = Effects(tables, at)
+        effects.complete(done)
+        items, records, events = effects.items, records | effects.records, events + effects.events
     if model is not None:
         records |= with_model(tables, item, model, at) | with_directory_model(tables, item, op.result)
     if promotion is not None:
@@ -222,16 +227,15 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
         return wrong_state(item, "no attempt is in progress: claim again")
     # A long error is truncated, not rejected: recording the failure matters more than the end of its text.
     error = _error_text(item, op)[: limits.error_chars_max]
-    after = after_failed_attempt(
-        item, at, limits, "failed", reason=error, is_last=not op.retryable, is_delayed=True, verb="fail"
-    )
+    effects, node_id = Effects(tables, at), (member_with(item, op.token) or grant).node_id
+    after = effects.fail(item, node_id, "failed", error, is_last=not op.retryable, verb="fail")
     data = lease_event_data(item.spec, grant)
     data["attempt"] = after.attempt
     faults, events = after_failure(tables, item, error, at)
     is_over = after.state is WorkState.FAILED
     events.insert(0, ("WORK_FAILED" if is_over else "WORK_RETRY", data))
     answer = _FAILED if is_over else _retried(after.wake_wall_ms)
-    return Decision(answer, {item.spec.id: after}, events, records=faults)
+    return Decision(answer, effects.items, events + effects.events, records=effects.records | faults)
 
 
 def _error_text(item: Item, op: ops.Fail) -> str:

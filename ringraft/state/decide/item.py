@@ -102,6 +102,8 @@ def attempt_number(item: Item) -> int:
     grant = item.grant
     assert grant is not None
     is_spent = grant.verdict == "expired" and grant.started_log_ms is not None
+    if is_spent and item.spec.retries is not None:
+        is_spent = item.spec.retries.free_token != grant.token
     return item.attempt if is_spent else item.attempt + 1
 
 
@@ -133,12 +135,16 @@ def after_failed_attempt(
     is_last: bool = False,
     is_delayed: bool = False,
     verb: str = "",
+    is_free: bool = False,
 ) -> Item:
-    """Count a failed attempt. The item is FAILED if none is left, else PENDING (after a backoff if ``is_delayed``)."""
+    """Count a failed attempt, unless it ``is_free``.
+
+    The item is FAILED if none is left, else PENDING (after a backoff if ``is_delayed``).
+    """
     grant = item.grant
     assert grant is not None
     history = history_with(item, at, limits, outcome, reason)
-    attempt = attempt_number(item)
+    attempt = attempt_number(item) - is_free
     if is_last or attempt >= item.spec.new.max_attempts:
         lease_outcome = "failed" if verb else outcome
         end = End(at.wall_ms, at.log_ms + limits.retention_ms, verb, grant.token if verb else None)

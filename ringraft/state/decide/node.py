@@ -9,7 +9,8 @@ from dataclasses import replace
 from itertools import islice
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.item import after_failed_attempt, lease_event_data, requeued
+from ringraft.state.decide import failing_workers, retries
+from ringraft.state.decide.item import lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
 from ringraft.state.matching import capabilities_fault
@@ -66,7 +67,10 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
-    return _store_node(tables, record, Done(answer), items, events)
+    decision = _store_node(tables, record, Done(answer), items, events)
+    if is_new and tables.worker_faults and isinstance(decision, Decision):
+        decision.records = {**decision.records, **failing_workers.after_restart(tables, name, at)}
+    return decision
 
 
 def _store_node(
@@ -80,8 +84,8 @@ def _store_node(
     if gone is None:
         message = f"the limit of {limit} nodes (nodes_max) is reached, and no down node can be evicted: raise the limit"
         return Rejected("queue_full", message)
-    nodes, paces, event = _forgotten(tables, gone)
-    return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=paces)
+    nodes, records, event = _forgotten(tables, gone)
+    return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=records)
 
 
 def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
@@ -104,8 +108,9 @@ def _may_forget(tables: Tables, name: str) -> bool:
 
 def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None], dict[RecordId, None], PendingEvent]:
     """The records to remove with a node, and its event."""
-    paces: dict[RecordId, None] = {("pace", name): None} if name in tables.paces else {}
-    return {name: None}, paces, ("HOST_FORGOTTEN", {"node_id": tables.nodes[name].node_id})
+    records: dict[RecordId, None] = {("pace", name): None} if name in tables.paces else {}
+    records |= {("worker_fault", key): None for key in failing_workers.keys_of(tables, name)}
+    return {name: None}, records, ("HOST_FORGOTTEN", {"node_id": tables.nodes[name].node_id})
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
@@ -113,8 +118,8 @@ def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     record = tables.nodes[name]
     if record.retire_log_ms is None or not _may_forget(tables, name):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})
-    nodes, paces, event = _forgotten(tables, name)
-    return Decision(Done({}), events=(event,), nodes=nodes, records=paces)
+    nodes, records, event = _forgotten(tables, name)
+    return Decision(Done({}), events=(event,), nodes=nodes, records=records)
 
 
 def postpone_expiry(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRecord | None]:
@@ -140,7 +145,7 @@ def _superseded(tables: Tables, item: Item, node_id: str, at: EntryContext) -> t
     if item.state is not WorkState.RUNNING:
         return requeued(item, at, tables.limits, "superseded"), [("WORK_RELEASED", data)]
     reason = f"{node_id} was restarted"
-    after = after_failed_attempt(item, at, tables.limits, "superseded", reason=reason)
+    after = retries.after_lost_machine(tables, item, at, "superseded", reason)
     events: list[PendingEvent] = [("WORK_RELEASED", data)]
     if after.state is WorkState.FAILED:
         events.append(("WORK_FAILED", data))

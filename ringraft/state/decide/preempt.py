@@ -49,6 +49,7 @@ from ringraft.state.scheduling.policy import (
     worker_refused_because,
     yields_to_others,
 )
+from ringraft.state.scheduling.suspension import suspension_of
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import unpacked_map
 
@@ -112,6 +113,8 @@ def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryC
             first = shape.ready.top()
             if first is None or priority_at(first[0]) < priority_min or size_of(shape.key) > 1:
                 continue
+            if suspension_of(tables, node.node_id.lower(), shape.key[0]) is not None:
+                continue
             is_old = _is_old(tables.items[first[-1]], at)
             if is_old and worker_refused_because(tables, shape.key, node) is None:
                 found.append(first)
@@ -144,6 +147,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
         and _is_old(item, at)
         and not is_quarantined(tables, item.spec.shape)
         and worker_refused_because(tables, item.spec.shape, node) is None
+        and suspension_of(tables, node.node_id.lower(), item.spec.shape[0]) is None
         and can_form(tables, item.spec.shape)
     ]
     return min(

@@ -2,17 +2,20 @@
 
 Only consecutive failures soon after the start of an attempt count, and any completion resets the count. Several nodes
 are required because one node with a full disk fails everything. Items without a variant are never quarantined, because
-they share nothing but their work type.
+they share nothing but their work type. The failures of a worker that is out of service do not count, and no quarantine
+begins while a worker without failures is still running an item of the variant.
 """
 
 from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import key_lifetime
+from ringraft.state.decide.retries import RETRIES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import FaultRecord, Item
 from ringraft.state.scheduling.games import STAGE_TYPES, game_name, game_of
 from ringraft.state.scheduling.policy import is_quarantined
+from ringraft.state.scheduling.suspension import suspension_of
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import RATING_GAMES_SINCE, RATING_ID
 
@@ -28,7 +31,7 @@ def after_failure(
 ) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
     """Count the failure of the item's current attempt against its variant."""
     new, grant, limits = item.spec.new, item.grant, tables.limits
-    if not new.class_key or grant is None:
+    if not new.class_key or grant is None or suspension_of(tables, grant.node_id.lower(), new.work_type):
         return {}, []
     if grant.started_log_ms is not None and at.log_ms - grant.started_log_ms > limits.quarantine_fast_ms:
         return {}, []
@@ -53,10 +56,22 @@ def after_failure(
         nodes = (*nodes, node_id)
     failures = known.failures + 1
     is_over = failures >= limits.quarantine_failures and len(nodes) >= limits.quarantine_nodes
+    is_over = is_over and not (tables.version >= RETRIES_SINCE and _runs_elsewhere(tables, item))
     excerpt = error[:ERROR_CHARS_MAX]
     after = FaultRecord(*key, failures, nodes, excerpt, at.wall_ms if is_over else None)
     data = {"work_type": key[0], "config": key[1], "failures": failures, "nodes": list(nodes), "error": excerpt}
     return {("fault", key): after}, [("CONFIG_QUARANTINED", data)] if is_over else []
+
+
+def _runs_elsewhere(tables: Tables, item: Item) -> bool:
+    """Whether a registered worker that has not been failing holds another item of the variant."""
+    key = item.spec.shape[:2]
+    return any(
+        tables.items[work_id].spec.shape[:2] == key
+        for name, held in tables.indexes.leases.items()
+        if name in tables.nodes and name not in item.holders() and (name, key[0]) not in tables.worker_faults
+        for work_id in held
+    )
 
 
 def after_success(tables: Tables, item: Item) -> dict[RecordId, FaultRecord | None]:

@@ -6,10 +6,11 @@ from bisect import bisect_right
 from dataclasses import replace
 
 from ringraft.state import commands as ops
+from ringraft.state.decide import retries
 from ringraft.state.decide.add import BROKEN
 from ringraft.state.decide.checkpoint import with_save_delay
+from ringraft.state.decide.failing_workers import Effects
 from ringraft.state.decide.item import (
-    after_failed_attempt,
     cancelled,
     item_event_data,
     lease_event_data,
@@ -59,12 +60,14 @@ def is_any_due(tables: Tables, at: EntryContext) -> bool:
 
 
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """Fire an item's timer: lease expiry, timeout, end of a back-off, or removal after the retention period."""
+    """Fire an item's timer: lease expiry, timeout, end of a back-off, check of avoided workers, or retirement."""
     item = tables.items[work_id]
     if item.is_leased:
         return _end_overdue_lease(tables, item, at)
     if item.end is not None:
         return _retire(tables, item)
+    if item.is_ready:
+        return Decision(Done({}), {work_id: retries.checked(tables, item, at)})
     return _wake(item, at)
 
 
@@ -85,13 +88,14 @@ def _end_overdue_lease(tables: Tables, item: Item, at: EntryContext) -> Decision
     if timeout_ms is not None and grant.started_log_ms is not None:
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
-            after = with_save_delay(
-                after_failed_attempt(item, at, limits, "timeout", reason=reason, is_delayed=True), at
-            )
-            return _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
+            effects = Effects(tables, at)
+            after = with_save_delay(effects.fail(item, None if item.members else grant.node_id, "timeout", reason), at)
+            ended = _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
+            items, events = {**effects.items, **ended.items}, [*ended.events, *effects.events]
+            return Decision(Done({}), items, events, records=effects.records)
     reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
     if item.state is WorkState.RUNNING:
-        after = after_failed_attempt(item, at, limits, "expired", reason=reason)
+        after = retries.after_lost_machine(tables, item, at, "expired", reason)
     else:
         after = requeued(item, at, limits, "expired", reason)
     return _ended(item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})

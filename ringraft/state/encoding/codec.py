@@ -71,6 +71,7 @@ from ringraft.state.records import (
     PinRecord,
     PlaceRecord,
     RestRecord,
+    Retries,
     ScheduleRecord,
     ShareRecord,
     SubmitterRecord,
@@ -79,6 +80,7 @@ from ringraft.state.records import (
     UsageRecord,
     VoterRecord,
     WeightRecord,
+    WorkerFaultRecord,
 )  # fmt: skip
 
 ENTRY_VERSION = 1
@@ -157,7 +159,7 @@ def _command_from_list(value: Any, where: Place) -> Command:
 # -- records -----------------------------------------------------------------------------------------------------
 
 _EPOCH = codec_for(Epoch)
-_SPEC, _NEW = RecordCodec(ItemSpec), codec_for(NewItem)
+_SPEC, _NEW, _RETRIES = RecordCodec(ItemSpec), codec_for(NewItem), codec_for(Retries)
 KINDS: dict[str, type[Any]] = {
     "class": ClassRecord,
     "key": KeyRecord,
@@ -169,6 +171,7 @@ KINDS: dict[str, type[Any]] = {
     "drained": DrainedRecord,
     "node_limit": NodeLimitRecord,
     "fault": FaultRecord,
+    "worker_fault": WorkerFaultRecord,
     "submitter": SubmitterRecord,
     "share": ShareRecord,
     "token": TokenRecord,
@@ -205,6 +208,7 @@ Record = (
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
     | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord | LoopRecord | UsageRecord
+    | WorkerFaultRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5
@@ -220,6 +224,8 @@ def pack_spec(spec: ItemSpec) -> bytes:
     """The canonical encoding of an item's immutable part."""
     parts = ["spec", spec.work_id, spec.seq, _NEW.encode(spec.new), spec.parent, spec.created_wall_ms]
     # The trailing fields are written only when set.
+    if spec.retries is not None:
+        return _pack([*parts, spec.minted, spec.submitter, spec.trace, _RETRIES.encode(spec.retries)])
     if spec.trace:
         return _pack([*parts, spec.minted, spec.submitter, spec.trace])
     if spec.submitter:

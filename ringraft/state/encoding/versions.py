@@ -34,6 +34,7 @@ from ringraft.state.records import (
     UsageRecord,
     VoterRecord,
     VoterTable,
+    WorkerFaultRecord,
     needs_code,
 )
 
@@ -50,6 +51,7 @@ OPS: dict[str, type[Any]] = {
     "save_checkpoint": ops.SaveCheckpoint,
     "cancel": ops.Cancel,
     "retry": ops.Retry,
+    "unarchive": ops.Unarchive,
     "set_priority": ops.SetPriority,
     "pause_type": ops.PauseType,
     "resume_type": ops.ResumeType,
@@ -115,6 +117,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
     ops.RecallModels: 7,
     **dict.fromkeys((ops.StartLoop, ops.ControlLoop, ops.ChangeLoop, LoopRecord, UsageRecord), 7),
+    **dict.fromkeys((ops.Unarchive, WorkerFaultRecord), 7),
 }
 """The version that introduced each command or record type newer than ``BASELINE``.
 

@@ -34,6 +34,7 @@ from ringraft.state.scheduling.fair_share import ClassQueue
 from ringraft.state.scheduling.games import game_of, requirements_of, state_holder, states_needed, with_game
 from ringraft.state.scheduling.policy import (
     FreeCapacity,
+    able_workers,
     eligible_workers,
     has_room,
     is_quarantined,
@@ -42,6 +43,7 @@ from ringraft.state.scheduling.policy import (
     unsatisfiable_because,
     worker_refused_because,
 )
+from ringraft.state.scheduling.suspension import keeps_failing
 from ringraft.state.tables import EntryContext, RecordId, Tables
 from ringraft.state.training import unpacked_map
 
@@ -54,6 +56,11 @@ it completes instead of when it starts.
 
 SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
+
+FAILING_PAUSE_MS_MIN, FAILING_PAUSE_MS_MAX = 15_000, 600_000
+"""The bounds of the time for which a campaign creates nothing for a worker that keeps failing its items."""
+FAILING_PAUSE_AFTER = 8
+"""The failures in a row from which it pauses. Fewer may be one hiccup on a machine with several slots."""
 
 URGENT_TYPES = ("plan", "training", "evaluation")
 """The work types that never wait behind the self-play of an endless loop, if they are of a variant that has one."""
@@ -159,6 +166,27 @@ def _avoids(tables: Tables, order: CampaignOrder, node_id: str) -> bool:
     return eligible_workers(tables, shape_of(tables, order)) > 1
 
 
+def fails_alone(tables: Tables, campaign: CampaignRecord, node_id: str) -> bool:
+    """Whether the campaign's items keep failing on this worker (lower-case id), and not on some other suitable one."""
+    order, name = campaign.order, campaign.campaign_id.lower()
+    return keeps_failing(tables, node_id, order.work_type, name) and any(
+        not keeps_failing(tables, other, order.work_type, name)
+        for other in able_workers(tables, shape_of(tables, order))
+    )
+
+
+def _backs_off(tables: Tables, campaign: CampaignRecord, node_id: str) -> bool:
+    """Whether the campaign creates nothing for a failing worker now. The pause is as long as it has been failing.
+
+    The proof that the worker is broken may take hours, in which it would fill the queue with items for the others.
+    """
+    record = tables.worker_faults.get((node_id, campaign.order.work_type))
+    if record is None or record.suspensions or record.failures < FAILING_PAUSE_AFTER:
+        return False
+    pause_ms = min(max(record.last_log_ms - record.first_log_ms, FAILING_PAUSE_MS_MIN), FAILING_PAUSE_MS_MAX)
+    return tables.log_ms < record.last_log_ms + pause_ms and fails_alone(tables, campaign, node_id)
+
+
 def _able_campaigns(
     tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity
 ) -> Iterator[CampaignRecord]:
@@ -173,7 +201,8 @@ def _able_campaigns(
             continue
         shape = shape_of(tables, order)
         if spare.refuses(shape) is None and spare.fits(shape) and not _avoids(tables, order, spare.node_id):
-            yield campaign
+            if not tables.worker_faults or not _backs_off(tables, campaign, spare.node_id):
+                yield campaign
 
 
 def could_create_campaign_item(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:

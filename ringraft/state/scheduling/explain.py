@@ -43,6 +43,7 @@ from ringraft.state.scheduling.policy import (
     yields_to_others,
 )
 from ringraft.state.scheduling.run_items import why_no_worker
+from ringraft.state.scheduling.suspension import explanation, suspension_of
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
@@ -57,7 +58,8 @@ NAMES_SHOWN = 3
 
 DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
 STATE_TAKEN = "trainer_state"
-TEMPORARY = frozenset({DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
+OUT_OF_SERVICE, FAILED_IT = "out_of_service", "failed_it"
+TEMPORARY = frozenset({OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING, STATE_TAKEN})
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
@@ -317,7 +319,10 @@ def _worker_reasons(
         ]
         problems = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
         states += [f"unhealthy: {_listed(problems)}"] if problems else []
-        advice = "undrain one" if DRAINING in codes else "repair one" if problems else "restart one"
+        out = [name for name, of in rejections.items() if of == OUT_OF_SERVICE]
+        if out and (record := suspension_of(tables, out[0].lower(), new.work_type)) is not None:
+            states.append(f"out of service ({_listed(out)}; {explanation(record)})")
+        advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
         yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
 
@@ -439,6 +444,22 @@ def _listed(names: Sequence[str]) -> str:
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
+def out_of_service(tables: Tables) -> list[dict[str, Any]]:
+    """The workers that are out of service or on trial, once for each work type."""
+    return [
+        {
+            "node_id": record.node_id,
+            "work_type": record.work_type,
+            "reason": explanation(record),
+            "since": rfc3339(record.since_wall_ms),
+            "trial_at": rfc3339(record.until_wall_ms),
+            "is_on_trial": tables.log_ms >= record.until_log_ms,
+        }
+        for _, record in sorted(tables.worker_faults.items())
+        if record.suspensions
+    ]
+
+
 def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> list[dict[str, Any]]:
     """The workers that could run the item now or after their current work, each with its number of leases."""
     return [
@@ -454,6 +475,8 @@ def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[
     held = _held_for_a_gang(tables, one) if tables.gang_reservations else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
     codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unhealthy) for node in workers}
+    avoided = () if one.spec.retries is None else one.spec.retries.avoided
+    codes |= {node_id: FAILED_IT for node_id in codes if node_id.lower() in avoided}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
 
 
@@ -471,6 +494,8 @@ def _rejection(
         return DRAINING
     if name in unhealthy:
         return UNHEALTHY
+    if suspension_of(tables, name, shape[0]) is not None and not has_room(tables, name, shape[0]):
+        return OUT_OF_SERVICE
     if room_for(tables, node.node_id) < 1:
         return LEASES
     if not has_room(tables, name, shape[0]):

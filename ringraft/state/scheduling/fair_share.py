@@ -206,7 +206,7 @@ class FairQueue:
 
     def _may_take(self, tables: Tables, node_id: str, work_type: str) -> bool:
         """Whether the node's limit allows another item of this type. Caches how many more it allows."""
-        if not tables.node_limits:
+        if not tables.node_limits and not tables.worker_faults:
             return True
         if work_type not in self._left:
             limit = limit_of(tables, node_id, work_type)

@@ -38,6 +38,7 @@ from ringraft.state.scheduling.games import (
     states_needed,
 )
 from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_no_worker
+from ringraft.state.scheduling.suspension import suspended_limit, suspension_of
 from ringraft.state.tables import Tables
 
 DRAINING = "node_draining"
@@ -138,18 +139,19 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
     return f"none of the {workers} registered workers can run it (refused {message})"
 
 
+def able_workers(tables: Tables, shape: ShapeKey) -> Iterator[str]:
+    """The lower-case ids of the workers that are up, in service and able to run such items, in no fixed order."""
+    for name, node in tables.nodes.items():
+        if node.is_worker and node.is_up and name not in tables.drained and not suspension_of(tables, name, shape[0]):
+            if not worker_refused_because(tables, shape, node):
+                yield name
+
+
 def eligible_workers(tables: Tables, shape: ShapeKey) -> int:
-    """The number of registered workers that are up, not drained and able to run items with these requirements."""
+    """The number of ``able_workers``."""
     memo = tables.worker_counts
     if shape not in memo:
-        memo[shape] = sum(
-            1
-            for name, node in tables.nodes.items()
-            if node.is_worker
-            and node.is_up
-            and name not in tables.drained
-            and not worker_refused_because(tables, shape, node)
-        )
+        memo[shape] = sum(1 for _ in able_workers(tables, shape))
     return memo[shape]
 
 
@@ -251,12 +253,14 @@ def limit_of(tables: Tables, node_id: str, work_type: str) -> int | None:
     """The most items of a type that a node (lower-case id) may hold; None if there is no limit for the type."""
     limits = tables.node_limits
     found = limits.get((node_id, work_type)) or limits.get((EVERY_NODE, work_type))
-    return None if found is None else found.limit
+    limit = None if found is None else found.limit
+    suspended = suspended_limit(tables, node_id, work_type) if tables.worker_faults else None
+    return limit if suspended is None or (limit is not None and limit < suspended) else suspended
 
 
 def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
     """Whether a node (lower-case id) is below its limit on items of this work type."""
-    limit = limit_of(tables, node_id, work_type) if tables.node_limits else None
+    limit = limit_of(tables, node_id, work_type) if tables.node_limits or tables.worker_faults else None
     return limit is None or tables.indexes.held_types.get((node_id, work_type), 0) < limit
 
 

@@ -144,6 +144,7 @@ EVERY_OP_SINCE_6 = (
 EVERY_OP_SINCE_7 = (
     ops.StartLoop("loop-1", b"\x80", ENDLESS, 3, "ada"),
     ops.ControlLoop("loop-1", "pause", "ada"),
+    ops.Unarchive((b"\x07",), 5),
     ops.ChangeLoop("loop-1", b"\x80", b"", ENDLESS),
     ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
     ops.DeleteDataset("nim_2p:a"),
