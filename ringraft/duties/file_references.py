@@ -43,8 +43,6 @@ class Reference(NamedTuple):
     by: str
     """For people, such as ``the best model of hex8_2p``."""
     files: Sequence[str]
-    owner: str = ""
-    """The name of the game, or the key of the dataset; empty for other references."""
 
     @property
     def is_certain(self) -> bool:
@@ -78,11 +76,11 @@ async def references(tables: Tables, after_seq: int = -1) -> AsyncIterator[Refer
 
 async def lacking(tables: Tables, is_lacking: Callable[[str], bool]) -> list[Reference]:
     """The certain references to files for which ``is_lacking`` holds, reduced to those files, in order of ``KINDS``."""
-    found: dict[tuple[str, str, str], dict[str, None]] = {}
+    found: dict[tuple[str, str], dict[str, None]] = {}
     async for one in references(tables):
         if one.is_certain and (files := dict.fromkeys(filter(is_lacking, one.files))):
-            found.setdefault((one.kind, one.by, one.owner), {}).update(files)
-    merged = [Reference(kind, by, tuple(files), owner) for (kind, by, owner), files in found.items()]
+            found.setdefault((one.kind, one.by), {}).update(files)
+    merged = [Reference(kind, by, tuple(files)) for (kind, by), files in found.items()]
     return sorted(merged, key=lambda one: KINDS.index(one.kind))
 
 
@@ -103,7 +101,7 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
     for key in list(tables.datasets):
         files = (sha256.hex() for one in _in_windows(tables, key, firsts) for sha256, _ in one.files)
         while some := tuple(islice(files, WINDOW_FILES_AT_ONCE)):
-            yield Reference(GAMES, f"the window of {key}", some, key)
+            yield Reference(GAMES, f"the window of {key}", some)
     yield from _of_records(tables)
 
 
@@ -126,16 +124,16 @@ def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
 def _of_records(tables: Tables) -> Iterator[Reference]:
     yield Reference(PIN, "a pin", _hex(tables.pins))
     for key, config in list(tables.configs.items()):
-        yield Reference(BEST, f"the best model of {key}", _hex((config.model,)), key)
-        yield Reference(MODEL, f"a former best model of {key}", _hex(config.former), key)
+        yield Reference(BEST, f"the best model of {key}", _hex((config.model,)))
+        yield Reference(MODEL, f"a former best model of {key}", _hex(config.former))
         yield _possible(_hex((*config.recalled, *config.files, *(model for _, model in config.earlier))))
     for key, lineage in list(tables.lineages.items()):
-        yield Reference(MODEL, f"a recent model of {key}", _hex(lineage.models), key)
+        yield Reference(MODEL, f"a recent model of {key}", _hex(lineage.models))
         yield _possible(_hex(lineage.files))
     for key, dataset in list(tables.datasets.items()):
-        yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state), key)
+        yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state))
     for name, game in list(tables.games.items()):
-        yield Reference(BUNDLE, f"the code of the game {name}", _hex((game.bundle,)), name)
+        yield Reference(BUNDLE, f"the code of the game {name}", _hex((game.bundle,)))
     for tally in list(tables.tallies.values()):
         yield _possible(_hex(tally.files))
     for campaign in list(tables.campaigns.values()):

@@ -196,8 +196,11 @@ def restore(machines: Machines, *options: str) -> None:
 
     ringraft("work", "add", "render", "frame=1", "--id", "kept")
     items = ringraft("work", "list", "--json")
-    ringraft("backup", "create", "queue.backup")
+    (machines.directory / "book.txt").write_text("openings")
+    ringraft("data", "pin", pinned := ringraft("data", "put", "book.txt").strip())
+    ringraft("backup", "create", "queue.backup", "--files", "copies")
     again = ("deploy", *options, "--restore", str(machines.directory / "queue.backup"))
+    again += ("--files", str(machines.directory / "copies"))
     refused = machines.fleet(*again)
     assert (refused.returncode, "voters are running" in refused.stderr) == (1, True)
     for name in machines.names:
@@ -207,6 +210,7 @@ def restore(machines: Machines, *options: str) -> None:
     assert completed.returncode == 0, completed
     assert '"kept"' in items
     assert ringraft("work", "list", "--json") == items
+    assert ringraft("data", "get", pinned, "--to", "restored/").strip() == "restored/book.txt"
 
 
 def kill(machines: Machines, name: str) -> None:

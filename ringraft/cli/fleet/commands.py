@@ -242,6 +242,8 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
 @click.option("--skip-config-sync", is_flag=True, help="Do not change the settings on the machines.")
 @click.option("--restore", "backup", metavar="FILE",
               help="Restore this backup first, if all voters were lost. It may be s3://bucket/prefix.")  # fmt: skip
+@click.option("--files", "files_dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR",
+              help="With --restore: also the files that 'backup create --files' copied to DIR.")  # fmt: skip
 @options(RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def deploy_command(
@@ -249,6 +251,7 @@ async def deploy_command(
     dry_run: bool,
     skip_config_sync: bool,
     backup: str | None,
+    files_dir: Path | None,
     secret_file: Path | None,
     health_s: float,
     tls_directory: Path,
@@ -267,6 +270,8 @@ async def deploy_command(
     from ringraft.fleet.restore import restore_cluster
     from ringraft.fleet.survey import running_scheme
 
+    if backup is None and files_dir is not None:
+        raise click.UsageError("--files names the files of a backup; give that backup with --restore FILE")
     if backup is not None and not backup.startswith(SCHEME):
         require_path(Path(backup), option="--restore")
     elif backup is not None and not f"{backup}/".startswith(
@@ -293,12 +298,30 @@ async def deploy_command(
                 file, _ = await local_backup(
                     backup, Path(workspace), given("data.store_endpoint"), None, given("data.store_region")
                 )
-                restored = await restore_cluster(pool, plan, file)
+                files = None if files_dir is None and given("data.store") else await _files_of(file, files_dir)
+                restored = await restore_cluster(pool, plan, file, files)
                 if not all(result.is_ok for result in restored):
                     echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
                     return _report_results(shared, restored, release=release.release_id)
             results = await deploy(pool, shared.hosts, plan)
     return _report_results(shared, results, release=release.release_id)
+
+
+async def _files_of(backup: Path, directory: Path | None) -> tuple[Path, list[str]] | None:
+    """Verify a backup's files, and warn of those that the restore will lack."""
+    from ringraft.cli.admin import backup_files
+    from ringraft.cli.admin.backup import reported_errors
+    from ringraft.rescue.file_copies import FileCopies
+
+    with reported_errors():
+        wanted = await backup_files.Wanted.of(backup)
+        if directory is None:
+            if wanted.certain:
+                echo_err(f"warning: {wanted.described()} will not be restored; add --files DIR")
+            return None
+        view, intact = await backup_files.verify(wanted, directory)
+        backup_files.say_missing(view, f"missing or damaged in {directory}")
+        return directory, FileCopies(directory).paths(intact)
 
 
 @fleet.command()

@@ -10,6 +10,7 @@ import hashlib
 import json
 import os
 import platform
+import re
 import shutil
 import sys
 import tarfile
@@ -25,6 +26,7 @@ FREE_BYTES_MIN = 64 * 1024 * 1024
 """Minimum free space for an installation. A node stops when its disk is full."""
 PIP_S = 1800
 RESTORE_S = 1800
+STAGED_PATH = re.compile(r"(?:(?:[0-9a-f]{2}|names)/[0-9a-f]{64}|ringraft-backup-files)\Z")
 
 
 def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
@@ -155,6 +157,37 @@ def pip_fault(output: str) -> str:
     return f"pip: {errors}" + ("; the host reaches no package index: retry with --ship-wheels" if is_cut_off else "")
 
 
+def stage_files(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
+    """Unpack an uploaded batch of a backup's files for ``restore``, and list the batches that have arrived."""
+    data, batch = Path(params["data_dir"]), params["batch"]
+    if data.exists() and has_content(here.prefix / "restored", params["sha256"], 0o644):
+        return {"is_restored": True, "batches": []}
+    (done := _staged(data) / "batches").mkdir(parents=True, exist_ok=True)
+    done.parent.chmod(0o700)
+    if batch is not None:
+        uploaded = here.prefix / "incoming" / f"{batch}.tar"
+        try:
+            with tarfile.open(uploaded) as archive:
+                for member in archive:
+                    if not STAGED_PATH.match(member.name) or (content := archive.extractfile(member)) is None:
+                        raise Refused("restore", f"{member.name!r} is not a file of a backup")
+                    (target := done.parent / member.name).parent.mkdir(exist_ok=True)
+                    target.unlink(missing_ok=True)
+                    with target.open("xb") as file:
+                        shutil.copyfileobj(content, file)
+                        file.flush()
+                        os.fsync(file.fileno())
+        finally:
+            uploaded.unlink(missing_ok=True)
+        (done / batch).touch()
+    return {"is_restored": False, "batches": os.listdir(done)}
+
+
+def _staged(data: Path) -> Path:
+    """Beside the data directory, so that the files can be linked into it."""
+    return data.with_name(f".{data.name}-backup-files")
+
+
 def restore(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Restore a voter's data directory from the uploaded backup. Existing data is never overwritten."""
     backup, data, note = Path(params["backup"]), Path(params["data_dir"]), here.prefix / "restored"
@@ -163,10 +196,13 @@ def restore(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
             return {"restored": False}
         python = str(here.releases / params["release"] / "venv" / "bin" / "python")
         command = [python, "-I", "-m", "ringraft", "backup", "restore", str(backup), "--data-dir", str(data)]
-        code, output = run([*command, "--node-id", params["node_id"], "--peers", params["peers"]], RESTORE_S)
+        command += ["--node-id", params["node_id"], "--peers", params["peers"]]
+        command += ["--files", str(_staged(data)), "--staged"] if params["has_files"] else []
+        code, output = run(command, RESTORE_S + params["more_s"])
         if code:
             raise Refused("restore", output.strip()[-OUTPUT_CHARS:])
         write(note, params["sha256"], 0o644)
+        shutil.rmtree(_staged(data), ignore_errors=True)
     finally:
         backup.unlink(missing_ok=True)
     return {"restored": True}

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
-from ringraft.fleet.onhost.install import install, restore
+from ringraft.fleet.onhost.install import install, restore, stage_files
 from ringraft.fleet.onhost.prefix import (
     UNIT,
     UNIT_FILE,
@@ -251,7 +251,7 @@ def prune(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 
 VERBS = {
     "probe": probe, "install": install, "restore": restore, "configure": configure, "switch": switch, "revert": revert,
-    "start": start, "stop": stop, "health": health, "ask": ask, "prune": prune,
+    "start": start, "stop": stop, "health": health, "ask": ask, "prune": prune, "stage_files": stage_files,
 }  # fmt: skip
 READS = frozenset({"probe", "health", "ask"})
 
