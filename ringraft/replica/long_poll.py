@@ -32,6 +32,9 @@ RESUMED_EVENTS = frozenset(
 FREEING_EVENTS = frozenset({"WORK_EXITED", "WORK_COMPLETED", "WORK_FAILED", "WORK_RETRY"})
 """Events after which the node that they name has room for more, such as a free GPU."""
 
+ENDING_EVENTS = frozenset({"WORK_COMPLETED", "WORK_FAILED", "WORK_RETRY", "WORK_CANCELLED"})
+"""Events after which a training has given up the trainer's state, which the next may need on any node."""
+
 DRAINED_EVENT = "NODE_DRAINED"
 """After this event, the waiting claims of the drained node return empty."""
 
@@ -126,6 +129,7 @@ class WaitingClaims:
         credits = TIMER_CREDITS if timers_fired else 0
         freed: dict[str, None] = {}
         for event in applied.events:
+            credits += event.type in ENDING_EVENTS and event.data.get("work_type") == "training"
             if event.type in READYING_EVENTS:
                 credits += 1
             elif event.type in FREEING_EVENTS:

@@ -11,7 +11,7 @@ from ringraft.consensus.base import NotLeader
 from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import WaitingClaims
 from ringraft.replica.replica import Replica, WaitersFull
-from ringraft.state.commands import Add, Claim, Complete, Fail, LeaseRef, Renew, Start
+from ringraft.state.commands import Add, AddGame, Claim, Complete, Fail, LeaseRef, Renew, Start
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch, NewItem
 from tests.node.fakes import FakeMachine, OneVoterLog, add, claim, complete, settle
@@ -108,6 +108,18 @@ async def test_a_claim_that_waits_for_its_nodes_gpu_is_woken_when_the_gpu_is_fre
             applied = queue.machine.apply(queue.machine.index + 1, entry)
             claims.applied(queue.machine, applied, timers_fired=False)
             assert waiting.was_woken is is_woken
+
+
+async def test_a_claim_on_another_node_is_woken_when_the_trainer_s_state_is_free():
+    queue, claims = Queue(), WaitingClaims()
+    queue.done(AddGame("nim", bytes(32), ("random",), (), b"\x80", has_state=True))
+    for name in "ab":
+        queue.done(Add(new_item(name, work_type="training", class_key="nim_2p")))
+    [token] = queue.done(Claim("w1", None, 2, None, None))["tokens"]
+    with claims.register(Claim("w2", None, 1, None, None)) as waiting:
+        entry = replace(queue.entries[-1], commands=(Command(Complete("a", token)),))
+        claims.applied(queue.machine, queue.machine.apply(queue.machine.index + 1, entry), timers_fired=False)
+        assert waiting.was_woken
 
 
 async def test_one_new_item_wakes_one_claim_in_order_of_arrival():
