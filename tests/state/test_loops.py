@@ -238,3 +238,11 @@ def test_without_a_judge_each_training_continues_from_the_one_before():
     create(queue, "train", work_type="training", config=config, games=2, window=1, takes_best=True)
     finish(queue, next_training(queue), {"model": (model := sha(queue))})
     assert next_training(queue)["config"]["model"] == model
+
+
+def test_the_limit_of_a_group_does_not_end_a_long_loop():
+    queue = Queue(Limits(group_items_max=2))
+    queue.done(ops.Add(step()))
+    for number in range(1, 5):
+        finish(queue, queue.claim()[0], {"state": "running"}, then=step(f"{LOOP}.{number}"))
+    assert code(queue.do(ops.Add(new_item("guest", group=LOOP)))) == "queue_full"

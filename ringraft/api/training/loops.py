@@ -20,6 +20,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.training import plans
 from ringraft.api.training.datasets import why_no_windows
+from ringraft.api.training.plans import Body
 from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -37,8 +38,6 @@ from ringraft.state.view import rfc3339, seconds, window_view
 from ringraft.training.planners import endless, loop
 from ringraft.training.planners.game import Game
 from ringraft.worker.task import ArgumentError
-
-Body = dict[str, Any]
 
 KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
 FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
@@ -101,6 +100,8 @@ class Loops(plans.Plans):
         if why := why_no_windows(tables):
             raise Problem("upgrading", f"changing a loop needs release 0.3: {why}")
         record = tables.loops.get(name)
+        if record is None and name in tables.indexes.loop_items:
+            raise Problem("conflict", f"{name} began before the upgrade: pause and resume it, then change it")
         if record is None:
             raise Problem("not_found", f"there is no loop {name} that can be changed")
         changes = unpacked_map(record.changes) | self._changes(tables, record, call.body)
@@ -143,9 +144,15 @@ class Loops(plans.Plans):
         record = call.node.replica.machine.tables.loops.get(first["work_id"].lower())
         return await super()._row(call, first) if record is None else plans.scalars(await self._view(call, record))
 
-    async def _other_rows(self, call: Call) -> list[Body]:
-        records = list(call.node.replica.machine.tables.loops.values())
-        return [plans.scalars(await self._view(call, one)) for one in records if one.order or not one.has_ended]
+    async def _with_others(self, call: Call, rows: list[Body], limit: int, *, is_first: bool) -> list[Body]:
+        """The first page has every unfinished loop however old, and the newest endless ones, which have no steps."""
+        records = call.node.replica.machine.tables.loops
+        unfinished = [one for one in records.values() if not one.has_ended]
+        rows = [row for row in rows if row["id"] not in records or records[row["id"]].has_ended]
+        ended = [one for one in records.values() if one.order and one.has_ended]
+        ended.sort(key=lambda one: one.created_wall_ms, reverse=True)
+        others = [*unfinished, *ended[:limit]] if is_first else []
+        return rows + [plans.scalars(await self._view(call, one)) for one in others]
 
     async def _view(self, call: Call, record: LoopRecord) -> Body:
         tables, config = call.node.replica.machine.tables, _settings(record)
@@ -194,7 +201,9 @@ def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     if needs[0] in tables.paused:
         return f"the work type {needs[0]} is paused"
     if is_quarantined(tables, needs):
-        return f"{needs[0]}/{needs[1]} is in quarantine ({tables.faults[needs[:2]].error})"
+        return (
+            f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
+        )
     why = unsatisfiable_because(tables, needs)
     return why or (None if eligible_workers(tables, needs) else "every worker that can run them is down or drained")
 

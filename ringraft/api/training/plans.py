@@ -40,6 +40,8 @@ from ringraft.training.planners.game import Game
 from ringraft.training.planners.steps import FinishedItem, Reporter
 from ringraft.worker.task import ArgumentError
 
+Body = dict[str, Any]
+
 ID_DIGITS = 12
 """Hex digits in a run's id (48 bits), which is derived from the caller and the idempotency key."""
 STEPS_FOLLOWED_MAX = 2000
@@ -171,14 +173,13 @@ class Plans:
             ) from None
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
-        others = await self._other_rows(call) if cursor is None else []
-        rows += [row for row in others if row["id"] not in firsts]
+        rows = await self._with_others(call, rows, limit, is_first=cursor is None)
         rows.sort(key=lambda row: (row["state"] not in ENDED, row["created_at"]), reverse=True)
         return Reply({"items": rows, "next_cursor": following})
 
-    async def _other_rows(self, call: Call) -> list[dict[str, Any]]:
-        """The rows that the first page has even if the archive lacks their first step."""
-        return []
+    async def _with_others(self, call: Call, rows: list[Body], limit: int, *, is_first: bool) -> list[Body]:
+        """Add the runs that belong on a page although the archive does not list them there."""
+        return rows
 
     def _is_own(self, item: Mapping[str, Any]) -> bool:
         return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)

@@ -237,6 +237,8 @@ class NewItems:
             for name in spec.dependencies:
                 waiting[name] = waiting.get(name, 0) + 1
         for group, count in groups.items():
+            if group in tables.loops and tables.loops[group].step == self._parent:
+                continue  # A quick loop finishes more items than the limit within their retention.
             if len(indexes.groups.get(group, ())) + count > limits.group_items_max:
                 return full("group_items_max", limits.group_items_max, f"items in the group {group}")
         for name, count in waiting.items():

@@ -1,0 +1,64 @@
+"""The routes of loops: what they refuse, and what a status and a list say before any worker has run."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.fake_node import ApiClient
+
+ENDLESS = {"board_type": "hex5", "endless": True, "name": "wide"}
+
+
+@pytest.fixture
+async def api(cluster):
+    """A client of the follower."""
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        yield api
+
+
+async def start(api, **body):
+    status, started, _ = await api.post("/loop/start", body)
+    assert status == 200, started
+    return started["id"]
+
+
+@pytest.mark.parametrize("body", [ENDLESS, {"board_type": "hex5"}])
+async def test_a_loop_that_no_worker_can_run_says_why(api, body):
+    loop = await start(api, **body)
+    [row], status = (await api.get("/loop/list"))[1]["items"], (await api.get(f"/loop/status?id={loop}"))[1]
+    assert row["why"] == status["why"] == "its plan items wait: no worker is registered yet"
+    assert [status[key] for key in ("name", "params", "generation", "best")] == [body.get("name"), {}, 0, None]
+
+
+async def test_the_first_games_of_an_endless_loop_use_the_first_simulations_and_the_newest_settings(api):
+    loop = await start(api, **ENDLESS, window_games=50)
+    assert (await api.post("/loop/set", {"id": loop, "games_per_item": 3, "window": 9}))[0] == 200
+    item = (await api.post("/work/claim", {"node_id": "w1"}))[1]["work"]
+    assert item["config"] == {"board_type": "hex5", "num_players": 2, "num_games": 3, "simulations": 8}
+    assert item["game_dataset"]["dataset"] == "hex5_2p:wide"
+    assert (await api.get(f"/loop/status?id={loop}"))[1]["settings"] == {"games_per_item": 3, "window": 9}
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, "changes nothing"),
+        ({"window_games": 0}, "/window_games"),
+        ({"window_game": 5}, "window_games"),
+        ({"name": "other"}, "/name"),
+        ({"params": {"board_size": 7}}, "would change the rules"),
+        ({"judge_games": 5000, "games_per_item": 1}, "raise games_per_item"),
+        ({"id": "loop-0", "num_games": 5}, "there is no loop loop-0"),
+    ],
+)
+async def test_a_bad_change_is_refused_with_its_reason(api, change, expected):
+    loop = await start(api, board_type="go", endless=True)
+    status, problem, _ = await api.post("/loop/set", {"id": loop, **change})
+    assert status in (404, 422) and expected in str(problem)
+    assert (await api.get(f"/loop/status?id={loop}"))[1]["changes"] == {}
+
+
+async def test_fields_that_an_endless_loop_ignores_get_a_warning(api):
+    assert "generations has no effect on an endless loop" in str(
+        await api.post("/loop/start", ENDLESS | {"generations": 3})
+    )
