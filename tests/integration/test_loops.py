@@ -107,6 +107,9 @@ def test_an_endless_loop_is_steered_outlives_its_leader_and_is_continued(cluster
     assert report["best"] and [entry["score"] for entry in report["history"][:2]] == [None, 1.0]
     assert "already trains" in cluster.cli("loop", "start", "board_type=ever", "name=b", "endless=true", code=1).stderr
 
+    cluster.cli("loop", "set", loop, 'stage_requirements={"train": {"cpus": 4096}}')
+    assert "its training items wait" in json.loads(cluster.cli("loop", "list", "--json").stdout)["items"][0]["why"]
+    cluster.cli("loop", "set", loop, "stage_requirements={}")
     cluster.cli("loop", "pause", loop)
     paused = cluster.until(loop, lambda report: report["items"].keys() <= {"PENDING", "BLOCKED"})
     cluster.cli("loop", "set", loop, "window_games=6", 'params={"visits": 600}')

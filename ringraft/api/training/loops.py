@@ -201,9 +201,7 @@ def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     if needs[0] in tables.paused:
         return f"the work type {needs[0]} is paused"
     if is_quarantined(tables, needs):
-        return (
-            f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
-        )
+        return f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
     why = unsatisfiable_because(tables, needs)
     return why or (None if eligible_workers(tables, needs) else "every worker that can run them is down or drained")
 

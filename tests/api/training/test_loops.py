@@ -1,4 +1,4 @@
-"""The routes of loops: what they refuse, and what a status and a list say before any worker has run."""
+"""The routes of loops: what they refuse, and what a status says before any worker has run."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ async def start(api, **body):
 @pytest.mark.parametrize("body", [ENDLESS, {"board_type": "hex5"}])
 async def test_a_loop_that_no_worker_can_run_says_why(api, body):
     loop = await start(api, **body)
-    [row], status = (await api.get("/loop/list"))[1]["items"], (await api.get(f"/loop/status?id={loop}"))[1]
-    assert row["why"] == status["why"] == "its plan items wait: no worker is registered yet"
+    status = (await api.get(f"/loop/status?id={loop}"))[1]
+    assert status["why"] == "its plan items wait: no worker is registered yet"
     assert [status[key] for key in ("name", "params", "generation", "best")] == [body.get("name"), {}, 0, None]
 
 
