@@ -10,13 +10,13 @@ from urllib.parse import quote
 import click
 
 from ringraft.cli.files.check import is_stored
+from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, print_json
 from ringraft.cli.support.request import Rows, get_command
 from ringraft.cli.support.tables import print_table
-from ringraft.cli.training.model_files import get_model, put_model
 from ringraft.data.store import SHA256
 
 NONE = "none"
@@ -69,13 +69,16 @@ async def download(target: Target, name: str, to: Path) -> int:
     Examples:
       ringraft model download hex8 --to best
     """
+    from ringraft.cli.training.model_files import get_model
+
     async with target.client() as client:
         sha256 = (
             name.lower() if SHA256.match(name.lower()) else (await client.get(f"/datasets/{quote(name, ':')}"))["model"]
         )
         if sha256 is None:
             raise CommandFailed(ExitCode.NOT_FOUND, f"{name} has no best model yet; see `ringraft model list`")
-        path = await get_model(client, sha256, to)
+        with local_files():
+            path = await get_model(client, sha256, to)
     if target.as_json:
         print_json({"model": sha256, "path": str(path)})
     else:
@@ -99,7 +102,10 @@ async def promote(target: Target, config: str, sha256: str) -> int:
     """
     async with target.client() as client:
         if sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256):
-            sha256 = await put_model(client, Path(sha256))
+            from ringraft.cli.training.model_files import put_model
+
+            with local_files():
+                sha256 = await put_model(client, Path(sha256))
         elif SHA256.match(sha256) and not await is_stored(client, sha256):
             message = f"no node has the file {sha256}; nothing was promoted. Give the model's path to upload it"
             raise CommandFailed(ExitCode.NOT_FOUND, message)
