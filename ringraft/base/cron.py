@@ -1,7 +1,10 @@
 """Computes a schedule's next due time, from a cron expression in a time zone or from an interval.
 
-Daylight saving is handled as in Debian's cron. A skipped time fires right after the jump. A repeated time fires once,
-unless the expression matches every hour.
+Daylight saving is handled as in Debian's cron. A fixed time of day fires right after the jump if it is skipped, and
+once if it is repeated. An expression whose minute or hour starts with ``*`` fires whenever the local clock matches it.
+
+cronsim only lists the matching local times, without a zone. With one, it returns a past time when it starts in a
+repeated hour, and misses times after a change of half an hour.
 """
 
 from __future__ import annotations
@@ -14,8 +17,18 @@ from cronsim import CronSim, CronSimError
 from ringraft.state.records import ScheduleOrder
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-LAST_WALL_MS = 4_102_444_800_000
-"""The year 2100. Later times count as never."""
+LAST_YEAR = 2099
+"""Later times count as never."""
+SECOND, MINUTE = timedelta(seconds=1), timedelta(minutes=1)
+NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class InvalidSchedule(ValueError):
@@ -28,9 +41,14 @@ class InvalidSchedule(ValueError):
 
 def check(order: ScheduleOrder) -> None:
     """Raise InvalidSchedule if the schedule's cron expression or time zone is invalid."""
-    zone = _zone(order.time_zone)
+    _zone(order.time_zone)
     if order.cron:
-        _cron(order.cron, datetime.now(zone))
+        _cron(order.cron, EPOCH)
+
+
+def in_fields(expression: str) -> str:
+    """Replace a nickname such as ``@daily`` by its five fields."""
+    return NICKNAMES.get(expression.strip().lower(), expression)
 
 
 def next_after(order: ScheduleOrder, wall_ms: int, *, from_wall_ms: int | None = None) -> int | None:
@@ -42,20 +60,44 @@ def next_after(order: ScheduleOrder, wall_ms: int, *, from_wall_ms: int | None =
         start_ms = wall_ms if from_wall_ms is None else from_wall_ms
         return start_ms + order.every_ms * (max(0, wall_ms - start_ms) // order.every_ms + 1)
     # Rounding down to whole seconds is safe, because cron times are whole seconds.
-    found = _cron(order.cron, (EPOCH + timedelta(seconds=wall_ms // 1000)).astimezone(_zone(order.time_zone)))
-    moment = next(found, None)
-    if moment is None:
-        return None
-    due_ms = round((moment - EPOCH).total_seconds() * 1000)
-    return due_ms if wall_ms < due_ms <= LAST_WALL_MS else None
+    now, zone = EPOCH + timedelta(seconds=wall_ms // 1000), _zone(order.time_zone)
+    local = now.astimezone(zone).replace(tzinfo=None, fold=0)
+    # If the clock is about to be set back, earlier local times come again.
+    starts = {local, local - (_moments(local, zone)[-1] - now)}
+    found = [moment for start in starts if (moment := _first_after(in_fields(order.cron), zone, start, now))]
+    return (min(found) - EPOCH) // SECOND * 1000 if found else None
+
+
+def _first_after(expression: str, zone: ZoneInfo, start: datetime, now: datetime) -> datetime | None:
+    """The first due time after ``now`` among the local times after ``start``."""
+    fields = expression.split()
+    is_fixed = len(fields) == 5 and not fields[0].startswith("*") and not fields[1].startswith("*")
+    matches = _cron(expression, start)
+    while (local := next(matches, None)) is not None and local.year <= LAST_YEAR:
+        moments = _moments(local, zone)
+        if not moments:
+            local = local.replace(second=0)
+            while not (after_jump := _moments(local, zone)):
+                local += MINUTE
+            moments, matches = after_jump if is_fixed else [], _cron(expression, local - SECOND)
+        for moment in moments[:1] if is_fixed else moments:
+            if moment > now:
+                return moment
+    return None
+
+
+def _moments(local: datetime, zone: ZoneInfo) -> list[datetime]:
+    """The times in UTC at which the zone's clock shows ``local``: none if it is skipped, two if it is repeated."""
+    both = {local.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1)}
+    return sorted(moment for moment in both if moment.astimezone(zone).replace(tzinfo=None) == local)
 
 
 def _cron(expression: str, start: datetime) -> CronSim:
     try:
-        return CronSim(expression, start)
+        return CronSim(in_fields(expression), start)
     except CronSimError as fault:
-        message = f"{expression!r} is not a cron expression ({fault}); use five fields, such as '*/15 * * * *'"
-        raise InvalidSchedule("/cron", message) from None
+        fix = f"use five fields, such as '*/15 * * * *', or one of {', '.join(NICKNAMES)}"
+        raise InvalidSchedule("/cron", f"{expression!r} is not a cron expression ({fault}); {fix}") from None
 
 
 def _zone(name: str) -> ZoneInfo:

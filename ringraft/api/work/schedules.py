@@ -14,7 +14,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.cron import InvalidSchedule, check, next_after
+from ringraft.base.cron import InvalidSchedule, check, in_fields, next_after
 from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
 from ringraft.state.commands import (
     CreateSchedule,
@@ -33,6 +33,8 @@ from ringraft.state.view import rfc3339, seconds, unpacked
 Body = dict[str, Any]
 
 CRON_CHARS_MAX = 200
+NICKNAMES_SINCE = 7
+"""A leader before this command version cannot evaluate ``@daily``, so the five fields are stored instead."""
 NAMED = {"id": Field(ID, "The schedule's id.")}
 CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "pause": PauseSchedule,
@@ -62,7 +64,7 @@ class Schedules:
                 "schedule_id": Field(Nullable(ID), "Default: a generated id."),
                 "cron": Field(
                     String(CRON_CHARS_MAX, 1, what="a cron expression"),
-                    "Five fields, such as `0 3 * * *`.",
+                    "Five fields, such as `0 3 * * *`, or a nickname such as `@daily`.",
                     refers=True,
                 ),
                 "every_s": Field(Number(EVERY_MIN_MS / 1000, span_s), "An interval in seconds, counted from now."),
@@ -92,10 +94,12 @@ class Schedules:
         item = self._submission.new_item(body["item"], call.principal, "/item", faults)
         if faults:
             raise problem_from_faults(faults)
-        every_s = body.get("every_s")
+        every_s, cron = body.get("every_s"), body.get("cron", "")
+        if call.node.replica.machine.tables.version < NICKNAMES_SINCE:
+            cron = in_fields(cron)
         order = ScheduleOrder(
             item,
-            body.get("cron", ""),
+            cron,
             None if every_s is None else round(every_s * 1000),
             body.get("time_zone") or "UTC",
             body.get("overlap") or "skip",

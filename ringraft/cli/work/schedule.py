@@ -32,7 +32,7 @@ def schedule() -> None:
 @click.argument("work_type")
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--id", "schedule_id", help="The schedule's id. Default: generated.")
-@click.option("--cron", help="A cron expression with five fields, such as '0 3 * * *'.")
+@click.option("--cron", help="A cron expression, such as '0 3 * * *' or @daily.")
 @click.option("--every-s", type=click.FloatRange(1), help="An interval in seconds, instead of --cron.")
 @click.option("--time-zone", help="Time zone of --cron, such as Europe/Berlin. Default: UTC.")
 @click.option(
