@@ -41,11 +41,14 @@ class Registration:
     poll_s: float
     on_registered: Callable[[Mapping[str, Any]], None]
     last_contact_s: float
+    """When the cluster last answered. ``worker.orphan_s`` counts from then."""
     incarnation: int | None = None
     """The registered incarnation. Registering a different one would revoke the leases of the running items."""
     capabilities: dict[str, Any] = field(default_factory=dict)
     is_due: bool = False
     """Whether to register again before the next claim."""
+    _last_asked_s: float = 0.0
+    """When the newest request that was answered was sent. The cluster has heard of this node since."""
     _are_games_unknown: bool = False
     _health_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -72,7 +75,7 @@ class Registration:
                 logger.warning("cannot register the worker; retrying action=register_waits error=%s", error)
                 await asyncio.sleep(self.poll_s)
         self.incarnation = incarnation
-        self.last_contact_s = self.clock.monotonic_s()
+        self.last_contact_s = self._last_asked_s = self.clock.monotonic_s()
         self.is_due = False
         self.on_registered(answer)
         freed = answer.get("freed") if isinstance(answer, dict) else None
@@ -118,6 +121,7 @@ class Registration:
             await asyncio.sleep(self.poll_s)
 
     def note_contact(self, asked_s: float) -> None:
-        """Record that the cluster answered a request sent at ``asked_s``."""
-        self.is_due |= asked_s - self.last_contact_s > REREGISTER_AFTER_S
-        self.last_contact_s = asked_s
+        """Record that the cluster answered a request sent at ``asked_s``. Later requests may have overtaken it."""
+        self.is_due |= asked_s - self._last_asked_s > REREGISTER_AFTER_S
+        self._last_asked_s = max(self._last_asked_s, asked_s)
+        self.last_contact_s = self.clock.monotonic_s()
