@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 import click
 
+from ringraft.cli.support import values
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
     OutputFormat,
@@ -233,13 +234,16 @@ def exit_code_of(found: Iterable[Item]) -> ExitCode:
 
 
 def parse_pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
-    """Parse KEY=VALUE arguments. A value that is valid JSON is decoded, and any other value stays text."""
+    """Parse KEY=VALUE arguments. A number or valid JSON is decoded, and any other value stays text."""
     for word in words:
         name, equals, value = word.partition("=")
         if not equals or not name:
             raise click.UsageError(f"{word!r}: expected KEY=VALUE")
         try:
-            yield name, json.loads(value)
+            if values.are_labels(name, [value]):
+                yield name, value
+            else:
+                yield name, json.loads(value) if (number := values.number(value)) is None else number
         except ValueError:
             if value.startswith(("{", "[")):
                 example = '{"a": 1}' if value.startswith("{") else '["a", "b"]'

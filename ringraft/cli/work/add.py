@@ -28,18 +28,19 @@ BUFFERED_STATUS = 202
 @click.option("--count", type=click.IntRange(1, 100_000), default=1, help="Add this many identical items.")
 @click.option("--from", "source", metavar="FILE", help="Add one item per row of a CSV or JSON Lines file; - for stdin.")
 @from_file.COMMAS
+@click.option("--text", multiple=True, metavar="COLUMN", help="Keep this CSV column as text, such as 1.10. Repeatable.")
 @with_scheduling
 @click.option("--wait", is_flag=True, help="Wait for the item and print its result. Exit 3 unless it completes.")
 @click.option("--local", is_flag=True, help="Without a quorum, buffer the item on the node and print its key.")
 @cluster_command
 async def add(
     target: Target, work_type: str | None, config: tuple[str, ...], count: int, source: str | None, commas: Any,
-    fields: dict[str, Any], wait: bool, local: bool,
+    text: tuple[str, ...], fields: dict[str, Any], wait: bool, local: bool,
 ) -> int:  # fmt: skip
     """Add a work item and print its id.
 
-    The KEY=VALUE pairs form the item's config. A VALUE that is valid JSON (10, true, [1,2]) is decoded, and any other
-    is sent as text.
+    The KEY=VALUE pairs form the item's config. A VALUE that is a number or JSON (.5, true, [1,2]) is decoded, and any
+    other is sent as text.
 
     With --from, a column named like a field of an item (work_type, priority, group, …) sets that field, and any other
     goes into the config. The arguments and options are the defaults of every row.
@@ -59,12 +60,17 @@ async def add(
         raise click.UsageError(f"--id and {'--count' if count > 1 else '--from'} cannot be used together")
     if source is not None and (count > 1 or local):
         raise click.UsageError("--from cannot be used with --count or --local")
+    if source is None and text:
+        raise click.UsageError("--text names a column of --from; in an argument, quote the text: 'version=\"1.10\"'")
     if local and (count > 1 or wait):
         raise click.UsageError("--local cannot be used with --count or --wait")
     async with target.client() as client:
         if local:
             return await _add_locally(target, client, item)
-        answers = await (_add(client, item, count) if source is None else from_file.add(client, source, commas, item))
+        if source is None:
+            answers = await _add(client, item, count)
+        else:
+            answers = await from_file.add(client, source, commas, text, item)
         work_ids = [answer["work_id"] for answer in answers]
         for warning in dict.fromkeys(warning for answer in answers for warning in answer.get("warnings") or ()):
             echo_err(f"warning: {readable(warning)}")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
-import math
 import re
+import shlex
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.cli.support import values
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import count_bar, echo_err
 from ringraft.cli.support.reasons import readable
@@ -40,7 +41,9 @@ def read(source: str, commas: Commas | None) -> Rows:
         raise CommandFailed(ExitCode.USAGE, str(error)) from None
 
 
-async def add(client: Client, source: str, commas: Commas | None, defaults: dict[str, Any]) -> list[dict[str, Any]]:
+async def add(
+    client: Client, source: str, commas: Commas | None, text: Collection[str], defaults: dict[str, Any]
+) -> list[dict[str, Any]]:
     """Add an item for each row and return the cluster's responses.
 
     On an error, the message names the invalid lines and says which rows were already added.
@@ -48,12 +51,7 @@ async def add(client: Client, source: str, commas: Commas | None, defaults: dict
     from ringraft.client.batches import add_items
 
     table = read(source, commas)
-    for warning in table.warnings:
-        echo_err(f"warning: {warning}")
-    items = [
-        _item(_typed(row) if table.is_csv else row, defaults, f"{table.name}: line {line}")
-        for line, row in zip(table.lines, table.rows, strict=True)
-    ]
+    items = items_of(table, text, defaults)
     added = 0
     with count_bar("adding") as bar:
 
@@ -68,8 +66,19 @@ async def add(client: Client, source: str, commas: Commas | None, defaults: dict
             raise CommandFailed(exit_code(error), _refusal(error, table, added)) from None
 
 
-def _typed(row: dict[str, str]) -> dict[str, Any]:
-    """Decode the cells of a CSV row as JSON where possible, like KEY=VALUE arguments. Empty cells are left out."""
+def items_of(table: Rows, text: Collection[str], defaults: dict[str, Any]) -> list[dict[str, Any]]:
+    """The item of each row. The CSV columns in ``text`` are not decoded. Raises CommandFailed."""
+    for warning in table.warnings:
+        echo_err(f"warning: {warning}")
+    text = _text_columns(table, text)
+    return [
+        _item(_typed(row, text) if table.is_csv else row, defaults, f"{table.name}: line {line}")
+        for line, row in zip(table.lines, table.rows, strict=True)
+    ]
+
+
+def _typed(row: dict[str, str], text: Collection[str]) -> dict[str, Any]:
+    """Decode the cells of a CSV row, except in the columns ``text``. Empty cells are left out."""
     typed: dict[str, Any] = {}
     for column, cell in row.items():
         name = column.lower() if column.lower() in ITEM_FIELDS else column
@@ -78,21 +87,27 @@ def _typed(row: dict[str, str]) -> dict[str, Any]:
         if name in LIST_FIELDS and not cell.lstrip().startswith("["):
             typed[name] = cell.replace(",", " ").split()
         else:
-            typed[name] = cell.strip() if name in TEXT_FIELDS else _decoded(cell)
+            typed[name] = cell.strip() if name in TEXT_FIELDS or column in text else values.decoded(cell)
     return typed
 
 
-def _decoded(cell: str) -> Any:
-    """Decode one cell as JSON, or return it as text.
-
-    A spreadsheet's TRUE and FALSE become booleans. NaN, and a hash that looks like a huge number, stay text.
-    """
-    try:
-        value = json.loads(cell.lower() if cell.strip().lower() in ("true", "false") else cell, parse_constant=str)
-    except (ValueError, RecursionError):
-        return cell
-    is_infinite = isinstance(value, float) and not math.isfinite(value)
-    return cell if is_infinite or (isinstance(value, int) and abs(value) >= 2**63) else value
+def _text_columns(table: Rows, named: Collection[str]) -> set[str]:
+    """The columns of a CSV file that stay text: those that the user has ``named``, and those that hold labels."""
+    columns = table.rows[0].keys()
+    if unknown := [name for name in named if name not in columns or not table.is_csv]:
+        has = f"its columns are {', '.join(columns)}" if table.is_csv else "JSON Lines has text in quotes"
+        raise CommandFailed(ExitCode.USAGE, f"--text {unknown[0]} is not a CSV column of {table.name}; {has}")
+    found = set(named)
+    for column in columns if table.is_csv else ():
+        if column in found or column.lower() in ITEM_FIELDS:
+            continue
+        cells = [row[column] for row in table.rows]
+        if values.are_labels(column, cells):
+            found.add(column)
+        elif (cell := values.doubtful(cells)) is not None:
+            fix = f"if it is a label, pass --text {shlex.quote(column)}"
+            echo_err(f"warning: {table.name}: {cell} in the column {column} is read as the number {float(cell)}; {fix}")
+    return found
 
 
 def _item(row: dict[str, Any], defaults: dict[str, Any], where: str) -> dict[str, Any]:
