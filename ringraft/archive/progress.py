@@ -78,8 +78,8 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
     if item.spec.new.span is not None and (generation := generation_of(item.spec.work_id)):
         details["generation"] = generation
     connection.execute(
-        "INSERT INTO trained VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET at_wall_ms = excluded.at_wall_ms, "
-        "details = excluded.details WHERE excluded.at_wall_ms < trained.at_wall_ms",
+        "INSERT INTO trained VALUES (?, ?, ?, ?) ON CONFLICT (config, model) DO UPDATE SET "
+        "at_wall_ms = excluded.at_wall_ms, details = excluded.details WHERE excluded.at_wall_ms < trained.at_wall_ms",
         (key_of(item.spec.new), model.hex(), item.end.wall_ms, json.dumps(details)),
     )
 

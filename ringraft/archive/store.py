@@ -10,6 +10,7 @@ import asyncio
 import logging
 import re
 import sqlite3
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
@@ -24,6 +25,10 @@ T = TypeVar("T")
 
 ARCHIVE_FILE = "state.db"
 SCHEMA_VERSION = 1
+SQLITE_MIN = (3, 31)
+"""The oldest SQLite that every statement must work with. Ubuntu 20.04 has it."""
+STALL_S = 60.0
+"""A write that takes longer than this makes the archive unhealthy."""
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS item (
@@ -102,6 +107,16 @@ class BadCursor(Exception):
     """The cursor was not returned by ``history``."""
 
 
+def sqlite_fault() -> str | None:
+    """The reason why a voter cannot run with this Python's SQLite, or None."""
+    if sqlite3.sqlite_version_info >= SQLITE_MIN:
+        return None
+    return (
+        f"a voter needs SQLite {'.'.join(map(str, SQLITE_MIN))} or newer, and this Python has "
+        f"{sqlite3.sqlite_version}; upgrade libsqlite3, or use a Python from uv or conda, which has its own"
+    )
+
+
 class DerivedTables(Protocol):
     """Tables in the same database that are derived from archived items. Called on the archive's thread."""
 
@@ -128,10 +143,19 @@ class Archive:
         self._connection: sqlite3.Connection | None = None
         self._reads = 0
         self._is_closed = False
+        self._error: str | None = None
+        self._storing_since_s: float | None = None
         self.archived_index = 0
         """Every item that finished at or before this log index is archived, unless ``is_lacking`` is set."""
         self.is_lacking = False
         """True if items may have been retired before this node received the log. Other voters' archives have them."""
+
+    @property
+    def fault(self) -> str | None:
+        """The reason why finished items are not being stored, or None."""
+        if self._storing_since_s is not None and (took_s := time.monotonic() - self._storing_since_s) > STALL_S:
+            return f"a write to {self._path} has not ended after {took_s:.0f} s"
+        return self._error and f"{self._path} cannot be written: {self._error}"
 
     async def open(self) -> None:
         """Open or create the database. Raises ArchiveDamaged."""
@@ -154,8 +178,15 @@ class Archive:
         """
         keys = [(work_id.lower(),) for work_id in reopened]
         meta = (("archived_index", through), ("is_lacking", int(self.is_lacking)))
-        await self._on_thread(lambda: self._store(items, keys, meta))
-        self.archived_index = through
+        self._storing_since_s = time.monotonic()
+        try:
+            await self._on_thread(lambda: self._store(items, keys, meta))
+        except Exception as error:
+            self._error = str(error) or type(error).__name__
+            raise
+        finally:
+            self._storing_since_s = None
+        self.archived_index, self._error = through, None
 
     async def item(self, work_id: str) -> dict[str, Any] | None:
         """The item as it was when it became final. Raises ArchiveBusy."""

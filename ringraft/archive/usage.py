@@ -32,12 +32,12 @@ CREATE TABLE IF NOT EXISTS usage_by_minute (
 """
 ADD_HOUR: Final = (
     "INSERT INTO usage_by_hour VALUES (:hour, :node_id, :gpu, :up_s, :idle_s, :spend, :idle_spend) "
-    "ON CONFLICT DO UPDATE SET up_s = up_s + :up_s, idle_s = idle_s + :idle_s, spend = spend + :spend, "
-    "idle_spend = idle_spend + :idle_spend"
+    "ON CONFLICT (hour, node_id, gpu) DO UPDATE SET up_s = up_s + :up_s, idle_s = idle_s + :idle_s, "
+    "spend = spend + :spend, idle_spend = idle_spend + :idle_spend"
 )
 ADD_MINUTE: Final = (
     "INSERT INTO usage_by_minute VALUES (:minute, :from_wall_ms, :sampled_s, :gpu_s, :idle_gpu_s) "
-    "ON CONFLICT DO UPDATE SET sampled_s = sampled_s + :sampled_s, gpu_s = gpu_s + :gpu_s, "
+    "ON CONFLICT (minute) DO UPDATE SET sampled_s = sampled_s + :sampled_s, gpu_s = gpu_s + :gpu_s, "
     "idle_gpu_s = idle_gpu_s + :idle_gpu_s"
 )
 SAMPLE_S: Final = 5.0

@@ -9,8 +9,8 @@ ProposalError
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
@@ -89,6 +89,8 @@ class Status:
     """The leader's last log index, as of its last message."""
     has_vote_floor: bool = False
     """The tail of this node's write-ahead log was truncated at startup, so acknowledged entries may be missing."""
+    refusals: Mapping[str, str] = field(default_factory=dict)
+    """Why the handshake fails, for each peer with which it does."""
 
     @property
     def acting_leader_id(self) -> str | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from aiohttp import web
@@ -63,10 +64,13 @@ class RaftConsensus:
         self.meter = Meter(clock)
         self._feed = LeadershipFeed(Leadership(None, Epoch(0, 0)))
         self._node: RaftNode | None = None
-        links = links or PeerLinks(
-            node_id=own.node_id, address=own.address, cluster_id=cluster_id, secret=secret, configured=voters,
-            channel=channel, addresses=addresses,
-        )  # fmt: skip
+        self._refusals: Mapping[str, str] = {}
+        if links is None:
+            links = PeerLinks(
+                node_id=own.node_id, address=own.address, cluster_id=cluster_id, secret=secret, configured=voters,
+                channel=channel, addresses=addresses,
+            )  # fmt: skip
+            self._refusals = links.refusals
         self._context = NodeContext(
             own=own, voters=voters, contacts=contacts or {}, data_dir=data_dir, replicated=replicated,
             config=config, modes=modes, clock=clock, rng=rng, links=links, disk=disk, meter=self.meter,
@@ -112,7 +116,8 @@ class RaftConsensus:
 
     def status(self) -> Status:
         node = self.node
-        return node.modes.policy.adjust_status(node.status())
+        status = node.modes.policy.adjust_status(node.status())
+        return replace(status, refusals=dict(self._refusals)) if self._refusals else status
 
     def watch(self) -> AsyncIterator[Leadership]:
         return self._feed.watch()

@@ -8,6 +8,7 @@ import sys
 
 import uvloop
 
+from ringraft.archive.store import sqlite_fault
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
@@ -27,6 +28,9 @@ def run(settings: Settings) -> int:
     """
     if not __debug__:
         print("ringraft: a node relies on assertions and does not run under python -O", file=sys.stderr)
+        return EXIT_REFUSED
+    if settings.node.is_voter and (too_old := sqlite_fault()) is not None:
+        print(f"ringraft: {too_old}", file=sys.stderr)
         return EXIT_REFUSED
     try:
         start_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)

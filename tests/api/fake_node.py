@@ -229,6 +229,8 @@ class FakeWorker:
 class FakeArchive:
     """An archive that keeps finished items in a dictionary."""
 
+    fault: str | None = None
+
     def __init__(self) -> None:
         self.rows: dict[str, dict[str, Any]] = {}
         self.is_lacking = False

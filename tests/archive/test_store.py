@@ -1,12 +1,18 @@
 """The archive and its backlog."""
 
+import ast
 import asyncio
 import json
+import re
 import sqlite3
+import threading
+from pathlib import Path
 
 import msgpack
 import pytest
 
+import ringraft
+from ringraft.archive import store
 from ringraft.archive.backlog import Backlog
 from ringraft.archive.row import render_body, to_row
 from ringraft.archive.store import Archive, ArchiveBusy, ArchiveDamaged, BadCursor
@@ -265,3 +271,47 @@ def test_an_item_survives_the_round_trip_through_a_row():
     assert render_body(row.body) == machine.item("game-1")
     with pytest.raises(CodecError):
         render_body(row.body[:-1])
+
+
+NEWER_SQL = re.compile(
+    r"ON CONFLICT DO UPDATE|\bRETURNING\b|\) STRICT\b|DROP COLUMN|MATERIALIZED|->>|\b(RIGHT|FULL)( OUTER)? JOIN"
+    r"|DISTINCT FROM|sqlite_schema|\bUPDATE \w+ SET [^(]*\bFROM\b|\b(IIF|UNIXEPOCH|CONCAT|SUBSTRING|FORMAT|JSON_\w+)\("
+    r"|\b(iif|unixepoch|octet_length|string_agg)\("
+)
+
+
+def test_no_statement_needs_a_newer_sqlite_than_the_oldest_supported():
+    sources = [path for path in Path(ringraft.__file__).parent.rglob("*.py") if "import sqlite3" in path.read_text()]
+    assert len(sources) > 5
+    for path in sources:
+        texts = [node.value for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Constant)]
+        assert not [text for text in texts if isinstance(text, str) and NEWER_SQL.search(text)], path
+
+
+def test_an_older_sqlite_is_named(monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 31, 0))
+    assert store.sqlite_fault() is None
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 30, 1))
+    assert "needs SQLite 3.31 or newer" in store.sqlite_fault()
+
+
+async def test_a_failed_write_is_a_fault_until_one_succeeds(archive):
+    await archive.read(lambda connection: connection.execute("PRAGMA query_only = ON").close())
+    with pytest.raises(sqlite3.Error):
+        await archive.store([item("a")], [], 1)
+    assert "state.db cannot be written: attempt to write a readonly database" in archive.fault
+    await archive.read(lambda connection: connection.execute("PRAGMA query_only = OFF").close())
+    await archive.store([item("a")], [], 1)
+    assert archive.fault is None
+
+
+async def test_a_write_that_does_not_end_is_a_fault(archive, monkeypatch):
+    monkeypatch.setattr(store, "STALL_S", -1)
+    go = threading.Event()
+    both = asyncio.gather(archive.read(lambda _: go.wait()), archive.store([item("a")], [], 1))
+    await asyncio.sleep(0)
+    fault = archive.fault
+    go.set()
+    await both
+    assert "has not ended" in fault
+    assert archive.fault is None

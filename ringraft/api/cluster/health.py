@@ -61,6 +61,12 @@ def checks(call: Call) -> list[Check]:
             ("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority is in contact with a leader")
         )
         out.append(_voter_check(status))
+        if status.refusals:
+            # With a leader, the fault is the other node's, which reports it.
+            refusals = "; ".join(f"no link to {peer}: {why}" for peer, why in sorted(status.refusals.items()))
+            out.append(("links", status.has_quorum, refusals))
+        fault = call.node.archive.fault
+        out.append(("archive", fault is None, f"finished items are not archived: {fault}" if fault else "writable"))
     else:
         leader = call.node.leader_url()
         out.append(("cluster", leader is not None, leader or call.node.membership.explain_no_leader()))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import Any
 
 from aiohttp import web
@@ -23,8 +22,6 @@ from ringraft.state.encoding.versions import TAGS
 from ringraft.state.model import Command
 from ringraft.state.view import rfc3339
 from ringraft.tls.channel import NotAVoter
-
-log = logging.getLogger(__name__)
 
 
 async def raft_status(call: Call) -> Reply:
@@ -88,11 +85,8 @@ async def connect(call: Call) -> web.StreamResponse:
         raise Problem("not_found", "this node is not a voter and accepts no Raft connections")
     try:
         response: web.StreamResponse = await call.node.consensus.accept_peer(call.request)
-    except NotAVoter as fault:
+    except NotAVoter:
         # Abort without a response. None of the peer's Raft messages were read.
-        log.warning(
-            "rejected a Raft connection from a non-voter action=peer_refused from=%s: %s", call.request.remote, fault
-        )
         if call.request.transport is not None:
             call.request.transport.abort()
         return web.Response(status=403)

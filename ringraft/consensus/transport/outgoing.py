@@ -60,8 +60,8 @@ class Outgoing:
         self.dialled = self.preferred
         self.is_up = False
         self.dialling: asyncio.Task[None] | None = None
-        self.refused = ""
-        """The peer's last reason for refusing the handshake."""
+        self.refused_at = ""
+        """The address at which the handshake last failed."""
         self.redial = asyncio.Event()
         """Set when the peer is known to be up, to dial it at once."""
         self.connecting: asyncio.Timeout | None = None
@@ -96,7 +96,7 @@ class Outgoing:
     def linked(self, took_s: float) -> None:
         """Record a successful handshake, ``took_s`` seconds after dialling."""
         self.clear()
-        self.is_up, self.refused, self.preferred, self._dials = True, "", self.dialled, 0
+        self.is_up, self.preferred, self._dials = True, self.dialled, 0
         self._addresses.succeeded(self.dialled, took_s)
 
     def moved(self, advertised: str) -> None:

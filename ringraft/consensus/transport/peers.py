@@ -56,6 +56,11 @@ UNKNOWN_PEERS_MAX = 16
 """The limit on authenticated peers that are not in this node's voter table."""
 ADDRESS_CHARS_MAX = 300
 ID_CHARS_MAX = 64
+REFUSAL_CHARS_MAX = 300
+REFUSAL_QUIET_S = 600.0
+"""A failed handshake is repeated several times a second, but logged only once in this time."""
+REFUSALS_LOGGED_MAX = 64
+"""The most different failed handshakes that are logged in ``REFUSAL_QUIET_S``."""
 
 
 class ClusterSecret(Protocol):
@@ -154,6 +159,10 @@ class PeerLinks:
         self._handshakes = HandshakeLimiter()
         self._ended: set[asyncio.Task[None]] = set()
         """The tasks of dropped links, until their connections are closed."""
+        self.refusals: dict[str, str] = {}
+        """Why the handshake fails, for each peer with which it does."""
+        self._logged: set[tuple[str | None, str]] = set()
+        self._logged_until_s = 0.0
 
     async def start(self, listener: LinkListener) -> None:
         self._listener = listener
@@ -193,6 +202,7 @@ class PeerLinks:
 
     def _drop(self, peer_id: str) -> None:
         link = self._outgoing.pop(peer_id, None)
+        self.refusals.pop(peer_id, None)
         if link is not None and link.dialling is not None:
             link.dialling.cancel()
             self._ended.add(link.dialling)
@@ -221,6 +231,14 @@ class PeerLinks:
                 # The peer may only be slow. The link is redialled, and the leader probes its log again.
                 link.sending.cancel()
 
+    def _log_refusal(self, level: int, message: str, peer: str | None, error: Exception) -> None:
+        now_s, reason = asyncio.get_running_loop().time(), str(error)[:REFUSAL_CHARS_MAX]
+        if now_s >= self._logged_until_s:
+            self._logged, self._logged_until_s = set(), now_s + REFUSAL_QUIET_S
+        if (peer, reason) not in self._logged and len(self._logged) < REFUSALS_LOGGED_MAX:
+            self._logged.add((peer, reason))
+            logger.log(level, message, self._node_id, peer, reason)
+
     # Dialling
 
     async def _maintain_link(self, link: Outgoing) -> None:
@@ -238,16 +256,13 @@ class PeerLinks:
                 await self._dial(link)
                 pause_s = REDIAL_FIRST_S
             except (HandshakeError, NotAVoter, aiohttp.ClientConnectorCertificateError) as error:
-                if str(error) != link.refused:
-                    link.refused = str(error)
-                    logger.warning(
-                        "handshake with a peer failed action=link_handshake node=%s peer=%s: %s",
-                        self._node_id,
-                        link.peer_id,
-                        error,
-                    )
+                self.refusals[link.peer_id], link.refused_at = str(error)[:REFUSAL_CHARS_MAX], link.dialled
+                message = "handshake with a peer failed action=link_handshake node=%s peer=%s: %s"
+                self._log_refusal(logging.WARNING, message, link.peer_id, error)
                 pause_s = REDIAL_MAX_S
             except aiohttp.ClientConnectorError as error:
+                if link.dialled == link.refused_at:
+                    self.refusals.pop(link.peer_id, None)
                 if isinstance(error.os_error, ConnectionRefusedError) and link.dialled == link.preferred:
                     self._listener.on_refused(link.peer_id)
                 pause_s = min(pause_s * 2, REDIAL_MAX_S)
@@ -279,6 +294,7 @@ class PeerLinks:
             async with asyncio.timeout(HANDSHAKE_S):
                 version = await self._prove_dialling(socket, link.peer_id)
             link.linked(asyncio.get_running_loop().time() - begun_s)
+            self.refusals.pop(link.peer_id, None)
             logger.info("link up action=link_up node=%s peer=%s version=%d", self._node_id, link.peer_id, version)
             self._listener.on_link(link.peer_id, True)
             if link.is_up:
@@ -310,7 +326,12 @@ class PeerLinks:
 
     async def accept_peer(self, request: web.Request) -> web.StreamResponse:
         """Serve a peer's incoming connection until it closes. Raises NotAVoter."""
-        certified = self._channel.voter(request.get_extra_info("peercert"))
+        try:
+            certified = self._channel.voter(request.get_extra_info("peercert"))
+        except NotAVoter as error:
+            message = "rejected a Raft connection from a non-voter action=peer_refused node=%s from=%s: %s"
+            self._log_refusal(logging.WARNING, message, request.remote, error)
+            raise
         socket = web.WebSocketResponse(compress=False, heartbeat=PING_S, max_msg_size=FRAME_BYTES_MAX)
         try:
             with self._handshakes.ask(request):
@@ -321,8 +342,9 @@ class PeerLinks:
             # The peer gave up while this process was stalled, so this response is never read.
             raise web.HTTPRequestTimeout from None
         except (HandshakeError, TimeoutError) as error:
-            # Logged as info, because the dialler retries several times a second. The dialler logs one warning.
-            logger.info("refused a peer action=link_refused node=%s from=%s: %s", self._node_id, request.remote, error)
+            # The dialler logs the warning.
+            message = "refused a peer action=link_refused node=%s from=%s: %s"
+            self._log_refusal(logging.INFO, message, request.remote, error)
             await socket.close()
             return socket
         older = self._incoming.get(peer_id)

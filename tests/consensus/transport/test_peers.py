@@ -246,6 +246,22 @@ async def test_peer_with_a_wrong_secret_or_cluster_id_is_refused(other: dict[str
     await two.stop()
 
 
+async def test_a_wrong_secret_is_logged_once_and_reported_until_it_is_right(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "ringraft")
+    ports = free_ports(2)
+    one, two = await links("n1", ports).start(), await links("n2", ports, secret="another").start()
+    for _ in range(3):
+        await until(lambda: one.links.refusals and two.links.refusals)
+        assert "secret" in two.links.refusals.pop("n1")
+    assert [caplog.text.count(f"action={action}") for action in ("link_refused", "link_handshake")] == [2, 2]
+    await two.stop()
+    two = await links("n2", ports).start()
+    await until(lambda: one.listener.up == {"n2"})
+    assert not one.links.refusals
+    await one.stop()
+    await two.stop()
+
+
 async def test_node_at_another_nodes_address_is_refused() -> None:
     ports = free_ports(3)
     one = await links("n1", ports).start()
