@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import os
 import signal
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 FIRST_PORT = 8770
+START_LOCK = "start.lock"
 RESTART_AFTER_S = 5.0
 POLL_S = 0.2
 STOP_S = 60.0
@@ -45,6 +47,11 @@ class Running:
     started_s: float
     directory: Path
     nodes: dict[str, dict[str, Any]]
+    port: int
+    """Its ``--port``. The voters listen elsewhere if one of their ports was taken."""
+
+    def has_port(self, port: int) -> bool:
+        return port == self.port or any(url.endswith(f":{port}") for url in self.urls)
 
     @property
     def urls(self) -> list[str]:
@@ -52,18 +59,25 @@ class Running:
         return [node["url"] for name, node in self.nodes.items() if name.startswith("n")]
 
 
-def state_path() -> Path:
-    """Return the path of the dev cluster's state file. Each user has at most one dev cluster."""
-    from ringraft.client.dev_cluster import DIRECTORY_NAME, STATE_FILE
+def _state_directory() -> Path:
+    """The directory with a state file for each of this user's dev clusters."""
+    from ringraft.client.dev_cluster import DIRECTORY_NAME
 
-    return private_directory(DIRECTORY_NAME) / STATE_FILE
+    return private_directory(DIRECTORY_NAME)
+
+
+def _state_files() -> dict[Path, Running | None]:
+    from ringraft.client.dev_cluster import STATE_FILES
+
+    return {path: read_running(path) for path in sorted(_state_directory().glob(STATE_FILES))}
 
 
 def read_running(path: Path) -> Running | None:
     """The running dev cluster, or None."""
     try:
         state = json.loads(path.read_text("utf-8"))
-        running = Running(state["pid"], state["started_s"], Path(state["directory"]), state["nodes"])
+        port = state.get("port", FIRST_PORT)
+        running = Running(state["pid"], state["started_s"], Path(state["directory"]), state["nodes"], port)
     except FileNotFoundError:
         return None
     except (ValueError, KeyError) as error:
@@ -71,12 +85,42 @@ def read_running(path: Path) -> Running | None:
     return running if _is_process(running.pid, running.started_s) else None
 
 
-def running_or_fail() -> Running:
-    """The running dev cluster. Raises CommandFailed if there is none."""
-    running = read_running(state_path())
-    if running is None:
+def running_or_fail(port: int | None) -> Running:
+    """The dev cluster that has ``port``, or else the only one. Raises CommandFailed."""
+    every = [one for one in _state_files().values() if one is not None]
+    if not every:
         raise CommandFailed(ExitCode.NOT_FOUND, "no dev cluster is running; start one with: ringraft dev")
-    return running
+    found = [one for one in every if port is None or one.has_port(port)]
+    choices = " or ".join(f"--port {one.port}" for one in every)
+    if not found:
+        raise CommandFailed(ExitCode.NOT_FOUND, f"no dev cluster has the port {port}; use {choices}")
+    if len(found) > 1 and port is None:
+        raise CommandFailed(ExitCode.USAGE, f"{len(found)} dev clusters are running; choose one with {choices}")
+    return min(found, key=lambda one: one.port != port)
+
+
+def _reserve(port: int, data_dir: Path | None) -> tuple[Path, Path, RunDirectory | None]:
+    """Write a new cluster's state file. Return it, the data directory, and that directory's lock if it is temporary.
+
+    Raises CommandFailed if a running cluster has the port or the directory.
+    """
+    from ringraft.client.dev_cluster import STATE_FILE
+
+    base, given = _state_directory(), data_dir and data_dir.resolve()
+    with (base / START_LOCK).open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for path, other in _state_files().items():
+            if other is None:
+                path.unlink(missing_ok=True)
+            elif other.has_port(port) or other.directory == given:
+                where, flag = (f"on port {port}", "--port") if other.has_port(port) else (f"in {given}", "--data-dir")
+                message = f"a dev cluster is already running {where} (pid {other.pid}); give this one another {flag}"
+                raise CommandFailed(ExitCode.USAGE, message)
+        path = base / (f"dev-{os.getpid()}.json" if (base / STATE_FILE).exists() else STATE_FILE)
+        scratch = RunDirectory(base, keep=False) if given is None else None
+        directory = scratch.path if scratch is not None else given or Path()
+        _write_state(path, LocalCluster(directory, 0, 0, port))
+    return path, directory, scratch
 
 
 def _is_process(pid: int, started_s: float) -> bool:
@@ -119,7 +163,7 @@ def dev(context: click.Context, /, **options: Any) -> int:
     """Run a local cluster for development.
 
     The cluster runs until Ctrl-C. It listens on loopback only and has no authentication, but only you can add games or
-    run commands on it. Run the subcommands in another terminal.
+    run commands on it. Run the subcommands in another terminal. A second cluster needs its own --port.
 
     \b
     Examples:
@@ -127,6 +171,8 @@ def dev(context: click.Context, /, **options: Any) -> int:
       ringraft dev --voters 1 --workers 4 --data-dir ./cluster
     """
     if context.invoked_subcommand is not None:
+        if context.get_parameter_source("port") is click.core.ParameterSource.COMMANDLINE:
+            context.default_map = {context.invoked_subcommand: {"port": options["port"]}}
         return ExitCode.OK
     return asyncio.run(_run(**options))
 
@@ -138,15 +184,8 @@ async def _run(
     from ringraft.client import Client
     from ringraft.client.dev_cluster import APPROVED
 
-    path = state_path()
-    already = read_running(path)
-    if already is not None:
-        raise CommandFailed(
-            ExitCode.USAGE, f"a dev cluster is already running at {already.urls[0]} (pid {already.pid})"
-        )
-    scratch = RunDirectory(path.parent, keep=False) if data_dir is None else None
-    directory = scratch.path if scratch is not None else (data_dir or Path()).resolve()
     settings = dict(_assignment(word) for word in assignments)
+    path, directory, scratch = _reserve(port, data_dir)
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
     try:
         (directory / APPROVED).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -192,6 +231,7 @@ def _write_state(path: Path, cluster: LocalCluster) -> None:
     }
     own = psutil.Process()
     state = {"pid": own.pid, "started_s": own.create_time(), "directory": str(cluster.directory), "nodes": nodes}
+    state["port"] = cluster.first_port
     temporary = path.with_suffix(".tmp")
     temporary.write_text(json.dumps(state, indent=2), "utf-8")
     temporary.replace(path)
@@ -213,7 +253,9 @@ def _print_next_steps(cluster: LocalCluster, leader_id: str) -> None:
         echo_err(f"  {name} game init mygame")
         echo_err(f"  {name} game add mygame{addr}")
     echo_err(f"  {name} status --watch{addr}")
-    echo_err(f"  {name} dev kill leader")
+    echo_err(
+        f"  {name} dev kill leader" + ("" if cluster.first_port == FIRST_PORT else f" --port {cluster.first_port}")
+    )
     if absent is not None:
         echo_err(f"the built-in games need {absent}")
 
@@ -253,16 +295,20 @@ class _Supervisor:
             echo_err(f"{node.node_id} is back at {node.url}")
 
 
+WHICH = click.option("--port", type=int, help="The cluster's port, if several are running.")
+
+
 @dev.command("status")
+@WHICH
 @with_output_options
-def dev_status(as_json: bool) -> int:
+def dev_status(port: int | None, as_json: bool) -> int:
     """List the dev cluster's nodes and log files.
 
     \b
     Examples:
       ringraft dev status
     """
-    running = running_or_fail()
+    running = running_or_fail(port)
     if as_json:
         print_json({"pid": running.pid, "directory": str(running.directory), "nodes": running.nodes})
         return ExitCode.OK
@@ -276,7 +322,8 @@ def dev_status(as_json: bool) -> int:
 
 @dev.command("kill")
 @click.argument("who", metavar="leader|NODE")
-def dev_kill(who: str) -> int:
+@WHICH
+def dev_kill(who: str, port: int | None) -> int:
     """Kill the leader or a named node with SIGKILL.
 
     If the leader was killed, prints its successor and how long the election took.
@@ -286,7 +333,7 @@ def dev_kill(who: str) -> int:
       ringraft dev kill leader
       ringraft dev kill w2
     """
-    return asyncio.run(_kill(running_or_fail(), who))
+    return asyncio.run(_kill(running_or_fail(port), who))
 
 
 async def _kill(running: Running, who: str) -> int:
@@ -330,14 +377,15 @@ def _is_child(pid: int, parent: int) -> bool:
 
 
 @dev.command("stop")
-def dev_stop() -> int:
+@WHICH
+def dev_stop(port: int | None) -> int:
     """Stop the dev cluster gracefully.
 
     \b
     Examples:
       ringraft dev stop
     """
-    running = running_or_fail()
+    running = running_or_fail(port)
     os.kill(running.pid, signal.SIGTERM)
     if not asyncio.run(_ended(running)):
         raise CommandFailed(ExitCode.UNKNOWN, f"pid {running.pid} is still stopping after {STOP_S:g} s")

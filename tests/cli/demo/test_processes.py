@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import tempfile
 import time
 from pathlib import Path
 
 import psutil
 import pytest
 
+from ringraft.client.dev_cluster import APPROVED, approval_directory
 from tests import forking
 from tests.cli.kit import DEADLINE_S, run, start_process, stop_process
 from tests.node.processes import free_ports
@@ -36,7 +38,7 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     try:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("http://127.0.0.1:")
-        second = run(tmp_path, "dev")
+        second = run(tmp_path, "dev", "--port", port)
         assert (second.returncode, "is already running" in second.stderr) == (2, True)
         killed = run(tmp_path, "dev", "kill", "leader")
         assert killed.returncode == 0, killed.stderr
@@ -49,6 +51,25 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     finally:
         assert stop_process(process) == 0
     assert run(tmp_path, "dev", "status").returncode == 4
+
+
+def test_two_dev_clusters_run_side_by_side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ports = dict(zip("ab", map(str, free_ports(2)), strict=True))
+    small = ("dev", "--voters", "1", "--workers", "0")
+    both = [start_process(tmp_path, *small, "--port", ports[one], "--data-dir", str(tmp_path / one)) for one in "ab"]
+    try:
+        urls = [process.stdout.readline().strip() for process in both]
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+        assert [approval_directory([url]) for url in urls] == [tmp_path / one / APPROVED for one in "ab"]
+        third = run(tmp_path, *small, "--port", "1", "--data-dir", str(tmp_path / "b"))
+        assert (third.returncode, "another --data-dir" in third.stderr) == (2, True)
+        unclear = run(tmp_path, "dev", "stop")
+        assert (unclear.returncode, f"--port {ports['b']}" in unclear.stderr) == (2, True)
+        assert run(tmp_path, "dev", "--port", ports["a"], "stop").returncode == 0
+        assert json.loads(run(tmp_path, "dev", "status", "--json").stdout)["directory"] == str(tmp_path / "b")
+        assert run(tmp_path, "dev", "stop", "--port", ports["a"]).returncode == 4
+    finally:
+        assert [stop_process(process) for process in both] == [0, 0]
 
 
 def test_killed_demo_leaves_nothing_running(tmp_path: Path) -> None:
