@@ -23,6 +23,8 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
 
     A lease is counted from the invocation of its claim or last renewal, on the test harness's clock. ``rate_max`` is
     the highest rate of a leader's clock relative to that clock. Lease durations are divided by it.
+
+    A claim that is repeated with its idempotency key returns the first grant, so it counts from the first invocation.
     """
     violations = []
     index = _LeaseIndex(history)
@@ -37,7 +39,7 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
             lease_s = float(op.args.get("lease_s", LEASE_DEFAULT_S))
             assert op.returned_s is not None
             for called_s, before_lease_s, before_token, before in holds.get(key, ()):
-                if before_token >= token or index.may_be_over(key, before_token, op.returned_s):
+                if before_token >= token or index.may_be_over(key, before_token, called_s, op.returned_s):
                     continue
                 renewed_s = index.renewed_s(key, before_token, called_s)
                 over_s = renewed_s + before_lease_s / rate_max
@@ -57,13 +59,14 @@ class _LeaseIndex:
 
     def __init__(self, history: History) -> None:
         self._over: dict[tuple[str, int], float] = {}
-        self._cancelled: dict[str, float] = {}
-        self._groups = inf
+        self._cancels: dict[tuple[str, str], list[tuple[float, float]]] = {}
+        """By ``("work_id", id)`` or ``("group", name)``: the first and last time at which each cancel can apply."""
+        self._group: dict[tuple[str, int], str | None] = {}
         self._renewed: dict[tuple[str, int], list[float]] = {}
         self._started: dict[tuple[str, int], float] = {}
         self._timeout_s: dict[str, float] = {}
         for op in history:
-            self._learn_timeouts(op)
+            self._learn_items(op)
             if op.verb == "start" and op.may_have_happened:
                 lease = (op.args["work_id"].lower(), op.args["token"])
                 self._started[lease] = min(self._started.get(lease, inf), op.invoked_s)
@@ -73,19 +76,18 @@ class _LeaseIndex:
                 for one in op.args["items"]:
                     self._end((one["work_id"].lower(), one["token"]), op.invoked_s)
             elif op.verb == "cancel" and op.ending is not Ending.NOT_APPLIED:
-                if op.args.get("work_id") is None:
-                    self._groups = min(self._groups, op.invoked_s)
-                else:
-                    name = op.args["work_id"].lower()
-                    self._cancelled[name] = min(self._cancelled.get(name, inf), op.invoked_s)
+                field = "group" if op.args.get("work_id") is None else "work_id"
+                last_s = inf if op.ending is Ending.UNKNOWN or op.returned_s is None else op.returned_s
+                self._cancels.setdefault((field, op.args[field].lower()), []).append((op.invoked_s, last_s))
             elif op.verb == "renew" and op.is_done and op.answer is not None:
                 for ref, renewal in zip(op.args["leases"], op.answer["leases"], strict=True):
                     if renewal["ok"]:
                         self._renewed.setdefault((ref["work_id"].lower(), ref["token"]), []).append(op.invoked_s)
 
-    def _learn_timeouts(self, op: Op) -> None:
+    def _learn_items(self, op: Op) -> None:
         claimed = op.answer["items"] if op.verb == "claim" and op.is_done and op.answer is not None else []
         for item in claimed:
+            self._group[item["work_id"].lower(), item["lease"]["token"]] = item.get("group")
             if item.get("timeout_s") is not None:
                 self._timeout_s[item["work_id"].lower()] = item["timeout_s"]
 
@@ -96,10 +98,12 @@ class _LeaseIndex:
     def _end(self, lease: tuple[str, int], at_s: float) -> None:
         self._over[lease] = min(self._over.get(lease, inf), at_s)
 
-    def may_be_over(self, name: str, token: int, by_s: float) -> bool:
-        """Return whether a client had asked to end the lease by ``by_s``."""
-        asked_s = (self._over.get((name, token), inf), self._cancelled.get(name, inf), self._groups)
-        return any(at_s <= by_s for at_s in asked_s)
+    def may_be_over(self, name: str, token: int, from_s: float, by_s: float) -> bool:
+        """Return whether a client can have ended the lease, which was claimed at ``from_s``, by ``by_s``."""
+        group = self._group.get((name, token)) or ""
+        cancels = (*self._cancels.get(("work_id", name), ()), *self._cancels.get(("group", group.lower()), ()))
+        is_cancelled = any(first_s <= by_s and from_s <= last_s for first_s, last_s in cancels)
+        return is_cancelled or self._over.get((name, token), inf) <= by_s
 
     def renewed_s(self, name: str, token: int, granted_s: float) -> float:
         """Return the invocation time of the last successful renewal, or of the grant."""

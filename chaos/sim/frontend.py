@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -19,9 +20,9 @@ from ringraft.api.server.verbs import Submission, Verb
 from ringraft.api.work.locks import Locks
 from ringraft.auth.principals import ANYBODY
 from ringraft.auth.problems import Problem
-from ringraft.consensus.base import ProposalError
+from ringraft.consensus.base import Leadership, ProposalError, Role
 from ringraft.replica.replica import Replica, WaitersFull
-from ringraft.state.model import Command, Done, Limits, Outcome, Rejected
+from ringraft.state.model import Command, Done, Epoch, Limits, Outcome, Rejected
 
 LIMITS = Limits(lease_min_ms=100)
 SUBMISSION = Submission(LIMITS)
@@ -55,6 +56,8 @@ class Answer:
     body: dict[str, Any] | None = None
     code: str | None = None
     """The API's error code, which a forwarding node needs."""
+    leadership: Leadership | None = None
+    """The headers ``X-Ringraft-Leader`` and ``X-Ringraft-Term``. A forwarded answer keeps the other node's."""
 
 
 NOT_APPLIED = Answer(Ending.NOT_APPLIED)
@@ -64,7 +67,16 @@ UNKNOWN = Answer(Ending.UNKNOWN)
 class Frontend:
     """A node's request handler."""
 
-    def __init__(self, node_id: str, loop: NodeLoop, replica: Replica, calls: Calls, rng: random.Random) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        loop: NodeLoop,
+        replica: Replica,
+        calls: Calls,
+        rng: random.Random,
+        on_leader_reported: Callable[[str, str | None, Epoch], None],
+    ) -> None:
+        self._on_leader_reported = on_leader_reported
         self.node_id = node_id
         self._loop = loop
         self._replica = replica
@@ -78,6 +90,17 @@ class Frontend:
 
     async def serve(self, request: Request) -> Answer:
         """Serve a request within its deadline plus its long-poll time."""
+        answer = await self._serve(request)
+        status = self._replica.status()
+        leadership = answer.leadership or Leadership(status.acting_leader_id, status.epoch)
+        self._on_leader_reported(self.node_id, leadership.leader_id, leadership.epoch)
+        # ``/status`` is answered from the node's own view.
+        self._on_leader_reported(self.node_id, status.acting_leader_id, status.epoch)
+        if status.role is Role.LEADER:
+            self._on_leader_reported(self.node_id, self.node_id, status.epoch)
+        return replace(answer, leadership=leadership)
+
+    async def _serve(self, request: Request) -> Answer:
         if request.verb == "get":
             return await self._get(request)
         verb = VERBS[request.verb]

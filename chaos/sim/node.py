@@ -387,7 +387,7 @@ class Process:
         self.consensus.watcher = self._before_apply
         self.consensus.monitors = world.monitors
         self.replica.attach(self.consensus)
-        self.frontend = Frontend(self.node_id, loop, self.replica, world.calls, rng)
+        self.frontend = Frontend(self.node_id, loop, self.replica, world.calls, rng, world.monitors.on_leader_reported)
         self.membership: SimMembership | None = None
         self.is_ready = False
 

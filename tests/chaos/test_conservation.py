@@ -136,6 +136,17 @@ def test_leases_that_overlap_in_real_time_are_reported() -> None:
     assert leases.check(History(early), [], rate_max=2.0) == []
 
 
+def test_only_a_cancel_that_can_have_ended_a_lease_excuses_an_overlap() -> None:
+    early = [claim(5, "a", 1), claim(20, "a", 2)]
+    early[0].answer["items"][0]["group"] = "g"
+
+    def is_excused(at_s: int, ending: Ending = Ending.DONE, **what: str) -> bool:
+        return not leases.check(History([*early, op(at_s, "cancel", what, {"count": 1}, ending=ending)]), [])
+
+    assert is_excused(10, work_id="a") and is_excused(10, group="g") and is_excused(1, Ending.UNKNOWN, group="g")
+    assert not any((is_excused(10, group="other"), is_excused(1, group="g"), is_excused(1, work_id="a")))
+
+
 def test_a_renewed_lease_lasts_longer() -> None:
     renewed = op(
         25,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import cast
 
 from chaos.checkers.history import Ending
@@ -33,6 +34,9 @@ class FakeCluster:
         self.keys.append(command.key.key if command.key is not None else None)
         return self._outcome
 
+    def status(self) -> SimpleNamespace:
+        return SimpleNamespace(acting_leader_id="n2", epoch=(0, 1), role=None)
+
     def begin(self, source: str, loop: object, target: str, request: Request, end: End) -> None:
         self.keys.append(request.key)
         end("no_answer", None)
@@ -41,7 +45,7 @@ class FakeCluster:
 def serve(cluster: FakeCluster, request: Request) -> Answer:
     async def ask() -> Answer:
         loop = cast(NodeLoop, asyncio.get_running_loop())
-        frontend = Frontend("n1", loop, cast(Replica, cluster), cast(Calls, cluster), random.Random(0))
+        frontend = Frontend("n1", loop, cast(Replica, cluster), cast(Calls, cluster), random.Random(0), lambda *_: None)
         serving = asyncio.ensure_future(frontend.serve(request))
         while not serving.done():
             frontend.leadership_changed()
