@@ -68,11 +68,22 @@ async def collect(client: Client) -> Answer:
         # Release 0.1 refuses the parameter.
         events = await client.get("/events")
     rows = cluster["voters"]
-    answers = await asyncio.gather(*(_ask(client, row["url"], "/raft/status", deadline_s=VOTER_S) for row in rows))
+    answers, healths = await asyncio.gather(
+        *(
+            asyncio.gather(*(_ask(client, row["url"], path, deadline_s=VOTER_S) for row in rows))
+            for path in ("/raft/status", "/health")
+        )
+    )
     own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
     seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
     loops = await _ask(client, cluster.get("url"), f"/loop/list?limit={LOOPS_READ}")
     return seen | {
+        "failed_checks": [
+            {"node_id": row["node_id"], **check}
+            for row, one in zip(rows, healths, strict=True)
+            for check in (one or {}).get("checks", ())
+            if not check["ok"]
+        ],
         "loops": loops["items"] if loops else [],
         "file_problems": await file_problems(client, cluster) or [],
     }

@@ -22,6 +22,9 @@ DEMANDS_SHOWN = 3
 NAMES_SHOWN = 3
 """The most node or GPU names in one table cell. The rest appear as "and N more"."""
 
+CHECKS_SHOWN = ("archive", "links", "loops")
+"""The checks of each voter's ``/health`` that the leader's status does not cover."""
+
 WORKER_STATES = ("alive", "suspect", "dead", "left")
 STYLES = {"ok": "bold green", "degraded": "bold yellow"}
 """The colour of each health state. Any other state is red."""
@@ -39,15 +42,18 @@ def health(seen: Answer) -> tuple[str, str]:
     """Return the cluster's health state, such as ``ok`` or ``no quorum``, and the reason for it."""
     cluster, work = seen["status"], seen["work"]
     votes, needed = len(cluster["voters"]), cluster["quorum_size"]
+    failed = [one for one in seen.get("failed_checks", ()) if one["name"] in CHECKS_SHOWN]
+    cause = "".join(f"{one['node_id']}: {clip(one['detail'], DEMAND_CHARS_MAX)}" for one in failed[:1])
     if not cluster["has_quorum"]:
-        return "no quorum", f"{cluster['voters_alive']} of {votes} voters answer, {needed} are needed; writes fail"
+        why = f"{cluster['voters_alive']} of {votes} voters answer, {needed} are needed; writes fail"
+        return "no quorum", f"{why}; {cause}" if cause else why
     if not cluster["leader_id"]:
         return "no leader", "an election is in progress; writes are waiting"
     down = [voter["node_id"] for voter in cluster["voters"] if not voter.get("alive", True)]
     if down:
         left = len(cluster["voters"]) - len(down) - needed
         spare = f"{plural(left, 'more failure')} can be tolerated" if left else "the next failure stops writes"
-        return "degraded", f"no answer from {names(down)}; writes work, {spare}"
+        return "degraded", f"no answer from {names(down)}; writes work, {spare}" + (cause and f"; {cause}")
     if fault := (cluster.get("store") or {}).get("fault"):
         return "degraded", fault
     if urgent := [one for one in seen.get("file_problems", ()) if one["is_urgent"]]:
@@ -57,6 +63,8 @@ def health(seen: Answer) -> tuple[str, str]:
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
     if failing:
         return "degraded", f"background loop {names(failing)} is failing on {cluster['node_id']}; see its log"
+    if cause:
+        return "degraded", cause
     return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
 
 

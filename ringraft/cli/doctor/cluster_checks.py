@@ -34,6 +34,8 @@ HEALTH_FIXES = {
     "voter": "wait until the node has caught up, or add it with: ringraft node members add",
     "leader": "see the quorum line of this report", "quorum": "see the quorum line of this report",
     "store": "fix the object store or the voter's data.store settings; files and uploads wait, and then catch up",
+    "archive": "check the disk, and close other programs that have state.db open; the node then catches up",
+    "links": "give every voter the same secret, list of voters and certificate authority",
     "log": "read the node's log",
     "cluster": "check --join and the network path to the voters",
     "process": "wait until the node is running, or start it",

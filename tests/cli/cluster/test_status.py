@@ -93,3 +93,8 @@ def test_health_has_a_state_a_reason_and_an_exit_code(
     data = status_data(**more)
     found, why = health(data)
     assert (found, reason in why, exit_code_of(data)) == (state, True, code), why
+
+
+def test_a_followers_archive_that_does_not_drain_degrades_the_cluster() -> None:
+    failed = {"node_id": "n2", "name": "archive", "ok": False, "detail": "state.db cannot be written"}
+    assert health({**status_data(), "failed_checks": [failed]}) == ("degraded", "n2: state.db cannot be written")
