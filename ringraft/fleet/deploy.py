@@ -16,15 +16,13 @@ from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import SignatureError, check
 from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
-from ringraft.fleet.unit import STORE_KEYS, unit_text
+from ringraft.fleet.unit import STOP_S, STORE_KEYS, WORKER_STOP_S, unit_text
 from ringraft.tls.authority import InvalidAuthority
 
 INSTALL_S = 3600.0
 CONFIGURE_S = 150.0
 SWITCH_S = 30.0
 START_S = 150.0
-STOP_S = 90.0
-"""Time that a node gets to stop before it is killed. It covers ``worker.drain_s`` and a leadership transfer."""
 ANSWER_S = 30.0
 PROMOTION_POLL_S = 5.0
 UNIT_FILE = "ringraft-node.service"
@@ -327,12 +325,13 @@ async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) ->
             )
 
 
-async def stop_node(pool: HostPool, host: Host) -> None:
-    """Stop the node gracefully."""
+async def stop_node(pool: HostPool, host: Host, *, voters_work: bool = False) -> None:
+    """Stop the node gracefully. A worker's programs get their whole grace period."""
+    wait_s = STOP_S if host.is_voter and not voters_work else WORKER_STOP_S
     remote = await pool.remote(host)
-    done = await remote.call("stop", timeout_s=STOP_S + ANSWER_S, wait_s=STOP_S)
+    done = await remote.call("stop", timeout_s=wait_s + ANSWER_S, wait_s=wait_s)
     if done["killed"]:
-        pool.report(host.name, f"did not stop within {STOP_S:.0f} s and was killed")
+        pool.report(host.name, f"did not stop within {wait_s} s and was killed")
 
 
 async def check_coverage(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:

@@ -5,7 +5,12 @@ from __future__ import annotations
 from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
 
 STOP_S = 90
-"""systemd's stop timeout. It is longer than ``worker.drain_s`` plus a leadership transfer."""
+"""The time that a node without a worker gets to stop. It covers a leadership transfer."""
+WORKER_STOP_S = 3600 + 600 + STOP_S
+"""The time that a worker gets: the longest grace period of an item, and then the upload of its checkpoint.
+
+It is only a limit. A worker exits as soon as its programs have.
+"""
 
 HARDENING = """\
 DynamicUser=yes
@@ -108,7 +113,7 @@ LogsDirectory=ringraft
 RestartSec=2
 RestartPreventExitStatus=2
 KillMode=mixed
-TimeoutStopSec={STOP_S}
+TimeoutStopSec={STOP_S if only_votes else WORKER_STOP_S}
 LimitNOFILE=65536
 {HARDENING}{VOTER_ONLY if only_votes else WORKS}
 [Install]

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ringraft.fleet.deploy import (
     RELEASES_KEPT,
-    STOP_S,
     SWITCH_S,
     Deployment,
     configure,
@@ -29,6 +29,7 @@ from ringraft.fleet.hosts import Host, names
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, Wave, is_caught_up, stop_blocker, successor, waves
 from ringraft.fleet.survey import ask, running_scheme, view
+from ringraft.fleet.unit import STOP_S
 
 POLL_S = 0.5
 TRANSFER_S = 10.0
@@ -197,7 +198,7 @@ class Update:
         earlier: str | None = seen["current"]
         settings: dict[str, str | None] = {}
         self.pool.report(host.name, "stopping")
-        await stop_node(self.pool, host)
+        await self._stop(host)
         remote = await self.pool.remote(host)
         try:
             await remote.call("switch", timeout_s=SWITCH_S, release=target)
@@ -220,13 +221,28 @@ class Update:
             host.name, f"runs {target}, " + ("restarted" if earlier == target else f"previously {earlier or 'none'}")
         )
 
+    async def _stop(self, host: Host) -> None:
+        """Stop the node. A long grace period may outlast the lock's TTL, so the lock is renewed meanwhile."""
+
+        async def keep_lock() -> None:
+            while True:
+                await asyncio.sleep(STOP_S)
+                with suppress(HostFailed):  # The renewal before the next wave stops an update that has lost its lock.
+                    await self._renew()
+
+        keeping = asyncio.create_task(keep_lock())
+        try:
+            await stop_node(self.pool, host, voters_work=self.plan.cluster.voters_work)
+        finally:
+            keeping.cancel()
+
     async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._probed[host.name]["current"], self._probed[host.name]["previous"]
         self.pool.report(host.name, f"unhealthy on release {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.pool.remote(host)
         try:
-            await stop_node(self.pool, host)
+            await self._stop(host)
             await remote.call("revert", timeout_s=SWITCH_S, release=earlier, previous=previous)
             await restore_settings(self.pool, host, settings)
             await start_node(self.pool, host, None)

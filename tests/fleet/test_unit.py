@@ -9,7 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.item_fields import GRACE_S
+from ringraft.base.schema import Checker
+from ringraft.fleet.onhost.prefix import SYSTEMCTL_STOP_S
 from ringraft.fleet.unit import unit_text
+from ringraft.worker.leases.slots import REPORT_S_MAX, SAVE_S_MAX
 
 ANALYZE = shutil.which("systemd-analyze")
 EXPOSURE_MAX = {True: 2.0, False: 3.0}
@@ -55,3 +59,10 @@ def test_a_workers_unit_does_not_block_gpu_access() -> None:
     (before,) = [line for line in lines if line.startswith("ExecStartPre=-+")]
     assert "modprobe nvidia-uvm" in before
     assert "ExecStartPre" not in unit_text("/opt/ringraft", only_votes=True, has_secret=True)
+
+
+def test_a_workers_unit_waits_for_the_longest_grace_period_and_the_checkpoint() -> None:
+    text = unit_text("/opt/ringraft", only_votes=False, has_secret=True)
+    stop_s = int(text.partition("TimeoutStopSec=")[2].split()[0])
+    assert not Checker(GRACE_S).accepts(stop_s - SAVE_S_MAX - REPORT_S_MAX)
+    assert stop_s < SYSTEMCTL_STOP_S

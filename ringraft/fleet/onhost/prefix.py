@@ -13,6 +13,8 @@ LOG_LINES = 8
 LOG_BYTES = 16 * 1024
 OUTPUT_CHARS = 2000
 SYSTEMCTL_S = 120
+SYSTEMCTL_STOP_S = 7200
+"""Longer than any unit's ``TimeoutStopSec``, after which systemd kills the node."""
 TOKEN_START = "rrt_"
 UNIT = "ringraft-node"
 UNIT_FILE = Path("/etc/systemd/system") / (UNIT + ".service")
@@ -125,7 +127,7 @@ def run(command: list[str], timeout_s: float) -> tuple[int, str]:
 
 
 def systemctl(*words: str) -> str:
-    code, output = run(["systemctl", *words], SYSTEMCTL_S)
+    code, output = run(["systemctl", *words], SYSTEMCTL_STOP_S if words[0] == "stop" else SYSTEMCTL_S)
     if code:
         raise Refused("systemd", f"systemctl {' '.join(words)}: {output.strip()[-OUTPUT_CHARS:]}")
     return output
