@@ -246,3 +246,14 @@ def test_the_limit_of_a_group_does_not_end_a_long_loop():
     for number in range(1, 5):
         finish(queue, queue.claim()[0], {"state": "running"}, then=step(f"{LOOP}.{number}"))
     assert code(queue.do(ops.Add(new_item("guest", group=LOOP)))) == "queue_full"
+
+
+@pytest.mark.parametrize("is_endless", [True, False])
+def test_a_trainer_that_adds_its_own_gauntlet_is_judged_in_its_loop_or_experiment(is_endless):
+    queue = started() if is_endless else Queue()
+    if not is_endless:
+        create(queue, "play", item_units=2, experiment="a")
+        create(queue, "train", work_type="training", games=2, window=1, experiment="a")
+    own = new_item(work_type="plan", class_key=HEX)
+    gate = queue.item(finish(queue, next_training(queue), {"model": sha(queue)}, then=own)["then"])
+    assert gate["work_id"] == f"{LOOP}.g1.gate" if is_endless else gate["game_dataset"]["name"] == "a"

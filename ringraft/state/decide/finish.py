@@ -61,8 +61,8 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     faults = payload_faults(op, tables.limits)
     feeds_training = item.spec.new.work_type in TRAINING_TYPES
     model = model_of(tables, item, op.result, op.artifacts) if feeds_training else None
-    if model is not None and op.then is None:
-        op = replace(op, then=_evaluation_plan(tables, item, model))
+    if model is not None and (op.then is None or _has_own_judge(tables, item, op.then)):
+        op = replace(op, then=_evaluation_plan(tables, item, model) or op.then)
     planned: NewItems | None = None
     if op.spawn or op.then is not None:
         planned = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
@@ -110,6 +110,13 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
         return Decision(_completed(end), items, events, records=records)
     items |= planned.items
     return Decision(_completed(end), items, events + planned.events, added=len(planned.items), records=records)
+
+
+def _has_own_judge(tables: Tables, training: Item, then: NewItem) -> bool:
+    """Whether the cluster's gauntlet replaces the trainer's ``then``, which knows neither loop nor experiment."""
+    if training.spec.minted is not None and loops.loop_of(tables, training) is not None:
+        return True
+    return then.work_type == PLAN_TYPE and bool(training.spec.new.experiment) and not then.experiment
 
 
 def _evaluation_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
