@@ -177,6 +177,7 @@ worker:
   secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
   setup_timeout_s: 3600    # timeout of a bundle's setup command; enough to install PyTorch over a slow link
   bundle_cache_gb: 20      # cache of bundles and their setup output; above this size the least recently used idle ones are removed
+  cache_gb: null           # limit of the worker's models, games, checkpoints and trainer states; the least recently used idle ones go first; null: only the disk limits them
 
 events:
   ring_size: 10000         # newest events kept in memory for /events; a reader that is further behind gets a "lost" marker

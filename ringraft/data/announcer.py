@@ -7,16 +7,17 @@ behind NAT.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable, Mapping
-from itertools import islice
 from typing import Any, Final, Protocol
 
 from ringraft.client import ClientError
 from ringraft.data.download import Peer
-from ringraft.data.files import Files
-from ringraft.data.inventory import FileInfo, Inventory, differences
+from ringraft.data.files import NEWEST_MAX, Files
+from ringraft.data.inventory import Changes, Folder, Inventory, changes
+from ringraft.data.plan import ONLY_HERE_MAX
 from ringraft.data.store import IDLE_S, StoreError
 from ringraft.data.transfer import COPY, TransferFailed, Transfers
 
@@ -56,17 +57,18 @@ class Announcer:
         self._leader = leader
         self._locate = locate
         self._every_s = every_s
-        self._inventory = Inventory(files.store)
+        self._inventory = Inventory(files)
+        self._is_listed = False
         self._catalog: str | None = None
         """The id of the leader's catalog that has received ``_announced``; None before the first announcement."""
-        self._announced: dict[str, float] = {}
-        """The announced files, each with the time it was stored or last used."""
+        self._announced: dict[str, Folder] = {}
+        self._has_backlog = False
+        """Whether changes of the last scan are still to be announced."""
         self._faults: list[dict[str, str]] = []
         self._fetching: dict[str, asyncio.Task[None]] = {}
         self._fetch_slots = asyncio.Semaphore(FETCHES_AT_ONCE)
         self._changed = asyncio.Event()
-        self.trainers: tuple[str, ...] = ()
-        """The nodes that should get self-play files first, according to the leader."""
+        files.only_here = None
 
     def has(self, sha256: str) -> bool:
         """Whether the file was in the store at the last scan. Does not read the disk."""
@@ -93,25 +95,23 @@ class Announcer:
         Returns whether more changes wait.
         """
         try:
-            present = await self._files.on_disk(self._announceable)
-            room_bytes = await self._files.on_disk(self._files.store.room_bytes)
+            found = await self._changes()
+            room_bytes = await self._files.on_disk(self._files.store.offered_bytes)
         except OSError as fault:
             log.error("cannot list the content store action=files_unlisted fault=%s", fault)
             return False
-        new, gone = await self._files.on_disk(differences, present, self._announced)
-        some = dict(islice(new.items(), FILES_PER_ANNOUNCEMENT))
-        gone, faults = gone[:FILES_PER_ANNOUNCEMENT], self._faults[:FAULTS_ANNOUNCED_MAX]
+        faults, self._has_backlog = self._faults[:FAULTS_ANNOUNCED_MAX], False
         now_s = time.time()
         body = {
             "node_id": self._node_id,
             "catalog": self._catalog,
-            "is_all": len(some) == len(new),
+            "is_all": found.is_all,
             "room_bytes": max(0, room_bytes),
             "files": [
                 {"sha256": name, "size_bytes": each.size_bytes, "age_s": round(max(0.0, now_s - each.used_wall_s), 1)}
-                for name, each in some.items()
+                for name, each in found.new.items()
             ],
-            "gone": gone,
+            "gone": found.gone,
             "faults": faults,
         }
         try:
@@ -124,28 +124,34 @@ class Announcer:
             self._catalog, self._announced = None, {}
             return True
         self._catalog = answer["catalog"]
-        self._announced |= {name: each.used_wall_s for name, each in some.items()}
-        for name in gone:
-            del self._announced[name]
+        self._announced |= found.announced
+        self._has_backlog = not found.is_all
         del self._faults[: len(faults)]
         await self._carry_out(answer)
-        return len(some) < len(new)
+        return self._has_backlog
 
-    def _announceable(self) -> dict[str, FileInfo]:
-        """Return the files to report to the leader.
+    async def _changes(self) -> Changes:
+        if not self._has_backlog:
+            await self._inventory.scan()
+        if not self._is_listed:
+            self._files.note_earlier(await self._files.on_disk(self._inventory.newest, NEWEST_MAX))
+            self._is_listed = True
+        hidden = set() if self.transfers.is_durable else await self._files.on_disk(self._being_uploaded)
+        folders = self._inventory.folders
+        return await self._files.on_disk(changes, folders, self._announced, hidden, FILES_PER_ANNOUNCEMENT)
 
-        A worker omits its new checkpoints, because the leader would order copies that compete with the worker's own
-        upload.
-        """
-        present = self._inventory.scan()
-        if not self.transfers.is_durable:
-            for sha256 in self._files.store.checkpoint_files():
-                if sha256 in present and time.time() - present[sha256].used_wall_s < IDLE_S:
-                    del present[sha256]
-        return present
+    def _being_uploaded(self) -> set[str]:
+        """The files that a worker does not announce yet: the leader would order a voter to fetch them a second time."""
+        store, hidden = self._files.store, self._files.unsent()
+        for sha256 in store.checkpoint_files():
+            with contextlib.suppress(FileNotFoundError):
+                if time.time() - store.path(sha256).stat().st_mtime < IDLE_S:
+                    hidden.add(sha256)
+        return hidden
 
     async def _carry_out(self, answer: Mapping[str, Any]) -> None:
-        self.trainers = tuple(answer["trainers"])
+        if not self.transfers.is_durable and (only_here := answer.get("only_here", ())) is not None:
+            self._files.only_here = frozenset(only_here) if len(only_here) < ONLY_HERE_MAX else None
         for order in answer["fetch"]:
             if order["sha256"] not in self._fetching:
                 task = asyncio.create_task(self._fetch(order["sha256"], order["from"]))

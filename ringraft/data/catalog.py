@@ -3,39 +3,38 @@
 The catalog lasts for one leader's term and is not in the Raft log. A new leader starts with an empty one, and every
 node sends its full inventory. A node reports only its own files. A file's age is taken from the voters that hold it, if
 any do. This module does no I/O and takes the time as an argument.
+
+A file's entry is one integer, with a bit for each node that holds it, in one of ``SHARDS`` dictionaries. So Python's
+garbage collector has nothing to visit, and no step on the event loop touches more than one shard.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final
 
 from ringraft.data.plan import Copy, File, Link, Plan, Removal
 
-FILES_MAX: Final = 1_000_000
-"""Maximum number of tracked files, at about 300 bytes each. Further announced files are ignored."""
+FILES_MAX: Final = 2_000_000
+"""Maximum number of tracked files, at about 200 bytes each. Further files are counted in ``NodeReport.untracked``."""
 ORDER_S: Final = 600.0
 """Time allowed for a node to fetch a file before another node may be chosen. Large files get more time."""
 REMOVAL_S: Final = 60.0
 """A removal that was not delivered within this time is planned again, since an item may refer to the file by then."""
 ORDERS_AT_ONCE: Final = 64
 FAULTS_KEPT: Final = 20
-SWEPT_AT_ONCE: Final = 500
-"""Files that ``sweep`` processes between two yields, which takes about a millisecond."""
+SHARDS: Final = 1024
 
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """The size and holders of one file. Entries are immutable, so another thread can read a list of them."""
-
-    size_bytes: int
-    holders: frozenset[str]
-    since_s: float
-    """When the newest copy was stored. Using the newest means that one wrong clock cannot expire a file."""
-    voter_since_s: float | None = None
-    """When the newest copy on a voter was stored."""
+# An entry's fields, from the lowest bits: the size, when the newest copy was stored, when the newest copy on a voter
+# was stored (0 without one), and the holders. Using the newest copy means that one wrong clock cannot expire a file.
+_BITS: Final = 48
+_FIELD: Final = (1 << _BITS) - 1
+_HOLDERS: Final = 3 * _BITS
+_ZERO_MS: Final = 1 << _BITS - 1
+"""Added to times, which may be negative."""
 
 
 @dataclass(slots=True)
@@ -43,12 +42,19 @@ class NodeReport:
     """The files and free space that one node has reported to the leader."""
 
     node_id: str
+    bit: int
     at_s: float
+    grown_s: float
+    """When the node last announced a file for the first time."""
     room_bytes: int = 0
     is_all: bool = False
     """True once the node has announced its whole inventory."""
-    files: set[str] = field(default_factory=set)
+    is_planned: bool = False
+    """True once a plan was made with that inventory."""
+    files: int = 0
     size_bytes: int = 0
+    untracked: int = 0
+    """The files that the node announced while the catalog was full."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,34 +79,44 @@ class Catalog:
         self.faults: list[dict[str, Any]] = []
         self._rate = link_bytes_per_s
         self._link_bytes = link_bytes
-        self._files: dict[str, Entry] = {}
-        self._sets: dict[frozenset[str], frozenset[str]] = {}
-        """Interned sets of holders; there are far fewer distinct sets than files."""
+        self._shards: list[dict[str, int]] = [{} for _ in range(SHARDS)]
+        self._count = 0
+        self._by_holders: Counter[int] = Counter()
+        """The number of files for each set of holders. There are far fewer such sets than files."""
+        self._names: dict[int, frozenset[str]] = {}
         self._links: dict[Link, tuple[int, float]] = {}
         self._orders: dict[str, dict[str, Order]] = {}
         self._removals: dict[str, dict[str, tuple[Removal, float]]] = {}
         """By node and file: the removal, and the deadline for delivering it."""
-        self._leaving: dict[str, set[str]] = {}
-        """For each forgotten node, the files that ``sweep`` has yet to drop. A node may have a hundred thousand."""
+        self._leaving = 0
+        """The bits of forgotten nodes that ``sweep`` has yet to clear."""
 
     # Announcements.
 
     def take(self, announcement: Mapping[str, Any], now_s: float, *, is_voter: bool) -> bool:
         """Apply a node's validated report of its files.
 
-        Returns False if it is a delta against another leader's catalog.
+        Returns False if the node must announce all its files again: it has sent a delta against another leader's
+        catalog, or its untracked files fit now.
         """
         node_id = announcement["node_id"]
         if announcement.get("catalog") is None:
             self.forget(node_id)
         elif announcement["catalog"] != self.catalog_id or node_id not in self.nodes:
             return False
-        report = self.nodes.setdefault(node_id, NodeReport(node_id, now_s))
+        elif 0 < self.nodes[node_id].untracked <= FILES_MAX - self._count:
+            return False
+        if (report := self.nodes.get(node_id)) is None:
+            used = self._leaving | sum(one.bit for one in self.nodes.values())
+            report = self.nodes[node_id] = NodeReport(node_id, ~used & used + 1, now_s, now_s)
+        before = report.files
         report.at_s, report.room_bytes, report.is_all = now_s, announcement["room_bytes"], announcement["is_all"]
         orders = self._orders.get(node_id, {})
         for file in announcement.get("files", ()):
             self._put(report, file["sha256"], file["size_bytes"], now_s - file["age_s"], is_voter=is_voter)
             orders.pop(file["sha256"], None)
+        if report.files > before:
+            report.grown_s = now_s
         for sha256 in announcement.get("gone", ()):
             self._drop(report, sha256)
             self._removals.get(node_id, {}).pop(sha256, None)
@@ -110,82 +126,118 @@ class Catalog:
         return True
 
     def forget(self, node_id: str) -> None:
-        """Drop a node and its pending copy and delete orders.
-
-        Its copies stop counting once ``sweep`` has processed them.
-        """
+        """Drop a node, its copies and its pending orders. ``sweep`` frees the memory."""
         report = self.nodes.pop(node_id, None)
-        if report is not None:
-            self._leaving.setdefault(node_id, set()).update(report.files)
+        if report is not None and report.files:
+            self._leaving |= report.bit
+        self._names.clear()
         self._orders.pop(node_id, None)
         self._removals.pop(node_id, None)
 
     def sweep(self) -> Iterator[None]:
-        """Drop the copies on nodes passed to ``forget``. Yields regularly, so that the event loop is not blocked."""
-        while self._leaving:
-            node_id, files = next(iter(self._leaving.items()))
-            for _ in range(min(SWEPT_AT_ONCE, len(files))):
-                self._remove(node_id, files.pop())
-            if not files:
-                del self._leaving[node_id]
-            yield
+        """Clear the copies of forgotten nodes from the entries. Yields after each shard."""
+        while leaving := self._leaving:
+            bits = leaving << _HOLDERS
+            for shard in filter(None, self._shards):
+                for sha256 in [sha256 for sha256, entry in shard.items() if entry & bits]:
+                    self._set(shard, sha256, shard[sha256] & ~bits)
+                yield
+            self._leaving &= ~leaving
+            self._names.clear()
 
     def _put(self, report: NodeReport, sha256: str, size_bytes: int, since_s: float, *, is_voter: bool) -> None:
-        known = self._files.get(sha256)
-        if known is None and len(self._files) >= FILES_MAX:
+        shard = self._shard(sha256)
+        known = shard.get(sha256, 0)
+        if not known and self._count >= FILES_MAX:
+            report.untracked += 1
             return
-        if known is None:
-            known = Entry(size_bytes, frozenset(), since_s)
-        self._leaving.get(report.node_id, set()).discard(sha256)
-        if sha256 not in report.files:
-            report.files.add(sha256)
-            report.size_bytes += size_bytes
-        voter_s = known.voter_since_s
-        if is_voter:
-            voter_s = since_s if voter_s is None else max(voter_s, since_s)
+        holders, since = known >> _HOLDERS, min(max(1, round(since_s * 1000) + _ZERO_MS), _FIELD)
         # If nodes report different sizes, trust a voter.
-        size = size_bytes if is_voter else known.size_bytes
-        self._files[sha256] = Entry(
-            size, self._shared(known.holders | {report.node_id}), max(known.since_s, since_s), voter_s
-        )
+        size = min(size_bytes, _FIELD) if is_voter or not known else known & _FIELD
+        if not holders & report.bit:
+            report.files += 1
+            report.size_bytes += size
+        voter_since = max(known >> 2 * _BITS & _FIELD, since if is_voter else 0)
+        since = max(known >> _BITS & _FIELD, since)
+        self._set(shard, sha256, (holders | report.bit) << _HOLDERS | voter_since << 2 * _BITS | since << _BITS | size)
 
     def _drop(self, report: NodeReport, sha256: str) -> None:
-        if sha256 not in report.files:
-            return
-        report.files.discard(sha256)
-        report.size_bytes -= min(report.size_bytes, self._files[sha256].size_bytes)
-        self._remove(report.node_id, sha256)
+        shard = self._shard(sha256)
+        if (known := shard.get(sha256, 0)) >> _HOLDERS & report.bit:
+            report.files -= 1
+            report.size_bytes -= min(report.size_bytes, known & _FIELD)
+            self._set(shard, sha256, known ^ report.bit << _HOLDERS)
+        elif report.untracked:
+            report.untracked -= 1
 
-    def _remove(self, node_id: str, sha256: str) -> None:
-        known = self._files[sha256]
-        holders = known.holders - {node_id}
-        if holders:
-            kept = Entry(known.size_bytes, self._shared(holders), known.since_s, known.voter_since_s)
-            self._files[sha256] = kept
+    def _set(self, shard: dict[str, int], sha256: str, entry: int) -> None:
+        """Replace an entry, or delete it if it has no holders."""
+        if before := shard.get(sha256, 0) >> _HOLDERS:
+            self._count -= 1
+            self._by_holders[before] -= 1
+            if not self._by_holders[before]:
+                self._by_holders.pop(before)
+                self._names.pop(before, None)
+        if holders := entry >> _HOLDERS:
+            self._count += 1
+            self._by_holders[holders] += 1
+            shard[sha256] = entry
         else:
-            del self._files[sha256]
+            del shard[sha256]
 
-    def _shared(self, holders: frozenset[str]) -> frozenset[str]:
-        return self._sets.setdefault(holders, holders)
+    def _shard(self, sha256: str) -> dict[str, int]:
+        return self._shards[hash(sha256) % SHARDS]
+
+    def _named(self, holders: int) -> frozenset[str]:
+        if (names := self._names.get(holders)) is None:
+            names = self._names[holders] = frozenset(name for name, one in self.nodes.items() if one.bit & holders)
+        return names
 
     # Queries.
 
     def __len__(self) -> int:
-        return len(self._files)
+        return self._count
 
     def holders(self, sha256: str) -> tuple[int, frozenset[str]] | None:
         """The size of a file and the nodes that hold it; None if no node has announced it."""
-        known = self._files.get(sha256)
-        return None if known is None else (known.size_bytes, known.holders)
+        known = self._shard(sha256).get(sha256, 0)
+        return (known & _FIELD, names) if (names := self._named(known >> _HOLDERS)) else None
 
     def remaining_holders(self, sha256: str) -> set[str]:
         """The nodes that hold a file and have no order to delete it."""
-        known = self._files.get(sha256)
-        return {name for name in known.holders if sha256 not in self._removals.get(name, {})} if known else set()
+        _, names = self.holders(sha256) or (0, frozenset[str]())
+        return {name for name in names if sha256 not in self._removals.get(name, {})}
 
-    def rows(self) -> list[tuple[str, Entry]]:
-        """A snapshot of all files that is safe to read in another thread."""
-        return list(self._files.items())
+    def by_copies(self) -> dict[str, int]:
+        """A histogram: for each number of copies, the number of files that have that many."""
+        counted: Counter[int] = Counter()
+        for holders, count in self._by_holders.items():
+            counted[(holders & ~self._leaving).bit_count()] += count
+        return {str(copies): counted[copies] for copies in sorted(counted) if copies}
+
+    def files(
+        self,
+        now_s: float,
+        *,
+        is_wanted: Callable[[frozenset[str]], bool] = lambda holders: True,
+        has_one_voter: bool = False,
+        is_stored: Callable[[str], bool] = lambda sha256: False,
+    ) -> Iterator[list[File]]:
+        """The planner's input, shard by shard: the files whose holders pass ``is_wanted``. If none does, it is free.
+
+        With ``has_one_voter``, a file's age comes from its newest copy on any node, so that the only voter's clock
+        cannot expire the file by itself.
+        """
+        wanted = {holders for holders in self._by_holders if is_wanted(self._named(holders))}
+        in_transit, nobody = self.in_transit(now_s), frozenset[str]()
+
+        def file(sha256: str, entry: int) -> File:
+            since = (0 if has_one_voter else entry >> 2 * _BITS & _FIELD) or entry >> _BITS & _FIELD
+            age_s, holders = now_s - (since - _ZERO_MS) / 1000, self._named(entry >> _HOLDERS)
+            return File(sha256, entry & _FIELD, age_s, holders, in_transit.get(sha256, nobody), is_stored(sha256))
+
+        for shard in filter(None, self._shards if wanted else ()):
+            yield [file(sha256, entry) for sha256, entry in shard.items() if entry >> _HOLDERS in wanted]
 
     def in_transit(self, now_s: float) -> dict[str, frozenset[str]]:
         """Return the nodes that have an order to fetch each file. Drops expired orders."""
@@ -230,7 +282,7 @@ class Catalog:
 
     def _holds(self, node_id: str, sha256: str) -> bool:
         report = self.nodes.get(node_id)
-        return report is not None and sha256 in report.files
+        return report is not None and bool(self._shard(sha256).get(sha256, 0) >> _HOLDERS & report.bit)
 
     def cancel_removals(self) -> None:
         """Cancel all pending orders to delete files."""
@@ -238,39 +290,6 @@ class Catalog:
 
     def orders(self, node_id: str, now_s: float) -> tuple[Sequence[Copy], Sequence[Removal]]:
         """The files that a node must fetch and delete. Orders are repeated until the node reports them done."""
-        copies = [order.copy for order in self._orders.get(node_id, {}).values() if order.until_s > now_s]
-        removals = [removal for removal, until_s in self._removals.get(node_id, {}).values() if until_s > now_s]
-        return copies[:ORDERS_AT_ONCE], removals[: 16 * ORDERS_AT_ONCE]
-
-
-def files_of(
-    rows: Iterable[tuple[str, Entry]],
-    in_transit: Mapping[str, frozenset[str]],
-    now_s: float,
-    *,
-    has_one_voter: bool = False,
-    is_stored: Callable[[str], bool] = lambda sha256: False,
-) -> list[File]:
-    """Convert catalog rows to the planner's input.
-
-    With ``has_one_voter``, a file's age comes from its newest copy on any node, so that the only voter's clock cannot
-    expire the file by itself.
-    """
-    nobody: frozenset[str] = frozenset()
-    return [
-        File(
-            sha256,
-            known.size_bytes,
-            now_s - (known.since_s if has_one_voter or known.voter_since_s is None else known.voter_since_s),
-            known.holders,
-            in_transit.get(sha256, nobody),
-            is_stored(sha256),
-        )
-        for sha256, known in rows
-    ]
-
-
-def by_copies(rows: Iterable[tuple[str, Entry]]) -> dict[str, int]:
-    """A histogram: for each number of copies, the number of files that have that many."""
-    counted = Counter(len(known.holders) for _, known in rows)
-    return {str(copies): counted[copies] for copies in sorted(counted)}
+        copies = (order.copy for order in self._orders.get(node_id, {}).values() if order.until_s > now_s)
+        removals = (removal for removal, until_s in self._removals.get(node_id, {}).values() if until_s > now_s)
+        return list(islice(copies, ORDERS_AT_ONCE)), list(islice(removals, 16 * ORDERS_AT_ONCE))

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import itertools
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from ringraft.base.filenames import FileName
-from ringraft.data.store import NoRoom, Store, Stored, StoreError
+from ringraft.data.store import DISK_FULL, NoRoom, Store, Stored, StoreError
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
@@ -56,10 +56,46 @@ class Files:
         self._writing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._newest: dict[str, int] = {}
         """The sizes of the newest files, oldest first."""
+        self.held: Counter[str] = Counter()
+        """The files that a worker's attempts need, with the number of claims on each."""
+        self._elsewhere: set[str] | None = None
+        self.only_here: frozenset[str] | None = frozenset()
+        """The files that the leader finds on no voter and in no object store. None while that is unknown."""
 
-    async def load_newest(self) -> None:
-        """Load the list of the newest files from disk. Raises OSError."""
-        for stored in await self.on_disk(self.store.newest, NEWEST_MAX):
+    def act_as_cache(self) -> None:
+        """From now on, remember which files ``note_elsewhere`` names."""
+        self._elsewhere = self._elsewhere or set()
+
+    def note_elsewhere(self, sha256: str) -> None:
+        """Record that the file has come from its durable place, or has reached it."""
+        if self._elsewhere is not None:
+            self._elsewhere.add(sha256)
+
+    def elsewhere(self) -> list[str]:
+        return list(self._elsewhere or ())
+
+    def forget(self, names: Iterable[str]) -> None:
+        """Drop what is known about deleted files."""
+        for sha256 in names:
+            self._newest.pop(sha256, None)
+            if self._elsewhere is not None:
+                self._elsewhere.discard(sha256)
+
+    def is_spare(self, sha256: str, *, is_old: bool = False) -> bool:
+        """Whether this node's copy is a mere cache. A file ``is_old`` if the leader has had time to judge it."""
+        only_here = self.only_here
+        if self._elsewhere is None or sha256 in (only_here or ()):
+            return False
+        return sha256 in self._elsewhere or (is_old and only_here is not None)
+
+    def unsent(self) -> set[str]:
+        """The files that attempts have made and not yet delivered. Threads may call it."""
+        return {sha256 for sha256 in list(self.held) if sha256 not in (self._elsewhere or ())}
+
+    def note_earlier(self, earlier: Sequence[Stored]) -> None:
+        """Add the newest files from before this process started, oldest first."""
+        later, self._newest = self._newest, {}
+        for stored in (*earlier, *(Stored(*one) for one in later.items())):
             self._note(stored)
 
     def newest(self) -> dict[str, int]:
@@ -69,8 +105,8 @@ class Files:
     def _note(self, stored: Stored) -> None:
         self._newest.pop(stored.sha256, None)
         self._newest[stored.sha256] = stored.size_bytes
-        if len(self._newest) > NEWEST_MAX:
-            del self._newest[next(iter(self._newest))]
+        for oldest in list(self._newest)[:-NEWEST_MAX]:
+            self._newest.pop(oldest, None)
 
     def close(self) -> None:
         """Cancel queued disk work. Calls that are running finish."""
@@ -85,7 +121,7 @@ class Files:
         try:
             return await self.on_disk(call, *arguments)
         except OSError as fault:
-            if fault.errno in (errno.ENOSPC, errno.EDQUOT):
+            if fault.errno in DISK_FULL:
                 raise NoRoom(f"the disk is full: {fault}") from fault
             raise DiskFault(f"disk error: {fault}") from fault
 
@@ -119,13 +155,13 @@ class Files:
         """Delete an unreferenced file. Returns False, and keeps it, if it was stored or used recently."""
         is_gone = await self.on_disk(self.store.expire, sha256, time.time())
         if is_gone:
-            self._newest.pop(sha256, None)
+            self.forget([sha256])
         return is_gone
 
     async def remove(self, sha256: str) -> None:
         """Delete a file, however recently it was used."""
         await self.on_disk(self.store.remove, sha256)
-        self._newest.pop(sha256, None)
+        self.forget([sha256])
 
     async def arrived(self, sha256: str, size_bytes: int) -> int:
         """The number of bytes received so far; ``size_bytes`` if the file is complete. Raises StoreError."""

@@ -1,18 +1,28 @@
-"""Lists the files of a store, rereading only the directories that changed. Blocks on the disk."""
+"""Lists the files of a store, and tracks which of them the leader has been told.
+
+Every step handles one of the store's 256 directories, and only directories that changed are read or compared again. An
+entry is one integer, so that Python's garbage collector has nothing to visit.
+"""
 
 from __future__ import annotations
 
+import heapq
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from ringraft.data.store import IDLE_S, Store
+from ringraft.data.files import Files
+from ringraft.data.store import IDLE_S, Stored
 
 RACY_S: Final = 2.0
 """A directory that changed this recently is reread next time, since a later change may get the same timestamp."""
 SINCE: Final = "since"
 """A marker file whose modification time is the time of the store's first scan."""
+_SIZE_BITS: Final = 48
+
+Folder = Mapping[str, int]
+"""The packed ``FileInfo`` of each file in one directory. It is replaced, and never changed."""
 
 
 class FileInfo(NamedTuple):
@@ -22,30 +32,43 @@ class FileInfo(NamedTuple):
     used_wall_s: float
     """When the file was stored or last used."""
 
+    @classmethod
+    def unpacked(cls, packed: int) -> FileInfo:
+        return cls(packed & (1 << _SIZE_BITS) - 1, (packed >> _SIZE_BITS) / 1000)
 
-@dataclass(slots=True)
+
 class Inventory:
     """A cached listing of one store."""
 
-    store: Store
-    _folders: dict[str, tuple[float, dict[str, FileInfo]]] = field(default_factory=dict)
-    """By directory name: its modification time and its files."""
+    def __init__(self, files: Files) -> None:
+        self._files = files
+        self._changed_s: dict[str, float] = {}
+        self.folders: dict[str, Folder] = {}
 
-    def scan(self) -> dict[str, FileInfo]:
-        """Scan the store and return all complete files by hash."""
-        now_s, found, since_s = time.time(), {}, self._since_s()
-        for name, changed_s in self.store.folders().items():
-            known = self._folders.get(name)
-            if known is None or known[0] != changed_s:
-                present = {path: FileInfo(size, max(used_s, since_s)) for path, size, used_s in self.store.folder(name)}
-                self._folders[name] = known = (changed_s if now_s - changed_s > RACY_S else 0.0, present)
-            found.update(known[1])
-        return found
+    async def scan(self) -> None:
+        """Bring ``folders`` up to date. Raises OSError."""
+        since_s, now_s = await self._files.on_disk(self._since_s), time.time()
+        found = await self._files.on_disk(self._files.store.folders)
+        for name, changed_s in found.items():
+            if self._changed_s.get(name) != changed_s:
+                self.folders[name] = await self._files.on_disk(self._read, name, since_s)
+                self._changed_s[name] = changed_s if now_s - changed_s > RACY_S else -1.0
+        for name in self.folders.keys() - found.keys():
+            self.folders[name], self._changed_s[name] = {}, -1.0
+
+    def _read(self, name: str, since_s: float) -> Folder:
+        present = self._files.store.folder(name)
+        return {sha256: int(max(used_s, since_s) * 1000) << _SIZE_BITS | size for sha256, size, used_s in present}
 
     def had(self, sha256: str) -> bool:
-        """Whether the file was present at the last scan. Thread-safe, and does not read the disk."""
-        known = self._folders.get(sha256[:2])
-        return known is not None and sha256 in known[1]
+        """Whether the file was present at the last scan. Does not read the disk."""
+        return sha256 in self.folders.get(sha256[:2], ())
+
+    def newest(self, count: int) -> list[Stored]:
+        """The most recently stored files at the last scan, oldest first. Call it in a thread."""
+        entries = (entry for folder in list(self.folders.values()) for entry in folder.items())
+        found = heapq.nlargest(count, entries, key=lambda entry: entry[1])
+        return [Stored(sha256, FileInfo.unpacked(packed).size_bytes) for sha256, packed in reversed(found)]
 
     def _since_s(self) -> float:
         """Return the time of the store's first scan.
@@ -53,20 +76,51 @@ class Inventory:
         A file's age is counted from this time at the earliest. Earlier releases never expired files, so their users
         have pinned none, and an upgrade must not delete their old files at once.
         """
-        path = self.store.root / SINCE
+        path = self._files.store.root / SINCE
         if not path.exists():
             path.touch(0o600)
         return path.stat().st_mtime
 
 
-def differences(now: Mapping[str, FileInfo], announced: Mapping[str, float]) -> tuple[dict[str, FileInfo], list[str]]:
-    """The files that are new or were used since they were announced, and the announced files that are gone.
+@dataclass(slots=True)
+class Changes:
+    """One announcement's worth of differences."""
 
-    ``announced`` has the time of last use that was announced for each file.
+    new: dict[str, FileInfo] = field(default_factory=dict)
+    """The files that are new, or that were used in a later hour than the one announced."""
+    gone: list[str] = field(default_factory=list)
+    is_all: bool = True
+    announced: dict[str, Folder] = field(default_factory=dict)
+    """The directories that the leader knows differently once it has these changes."""
+
+
+def changes(present: Mapping[str, Folder], announced: Mapping[str, Folder], hidden: Set[str], limit: int) -> Changes:
+    """The first ``limit`` new files and the first ``limit`` that are gone. New files in ``hidden`` are left for later.
+
+    A directory that the leader knows in full is the same object in both mappings, and costs one comparison.
     """
-    new = {
-        name: present
-        for name, present in now.items()
-        if name not in announced or present.used_wall_s - announced[name] > IDLE_S
-    }
-    return new, [name for name in announced if name not in now]
+    found = Changes()
+    for name, now in present.items():
+        if (known := announced.get(name, {})) is now:
+            continue
+        new = [sha256 for sha256, packed in now.items() if _is_news(packed, known.get(sha256))]
+        shown, gone = [one for one in new if one in known or one not in hidden], list(known.keys() - now.keys())
+        some, some_gone = shown[: limit - len(found.new)], gone[: limit - len(found.gone)]
+        found.new |= {sha256: FileInfo.unpacked(now[sha256]) for sha256 in some}
+        found.gone += some_gone
+        if len(some) == len(new) and len(some_gone) == len(gone):
+            found.announced[name] = now
+            continue
+        found.announced[name] = following = {**known, **{sha256: now[sha256] for sha256 in some}}
+        for sha256 in some_gone:
+            del following[sha256]
+        if len(some) < len(shown) or len(some_gone) < len(gone):
+            found.is_all = False
+            break
+    return found
+
+
+def _is_news(packed: int, announced: int | None) -> bool:
+    if announced is None or packed == announced:
+        return announced is None
+    return FileInfo.unpacked(packed).used_wall_s // IDLE_S > FileInfo.unpacked(announced).used_wall_s // IDLE_S

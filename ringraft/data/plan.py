@@ -1,19 +1,29 @@
 """Plans which copies of files to make and which to delete. A pure function of the leader's catalog.
 
+The files pass through in batches, and only a bounded number of candidates is kept. So neither memory nor any single
+step grows with the number of files.
+
 A file is fully replicated when ``copies`` nodes hold it and ``VOTER_COPIES_MIN`` of them are voters. Workers alone are
 not enough: a rented machine can report anything, and can disappear.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Set
-from dataclasses import dataclass
+import heapq
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass, field
 from typing import Final
 
 VOTER_COPIES_MIN: Final = 2
 """Copies on voters. With two, a file survives the loss of one voter's disk, as the Raft log does."""
 COPIES_PLANNED_MAX: Final = 10_000
 """Maximum copies in one plan. The rest is left to the next plan."""
+REMOVALS_PLANNED_MAX: Final = 20_000
+"""A plan stops adding expired files at this many removals, and surplus copies likewise."""
+ONLY_HERE_MAX: Final = 1000
+"""A list in ``Plan.only_here`` of this length is incomplete."""
+STEP_FILES: Final = 50
+"""Candidates that are decided between two yields, which takes a few milliseconds with 50 nodes."""
 
 Link = tuple[str, str]
 """A (source, target) pair of node ids. Each link has its own rate limit."""
@@ -93,43 +103,125 @@ class Plan:
     """Files with too few copies. Copies in transit do not count."""
     waiting: int = 0
     """Under-replicated files for which no copy can be planned, for lack of space, link budget or a source."""
+    only_here: Mapping[str, list[str]] = field(default_factory=dict, compare=False)
+    """By worker, its under-replicated files that no voter has. Its cache must keep them."""
 
 
-def plan(
-    files: Collection[File],
-    sites: Mapping[str, StorageNode],
-    rules: ReplicationRules,
-    *,
-    links: Mapping[Link, int],
-    kept: Set[str] | None = None,
-    retention: Callable[[str], float] | None = None,
-) -> Plan:
-    """Plan the next replication round.
+Rank = tuple[float, float, str]
 
-    ``links`` has the bytes that each recently used pair of nodes may still transfer.
 
-    ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is deleted,
-    and files past their retention are not copied. ``retention`` overrides ``rules.retention_s`` by file.
-    """
-    placer = _Placer(sites, rules, links)
-    live: list[File] = []
-    old: list[File] = []
-    for file in files:
-        is_young = file.age_s <= (rules.retention_s if retention is None else retention(file.sha256))
-        (live if is_young or (kept is not None and file.sha256 in kept) else old).append(file)
-    lacking = [file for file in live if placer.is_replicated(file, kept) and placer.lacks(file, file.holders)]
-    lacking.sort(key=lambda file: (len(file.holders), file.age_s, file.sha256))
-    copies: list[Copy] = []
-    waiting = 0
-    for file in lacking:
-        found = list(placer.copies(file)) if len(copies) < COPIES_PLANNED_MAX else []
-        copies += found
-        waiting += not found and not file.in_transit
-    removals: list[Removal] = []
-    if kept is not None:
-        removals += _expired(old, sites)
-        removals += _surplus(live, sites, rules, kept)
-    return Plan(tuple(copies), tuple(removals), len(lacking), waiting)
+class _Best:
+    """The ``count`` files of the highest rank."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._heap: list[tuple[Rank, File]] = []
+
+    def add(self, rank: Rank, file: File) -> File | None:
+        """Return the file that no longer fits, if any."""
+        if len(self._heap) < self._count:
+            heapq.heappush(self._heap, (rank, file))
+            return None
+        return heapq.heappushpop(self._heap, (rank, file))[1]
+
+    def files(self) -> list[File]:
+        """The highest rank comes first."""
+        return [file for _, file in sorted(self._heap, key=lambda entry: entry[0], reverse=True)]
+
+
+class Planner:
+    """Plans one replication round: ``add`` the files, run ``decide`` to its end, and read ``plan``."""
+
+    def __init__(
+        self,
+        sites: Mapping[str, StorageNode],
+        rules: ReplicationRules,
+        *,
+        links: Mapping[Link, int],
+        kept: Set[str] | None = None,
+        may_delete: bool = True,
+        retention: Callable[[str], float] | None = None,
+    ) -> None:
+        """``links`` has the bytes that each recently used pair of nodes may still transfer.
+
+        ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is
+        deleted, and files past their retention are not copied. ``retention`` gives each file's own, in place of
+        ``rules.retention_s``. Without ``may_delete`` only copies are planned, so ``kept`` may be out of date.
+        """
+        self._sites, self._rules, self._kept = sites, rules, kept
+        self._may_delete = may_delete and kept is not None
+        self._retention = retention or (lambda sha256: rules.retention_s)
+        self._placer = _Placer(sites, rules, links)
+        self._up = {name for name, site in sites.items() if site.is_up}
+        short = {name: rules.spare_bytes - sites[name].room_bytes for name in sorted(self._up)}
+        self._short = {name: bytes_ for name, bytes_ in short.items() if bytes_ > 0 and self._may_delete}
+        self._rarest = _Best(COPIES_PLANNED_MAX)
+        self._surplus = {name: _Best(max(1, REMOVALS_PLANNED_MAX // len(self._short))) for name in self._short}
+        self._copies: list[Copy] = []
+        self._removals: list[Removal] = []
+        self._only_here: dict[str, list[str]] = {}
+        self._lacking = self._waiting = 0
+
+    def is_concerned(self, holders: frozenset[str]) -> bool:
+        """False if files with these holders need not be added."""
+        return self._may_delete or self._placer.lacks(holders)
+
+    def add(self, files: Iterable[File]) -> None:
+        kept, placer = self._kept, self._placer
+        for file in files:
+            is_kept = kept is not None and file.sha256 in kept
+            if not is_kept and file.age_s > self._retention(file.sha256):
+                if self._may_delete and len(self._removals) < REMOVALS_PLANNED_MAX:
+                    names = sorted(file.holders & self._up)
+                    self._removals += [Removal(file.sha256, file.size_bytes, name, "expired") for name in names]
+                continue
+            if placer.lacks(file.holders) and placer.is_replicated(file, kept):
+                self._add_lacking(file)
+            for name in file.holders & self._short.keys() if self._short else ():
+                if self._may_go(file, file.holders & self._up - {name}):
+                    self._surplus[name].add((not is_kept, file.age_s, file.sha256), file)
+
+    def _add_lacking(self, file: File) -> None:
+        self._lacking += 1
+        if self._placer.voters.isdisjoint(file.holders):
+            for name in file.holders:
+                if len(listed := self._only_here.setdefault(name, [])) < ONLY_HERE_MAX:
+                    listed.append(file.sha256)
+        left_out: File | None = file
+        if self._placer.has_target(file):
+            left_out = self._rarest.add((-len(file.holders), -file.age_s, file.sha256), file)
+        self._waiting += left_out is not None and not left_out.in_transit
+
+    def _may_go(self, file: File, others: Set[str]) -> bool:
+        return file.is_stored or has_enough_copies(others, self._sites, self._rules)
+
+    def decide(self) -> Iterator[None]:
+        """Place the copies, rarest files first, and choose the surplus copies. Yields regularly.
+
+        A node that is short of space loses unreferenced files first, then the oldest. Referenced files may go too: a
+        running item has already read its inputs, and a later one fetches them again.
+        """
+        for number, file in enumerate(self._rarest.files()):
+            found = list(self._placer.copies(file)) if len(self._copies) < COPIES_PLANNED_MAX else []
+            self._copies += found
+            self._waiting += not found and not file.in_transit
+            if number % STEP_FILES == 0:
+                yield
+        leaving: dict[str, set[str]] = {}
+        for name, short_bytes in self._short.items():
+            for number, file in enumerate(self._surplus[name].files()):
+                if short_bytes <= 0:
+                    break
+                if self._may_go(file, file.holders & self._up - {name} - leaving.get(file.sha256, set())):
+                    leaving.setdefault(file.sha256, set()).add(name)
+                    short_bytes -= file.size_bytes
+                    self._removals.append(Removal(file.sha256, file.size_bytes, name, "surplus"))
+                if number % STEP_FILES == 0:
+                    yield
+
+    @property
+    def plan(self) -> Plan:
+        return Plan(tuple(self._copies), tuple(self._removals), self._lacking, self._waiting, self._only_here)
 
 
 class _Placer:
@@ -140,29 +232,44 @@ class _Placer:
         self._rules = rules
         self._links = dict(links)
         self._room = {name: site.room_bytes - rules.spare_bytes for name, site in sites.items() if site.is_up}
-        self._voters = {name for name, site in sites.items() if site.is_voter}
+        self.voters = {name for name, site in sites.items() if site.is_voter}
         self._copies = min(rules.copies, len(sites))
-        self._voter_copies = min(rules.copies, VOTER_COPIES_MIN, len(self._voters))
+        self._voter_copies = min(rules.copies, VOTER_COPIES_MIN, len(self.voters))
+        self._lacks: dict[frozenset[str], bool] = {}
+        self._largest: dict[frozenset[str], int] = {}
 
     def is_replicated(self, file: File, kept: Set[str] | None) -> bool:
         """Whether nodes must keep copies of the file."""
         if not self._rules.has_store:
             return True
-        return not file.is_stored and (not self._voters.isdisjoint(file.holders) or file.sha256 in (kept or ()))
+        return not file.is_stored and (not self.voters.isdisjoint(file.holders) or file.sha256 in (kept or ()))
 
-    def lacks(self, file: File, holders: Set[str]) -> bool:
-        """Whether the file needs more copies than those on ``holders``."""
-        present = holders & self._sites.keys()
-        return len(present) < self._copies or len(present & self._voters) < self._voter_copies
+    def lacks(self, holders: frozenset[str]) -> bool:
+        """Whether a file needs more copies than those on ``holders``."""
+        if (found := self._lacks.get(holders)) is None:
+            present = holders & self._sites.keys()
+            found = len(present) < self._copies or len(present & self.voters) < self._voter_copies
+            self._lacks[holders] = found
+        return found
+
+    def has_target(self, file: File) -> bool:
+        """Whether, before any copy is placed, a node that would help has room for the file, and a source is up."""
+        holders = file.holders | file.in_transit if file.in_transit else file.holders
+        if (largest := self._largest.get(holders)) is None:
+            allowed = self._room.keys() if len(holders & self._sites.keys()) < self._copies else self.voters
+            rooms = [self._room.get(name, -1) for name in allowed - holders] if self.lacks(holders) else []
+            largest = self._largest[holders] = max(rooms, default=-1)
+        return file.size_bytes <= largest and not self._room.keys().isdisjoint(file.holders)
 
     def copies(self, file: File) -> Iterable[Copy]:
         """Yield the new copies of a file that free space and the rate limits between nodes allow now."""
         holders = file.holders | file.in_transit
         sources = [name for name in file.holders if name in self._room]
-        while sources and self.lacks(file, holders):
+        sources = [name for name in sources if name in self.voters] or sources  # Workers pay for their bandwidth.
+        while sources and self.lacks(holders):
             found = None
-            if len(holders & self._voters) < self._voter_copies:
-                found = self._place(file, holders, sources, self._voters)
+            if len(holders & self.voters) < self._voter_copies:
+                found = self._place(file, holders, sources, self.voters)
             if found is None and len(holders & self._sites.keys()) < self._copies:
                 found = self._place(file, holders, sources, self._room.keys())
             if found is None:
@@ -195,30 +302,3 @@ def has_enough_copies(holders: Set[str], sites: Mapping[str, StorageNode], rules
     """Whether the copies on ``holders``, which must all be up, satisfy the replication settings."""
     on_voters = sum(sites[name].is_voter for name in holders)
     return len(holders) >= rules.copies and on_voters >= min(rules.copies, VOTER_COPIES_MIN)
-
-
-def _expired(files: Iterable[File], sites: Mapping[str, StorageNode]) -> Iterable[Removal]:
-    for file in files:
-        for name in sorted(file.holders):
-            if name in sites and sites[name].is_up:
-                yield Removal(file.sha256, file.size_bytes, name, "expired")
-
-
-def _surplus(
-    files: Iterable[File], sites: Mapping[str, StorageNode], rules: ReplicationRules, kept: Set[str]
-) -> Iterable[Removal]:
-    """Yield removals of surplus copies on nodes that are short of space: unreferenced files first, then the oldest.
-
-    Referenced files may be deleted too. A running item has already read its inputs, and a later one fetches them again.
-    """
-    short = {name: rules.spare_bytes - site.room_bytes for name, site in sites.items() if site.is_up}
-    short = {name: bytes_ for name, bytes_ in short.items() if bytes_ > 0}
-    if not short:
-        return
-    for file in sorted(files, key=lambda file: (file.sha256 in kept, -file.age_s, file.sha256)):
-        present = {name for name in file.holders if name in sites and sites[name].is_up}
-        for name in sorted(present & short.keys()):
-            if short[name] > 0 and (file.is_stored or has_enough_copies(present - {name}, sites, rules)):
-                present.discard(name)
-                short[name] -= file.size_bytes
-                yield Removal(file.sha256, file.size_bytes, name, "surplus")

@@ -8,17 +8,18 @@ original name, if it has one. All calls block on the disk.
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
-import heapq
 import os
 import re
 import secrets
 import stat
+import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Protocol
 
 from ringraft.base.filenames import FileName
 
@@ -45,7 +46,10 @@ CHECKPOINTS: Final = "checkpoints"
 """A directory with an empty marker for each stored file that starts with ``CHECKPOINT_MAGIC``; see ``checkpoints``."""
 SYNC_BYTES: Final = 16 << 20
 """A large file is fsynced in steps of this size. One fsync of gigabytes would stall the Raft log on the same disk."""
+DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 FILE_MODE: Final = 0o440
+LENT_MODE: Final = 0o444
+"""A program of any user can read a lent file. The store's directories stay closed to it."""
 
 
 class StoreError(Exception):
@@ -72,6 +76,21 @@ class Stored:
     size_bytes: int
 
 
+class Evictor(Protocol):
+    """Bounds a store that is a cache. Threads call it."""
+
+    def make_room(self, size_bytes: int, *, is_copy: bool = False) -> None:
+        """Delete what is needed for this many more bytes to fit. ``is_copy``: they are written outside the cache."""
+
+    def clear(self) -> None:
+        """Delete all that can be deleted, because a write has found the disk full."""
+
+    def note_stored(self, size_bytes: int) -> None: ...
+
+    def offered_bytes(self) -> int:
+        """The room that the leader may fill with replicas."""
+
+
 class Store:
     """The content store of one node."""
 
@@ -80,7 +99,9 @@ class Store:
     ) -> None:
         self.root = root
         self.file_bytes_max = file_bytes_max
-        self._free_bytes_min = free_bytes_min
+        self.free_bytes_min = free_bytes_min
+        self._lending = threading.Lock()
+        self.evictor: Evictor | None = None
         (root / PARTIAL).mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def path(self, sha256: str) -> Path:
@@ -134,13 +155,6 @@ class Store:
                     with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
                         yield Stored(path.name, path.stat().st_size)
 
-    def newest(self, count: int) -> list[Stored]:
-        """The most recently stored files, oldest first."""
-        found = heapq.nlargest(
-            count, ((self.path(each.sha256).stat().st_mtime_ns, each) for each in self.files()), key=_modified_ns
-        )
-        return [stored for _, stored in reversed(found)]
-
     def folders(self) -> dict[str, float]:
         """The modification time of each hash-prefix directory."""
         with os.scandir(self.root) as found:
@@ -149,22 +163,71 @@ class Store:
     def folder(self, name: str) -> list[tuple[str, int, float]]:
         """The hash, size and wall time of last use of each complete file in one directory."""
         present = []
-        with os.scandir(self.root / name) as found:
-            for entry in found:
-                with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
-                    if SHA256.match(entry.name):
-                        present.append((entry.name, (known := entry.stat()).st_size, known.st_mtime))
+        directory = os.open(self.root / name, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            for sha256 in filter(SHA256.match, os.listdir(directory)):
+                try:
+                    found = os.stat(sha256, dir_fd=directory)
+                except FileNotFoundError:
+                    continue  # deleted meanwhile
+                present.append((sha256, found.st_size, found.st_mtime))
+        finally:
+            os.close(directory)
         return present
 
     def use(self, sha256: str) -> bool:
         """Whether the complete file is stored. If so, its age is reset, which protects it for ``IDLE_S``."""
         path = self.path(sha256)
         try:
-            os.utime(path)
+            with self._lending:
+                if (found := path.stat()).st_nlink > 1 and stat.S_IMODE(found.st_mode) == LENT_MODE:
+                    return True  # See ``lend``: the modification time shows whether a program has written to it.
+                os.utime(path)
             if time.time() - path.parent.stat().st_mtime > IDLE_S:
                 os.utime(path.parent)  # The inventory rereads only directories that changed.
         except FileNotFoundError:
             return False
+        return True
+
+    def lend(self, sha256: str, target: Path) -> bool:
+        """Make ``target`` a read-only hard link to a file. False if it has a link already, or links do not work here.
+
+        A program may still be able to write to it. The borrower watches for that, and calls ``verify`` afterwards.
+        """
+        path = self.path(sha256)
+        try:
+            with self._lending:
+                if path.lstat().st_nlink > 1:
+                    return False
+                os.link(path, target, follow_symlinks=False)
+        except OSError:
+            return False
+        target.chmod(LENT_MODE)
+        return True
+
+    def verify(self, sha256: str) -> bool:
+        """Whether the file is stored and matches its hash. A damaged file is deleted."""
+        path = self.path(sha256)
+        if is_intact(path, sha256):
+            with contextlib.suppress(OSError):
+                os.chown(path, os.geteuid(), -1)
+                path.chmod(LENT_MODE)
+            return True
+        path.unlink(missing_ok=True)
+        return False
+
+    def check_copyable(self, sha256: str, label: str) -> None:
+        """Raise StoreError unless a copy of the file fits on the disk, and no borrower has damaged the file."""
+        self.check_room(self.size(sha256), label, is_copy=True)
+        if self.path(sha256).stat().st_nlink > 1 and not self.verify(sha256):
+            raise HashMismatch(f"a program has changed file {sha256}; the next attempt fetches it again")
+
+    def evict(self, sha256: str, is_needed: Callable[[str], bool]) -> bool:
+        """Delete a file unless it is lent or ``is_needed``. Whoever needs it before calling ``use`` gets to keep it."""
+        with contextlib.suppress(FileNotFoundError), self._lending:
+            if is_needed(sha256) or self.path(sha256).stat().st_nlink > 1:
+                return False
+            self.remove(sha256)
         return True
 
     def expire(self, sha256: str, now_s: float) -> bool:
@@ -178,7 +241,11 @@ class Store:
     def room_bytes(self) -> int:
         """Return the space available for files. It is negative if less than the reserved space is free."""
         usage = os.statvfs(self.root)
-        return usage.f_bavail * usage.f_frsize - self._free_bytes_min
+        return usage.f_bavail * usage.f_frsize - self.free_bytes_min
+
+    def offered_bytes(self) -> int:
+        """The room that this node announces to the leader."""
+        return self.room_bytes() if self.evictor is None else self.evictor.offered_bytes()
 
     def remove(self, sha256: str) -> None:
         """Delete the file if it exists."""
@@ -201,11 +268,10 @@ class Store:
         self.check_room(size_bytes, label)
         digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
         try:
-            with temporary.open("xb") as target:
+            with temporary.open("xb", buffering=0) as target:
                 for chunk in chunks:
                     digest.update(chunk)
-                    _write_paced(target, chunk)
-                target.flush()
+                    self.write(target, chunk)
                 os.fsync(target.fileno())
             self.set_name(digest.hexdigest(), name)
             return self.install(temporary, digest.hexdigest())
@@ -221,8 +287,10 @@ class Store:
 
     def begin(self, sha256: str, size_bytes: int) -> Partial:
         """Start or resume receiving a file in pieces. Raises StoreError."""
-        self.check_room(size_bytes, sha256)
-        path = self.root / PARTIAL / checked(sha256)
+        path, arrived = self.root / PARTIAL / checked(sha256), 0
+        with contextlib.suppress(FileNotFoundError):
+            arrived = min(path.lstat().st_size, size_bytes)
+        self.check_room(size_bytes, sha256, arrived=arrived)
         if not path.exists() and self._partials() >= PARTIALS_MAX:
             self.sweep(time.time())
             if self._partials() >= PARTIALS_MAX:
@@ -245,17 +313,34 @@ class Store:
                 if is_stale:
                     path.unlink()
 
-    def check_room(self, size_bytes: int, name: str) -> None:
-        """Raises NoRoom unless a file of this size may be written."""
+    def check_room(self, size_bytes: int, name: str, *, arrived: int = 0, is_copy: bool = False) -> None:
+        """Raises NoRoom unless a file of this size may be written. A cache first evicts what it can.
+
+        ``arrived`` of its bytes are on the disk already. With ``is_copy`` the file is written outside the store.
+        """
         if size_bytes > self.file_bytes_max:
             raise NoRoom(f"{name} has {size_bytes} bytes, and the limit is {self.file_bytes_max} (data.file_bytes_max)")
-        usage = os.statvfs(self.root)
-        free = usage.f_bavail * usage.f_frsize
-        if free - size_bytes < self._free_bytes_min:
+        if self.evictor is not None:
+            self.evictor.make_room(size_bytes - arrived, is_copy=is_copy)
+        if (room := self.room_bytes()) < size_bytes - arrived:
             raise NoRoom(
-                f"{name} has {size_bytes} bytes, but {free} are free and {self._free_bytes_min} are reserved; "
-                "free disk space"
+                f"{name} has {size_bytes} bytes, but {room + self.free_bytes_min} are free and {self.free_bytes_min} "
+                "are reserved; free disk space"
             )
+
+    def write(self, file: BinaryIO, chunk: bytes) -> None:
+        """Write to an unbuffered file, and fsync after every ``SYNC_BYTES``. A cache evicts if the disk is full."""
+        left, evictor = memoryview(chunk), self.evictor
+        while left:
+            try:
+                left = left[file.write(left) :]
+            except OSError as fault:
+                if evictor is None or fault.errno not in DISK_FULL:
+                    raise
+                evictor.clear()
+                evictor = None
+        if file.tell() % SYNC_BYTES < len(chunk):
+            os.fsync(file.fileno())
 
     def install(self, temporary: Path, sha256: str) -> Stored:
         """Rename a complete, verified and fsynced file into place, durably."""
@@ -266,11 +351,14 @@ class Store:
             (self.root / CHECKPOINTS).mkdir(exist_ok=True, mode=0o700)
             (self.root / CHECKPOINTS / sha256).touch()
         os.chmod(temporary, FILE_MODE)
+        size_bytes = temporary.stat().st_size
         temporary.replace(path)
         _sync_directory(path.parent)
         if folder_is_new:
             _sync_directory(self.root)
-        return Stored(sha256, path.stat().st_size)
+        if self.evictor is not None:
+            self.evictor.note_stored(size_bytes)
+        return Stored(sha256, size_bytes)
 
 
 class Partial:
@@ -282,7 +370,7 @@ class Partial:
         self._sha256 = sha256
         self._size_bytes = size_bytes
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        self._file = os.fdopen(descriptor, "r+b")
+        self._file = os.fdopen(descriptor, "r+b", buffering=0)
         if os.fstat(descriptor).st_size > size_bytes:
             self._file.truncate(0)  # An earlier transfer declared a larger size, so start again.
         self._file.seek(0, os.SEEK_END)
@@ -297,11 +385,10 @@ class Partial:
         if self.offset + len(chunk) > self._size_bytes:
             self.discard()
             raise HashMismatch(f"{self._sha256} is longer than its declared size of {self._size_bytes} bytes")
-        _write_paced(self._file, chunk)
+        self._store.write(self._file, chunk)
 
     def finish(self, name: FileName | None = None) -> Stored:
         """Verify the file and move it into the store. Raises HashMismatch, after discarding bad data."""
-        self._file.flush()
         os.fsync(self._file.fileno())
         self._file.seek(0)
         digest = hashlib.sha256()
@@ -349,16 +436,14 @@ def _is_abandoned(partial: Path, now_s: float) -> bool:
     return idle_s > PARTIAL_KEPT_S or (idle_s > CHECKPOINT_PARTIAL_KEPT_S and _is_checkpoint(partial))
 
 
-def _write_paced(file: BinaryIO, chunk: bytes) -> None:
-    """Write, and fsync after every ``SYNC_BYTES``."""
-    file.write(chunk)
-    if file.tell() % SYNC_BYTES < len(chunk):
-        file.flush()
-        os.fsync(file.fileno())
-
-
-def _modified_ns(entry: tuple[int, Stored]) -> int:
-    return entry[0]
+def is_intact(path: Path, sha256: str) -> bool:
+    """Whether ``path`` is a regular file with this hash."""
+    with contextlib.suppress(NoSuchFile), open_plain(path) as file:
+        digest = hashlib.sha256()
+        while chunk := file.read(CHUNK_BYTES):
+            digest.update(chunk)
+        return digest.hexdigest() == sha256
+    return False
 
 
 def checked(sha256: str) -> str:

@@ -11,10 +11,11 @@ import contextlib
 import io
 import json
 import logging
+import os
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import BinaryIO, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 import aiohttp
@@ -43,6 +44,13 @@ RESUMES_MAX: Final = 8
 """Maximum times that a download resumes after a concurrent upload of the same file has moved the offset."""
 SEARCH_S: Final = 5.0
 """The timeout for asking all peers whether they hold a file."""
+
+PROBED_BYTES_MIN: Final = 16 << 10
+"""The upload of a larger file begins with one byte, so that a peer that refuses it or has it costs no bandwidth."""
+REPLICATE_TIMEOUT_S: Final = 60.0
+"""The timeout of one request that asks a voter to copy a file to the others. The voter answers sooner."""
+REPLICATED_BYTES_PER_REQUEST: Final = 16 << 20
+"""A voter is asked once more for each of these, so voters may copy as slowly as 0.4 MB/s."""
 
 SIZE_DIGITS_MAX: Final = 15
 ANSWER_BYTES_MAX: Final = 65_536
@@ -89,7 +97,6 @@ class Transfers:
         nodes: Callable[[], Sequence[Peer]],
         holders: Callable[[str], Sequence[Peer]] = lambda sha256: (),
         targets: Callable[[str], Sequence[Peer]] | None = None,
-        trainers: Callable[[], Sequence[Peer]] = lambda: (),
         credential: Credential,
         copies: int,
         is_durable: bool,
@@ -97,17 +104,16 @@ class Transfers:
         channel: Channel = CLEAR,
     ) -> None:
         """``nodes`` returns the peers to download from, the likeliest first. ``holders`` returns the peers that
-        advertise a file; they are tried before the others.
+        advertise a file; one that is not among ``nodes`` is a worker, and is asked only if those fail.
 
-        Uploads aim for ``copies`` copies on ``targets``, which are live voters. Training data also goes to one of
-        ``trainers``. With ``is_durable``, this node's own copy counts as one of the copies.
+        Uploads aim for ``copies`` copies on ``targets``, which are live voters. With ``is_durable``, this node's own
+        copy counts as one of the copies.
         """
         self.files = files
         self._session = session
         self._nodes = nodes
         self._holders = holders
         self._targets = targets or (lambda sha256: nodes())
-        self._trainers = trainers
         self._credential = credential
         self._copies = copies - is_durable
         self.is_durable = is_durable
@@ -129,15 +135,19 @@ class Transfers:
         async with lock:
             if not await self.files.use(sha256):
                 self.synced_bytes[why] += await self._fetch(sha256, first)
+                if not self.is_durable:
+                    self.files.note_elsewhere(sha256)
 
     async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
-        """Download from all peers in parallel and return the size. After a hash mismatch, try each peer alone."""
-        peers = sorted(_unique((*first, *self._holders(sha256), *self._nodes())), key=self._is_bad)
+        """Download from several peers in parallel and return the size. After a hash mismatch, try each peer alone."""
+        nodes, holders = self._nodes(), self._holders(sha256)
+        preferred = _unique((*first, *(peer for peer in holders if peer in nodes), *nodes))
+        peers = _unique((*preferred, *holders))
         errors: dict[str, str] = {}
         try:
-            size = await self._fetch_from(peers, sha256, errors)
-            if size is not None:
-                return size
+            for some in (preferred, peers[len(preferred) :]):
+                if (size := await self._fetch_from(sorted(some, key=self._is_bad), sha256, errors)) is not None:
+                    return size
         except HashMismatch:
             for peer in sorted(peers, key=self._is_bad):
                 try:
@@ -223,7 +233,9 @@ class Transfers:
         """
         await self.files.set_name(sha256, name)
         errors: dict[str, str] = {}
-        have = await self._upload_to_voters(sha256, self._copies, errors, renames=name is not None)
+        ends_s = self._clock.monotonic_s() + PATIENCE_S
+        voters = await self._upload_to_voters(sha256, self._copies, errors, ends_s, renames=name is not None)
+        have = [peer.url for peer in voters]
         if not have and self._copies and needs_other:
             details = "; ".join(f"{url}: {why}" for url, why in errors.items())
             raise TransferFailed(f"no other node accepted a copy of file {sha256}: {details or 'no other voter is up'}")
@@ -241,49 +253,69 @@ class Transfers:
     def _is_bad(self, peer: Peer) -> bool:
         return self._bad.get(peer.url, 0.0) > self._clock.monotonic_s()
 
-    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> list[str]:
-        """Upload the file until ``copies`` nodes hold it. Returns the URLs of the peers that hold it.
+    async def deliver(self, sha256: str) -> int:
+        """Upload the file until ``copies`` voters hold it, and return how many others than this node do.
 
-        Fewer copies are accepted if there are too few peers, or if peers refuse or do not answer for ``PATIENCE_S``.
+        A worker uploads to one voter and has that copy the file to the others. It uploads to those itself only if they
+        would take a file that the voter could not give them.
+
+        Fewer copies are accepted if there are too few voters, or if they refuse or do not answer for ``PATIENCE_S``.
         The leader orders the missing copies later. Raises TransferFailed if no voter holds the file.
         """
-        have: list[str] = []
         errors: dict[str, str] = {}
-        wanted = self._copies
-        if is_training_data:
-            targets = {peer.url for peer in self._targets(sha256)}
-            for peer in self._trainers():
-                if peer.url in targets:
-                    break  # This trainer is one of the upload targets anyway.
-                if await self._upload(peer, sha256, errors):
-                    wanted = max(1, wanted - 1)
-                    have.append(peer.url)
-                    break
-        durable = await self._upload_to_voters(sha256, wanted, errors)
-        if not durable and not self.is_durable:
+        ends_s, copies = self._clock.monotonic_s() + PATIENCE_S, 0
+        if not self.is_durable and (first := await self._upload_to_voters(sha256, 1, errors, ends_s)):
+            wanted = min(self._copies, len(_unique(self._targets(sha256))))
+            copies = 1 if wanted <= 1 else await self._have_replicated(first[0], sha256)
+            if copies >= wanted:
+                self.files.note_elsewhere(sha256)
+                return copies
+        if self.is_durable or copies:
+            # A voter that has failed to pass the file on may be gone, and then its copy does not count.
+            copies = len(await self._upload_to_voters(sha256, self._copies, errors, ends_s))
+        if not copies and not self.is_durable:
             details = "; ".join(f"{url}: {why}" for url, why in errors.items())
             raise TransferFailed(f"file {sha256} cannot be uploaded to any node: {details or 'no node is known'}")
-        if len(durable) < wanted:
-            log.info(
-                "a file has fewer copies than configured action=copies_lack sha256=%s copies=%d",
-                sha256,
-                len(durable) + len(have),
-            )
-        return have + durable
+        if copies < self._copies:
+            log.info("a file has fewer copies than configured action=copies_lack sha256=%s copies=%d", sha256, copies)
+        if not self.is_durable:
+            self.files.note_elsewhere(sha256)
+        return copies
+
+    async def _have_replicated(self, voter: Peer, sha256: str) -> int:
+        """Ask a voter that has the file to copy it to the others. Returns the number of copies, at least 1."""
+        path, body = "/data/replicate", json.dumps({"sha256": sha256}).encode()
+        size = await self.files.on_disk(self.files.store.size, sha256)
+        with contextlib.suppress(*FAULTS, ValueError, TypeError, KeyError):
+            for _ in range(1 + size // REPLICATED_BYTES_PER_REQUEST):
+                headers = {**self._credential(voter, "POST", path, body), "Content-Type": "application/json"}
+                async with (
+                    asyncio.timeout(REPLICATE_TIMEOUT_S),
+                    self._session.post(
+                        voter.url + path,
+                        data=body,
+                        headers=headers,
+                        allow_redirects=False,
+                        **self._channel.towards(voter.node_id),
+                    ) as answer,
+                ):
+                    found = json.loads(await answer.content.read(ANSWER_BYTES_MAX))
+                if found["is_replicated"]:
+                    return max(1, int(found["copies"]))
+        return 1
 
     async def _upload_to_voters(
-        self, sha256: str, wanted: int, errors: dict[str, str], *, renames: bool = False
-    ) -> list[str]:
-        """Upload to up to ``wanted`` voters and return the URLs of those that hold the file."""
-        have: list[str] = []
-        ends_s = self._clock.monotonic_s() + PATIENCE_S
+        self, sha256: str, wanted: int, errors: dict[str, str], ends_s: float, *, renames: bool = False
+    ) -> list[Peer]:
+        """Upload to up to ``wanted`` voters and return those that hold the file. Retries end at ``ends_s``."""
+        have: list[Peer] = []
         while True:
-            targets = [peer for peer in _unique(self._targets(sha256)) if peer.url not in have]
+            targets = _unique((*have, *self._targets(sha256)))[len(have) :]
             silent = 0
             while targets and len(have) < wanted:
                 some, targets = targets[: wanted - len(have)], targets[wanted - len(have) :]
                 done = await asyncio.gather(*(self._upload(peer, sha256, errors, renames=renames) for peer in some))
-                have += [peer.url for peer, has_it in zip(some, done, strict=True) if has_it]
+                have += [peer for peer, has_it in zip(some, done, strict=True) if has_it]
                 silent += sum(has_it is None for has_it in done)
             if len(have) >= wanted or not silent or self._clock.monotonic_s() >= ends_s:
                 return have
@@ -343,11 +375,11 @@ class Transfers:
         name = name and replace(name, renames=renames)
         size = await self.files.on_disk(self.files.store.size, sha256)
         with await self.files.on_disk(self.files.store.open, sha256) as file:
-            offset = 0
+            offset, length = 0, 1 if size > PROBED_BYTES_MIN else download.PIECE_BYTES
             # The peer chooses the next offset. The loop is bounded in case it never advances.
             for _ in range(2 * (size // download.PIECE_BYTES + 2)):
-                piece = await self.files.on_disk(_read, file, offset)
-                offset = await self._put(peer, sha256, offset, size, piece, name)
+                piece = await self.files.on_disk(os.pread, file.fileno(), length, offset)
+                offset, length = await self._put(peer, sha256, offset, size, piece, name), download.PIECE_BYTES
                 if offset >= size:
                     return
         raise Refused("the upload makes no progress, because the peer keeps requesting earlier offsets")
@@ -391,8 +423,3 @@ def _unique(peers: Sequence[Peer]) -> list[Peer]:
 
 def _urls(peers: Iterable[Peer]) -> str:
     return ",".join(sorted(peer.url for peer in peers))
-
-
-def _read(file: BinaryIO, offset: int) -> bytes:
-    file.seek(offset)
-    return file.read(download.PIECE_BYTES)

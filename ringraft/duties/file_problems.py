@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from ringraft.data.catalog import FILES_MAX
 from ringraft.duties.missing_files import Missing
 from ringraft.state.decide.promotion import GAMES
 from ringraft.state.tables import Tables
@@ -12,6 +13,8 @@ from ringraft.state.tables import Tables
 WARNING_S: Final = 7 * 86_400
 """A disk that will be full within this time is a problem."""
 URGENT_S: Final = 86_400
+FILES_WARNED: Final = 0.9
+FEWER_FILES: Final = "lower data.games_retention_s, or play more games in each item"
 NAMES_SHOWN: Final = 3
 FREE_SPACE: Final = "enlarge the voters' disks, or set data.games_bytes_max or data.store"
 
@@ -23,8 +26,13 @@ class FileProblem(NamedTuple):
     fix: str
 
 
-def problems(tables: Tables, missing: Missing, full_in_s: Mapping[str, float]) -> Iterator[FileProblem]:
-    """The worst come first. ``full_in_s`` has the time until each voter's disk is full."""
+def problems(
+    tables: Tables, missing: Missing, full_in_s: Mapping[str, float], files: int = 0, untracked: int = 0
+) -> Iterator[FileProblem]:
+    """The worst come first. ``full_in_s`` has the time until each voter's disk is full.
+
+    The leader tracks ``files``, and has had to leave out at least ``untracked`` more.
+    """
     if missing.files:
         named = [one.by for one in missing.references[:NAMES_SHOWN]]
         more = f" and {len(missing.references) - NAMES_SHOWN} more" if len(missing.references) > NAMES_SHOWN else ""
@@ -39,6 +47,12 @@ def problems(tables: Tables, missing: Missing, full_in_s: Mapping[str, float]) -
     elif full_in_s and (soonest := min(zip(full_in_s.values(), full_in_s, strict=True)))[0] < WARNING_S:
         detail = f"the disk of {soonest[1]} will be full in {_about(soonest[0])} at the present growth of its files"
         yield FileProblem("disk_filling", soonest[0] < URGENT_S, detail, FREE_SPACE)
+    if untracked:
+        detail = f"{untracked} or more files are neither copied nor expired: the leader tracks at most {FILES_MAX}"
+        yield FileProblem("too_many_files", True, detail, FEWER_FILES)
+    elif files >= FILES_WARNED * FILES_MAX:
+        detail = f"the nodes have {files} files, and the leader tracks at most {FILES_MAX}"
+        yield FileProblem("too_many_files", False, detail, FEWER_FILES)
     leased = {work_id: tables.items[work_id] for held in tables.indexes.leases.values() for work_id in held}
     if waiting := [item for item in leased.values() if item.waiting]:
         first = min(waiting, key=lambda item: item.spec.seq)

@@ -8,16 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence, Set
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Any, Final, Protocol
 
 from ringraft.archive.files import promoted_models
 from ringraft.archive.store import ArchiveBusy
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
-from ringraft.data.catalog import Catalog, by_copies, files_of
+from ringraft.data.catalog import FILES_MAX, REMOVAL_S, Catalog, NodeReport
 from ringraft.data.objects.service import ObjectStore
-from ringraft.data.plan import Plan, Removal, ReplicationRules, StorageNode, has_enough_copies, plan
+from ringraft.data.plan import (
+    REMOVALS_PLANNED_MAX,
+    Plan,
+    Planner,
+    Removal,
+    ReplicationRules,
+    StorageNode,
+    has_enough_copies,
+)
 from ringraft.duties.file_problems import problems
 from ringraft.duties.file_references import referenced
 from ringraft.duties.gpu_throughput import speeds, vram_gb
@@ -34,7 +43,9 @@ log = logging.getLogger(__name__)
 
 BARRIER_S: Final = 5.0
 SETTLE_ROUNDS: Final = 3
-"""A new leader waits at most this many rounds for all nodes to announce their files."""
+"""The leader waits this many rounds for a worker to begin or to continue the list of its files."""
+SLICE_S: Final = 0.002
+"""Time spent on planning before yielding to the event loop."""
 ABSENCE_GRACE_S: Final = 600.0
 """The replicas on an absent node count for this long, because most nodes return and copying is expensive."""
 COLLECT_EVERY_S: Final = 600.0
@@ -42,7 +53,7 @@ COLLECT_EVERY_S: Final = 600.0
 DEADLINE_S: Final = 600.0
 """Timeout of one round. Scanning two million items takes a busy leader more than a minute."""
 TRAINERS_MAX: Final = 2
-"""Number of trainers that receive game files in advance. The second is a fallback in case the first is full."""
+"""Number of trainers that are preferred for missing copies. The second is a fallback in case the first is full."""
 TRAINING: Final = "training"
 
 
@@ -86,11 +97,12 @@ class FileReplicator:
         self._collected_s = clock.monotonic_s()
         self._collected_seq = -1
         """Sequence number of the newest item at the last garbage collection."""
+        self._in_use: Set[str] | None = None
+        """The referenced files as of the last garbage collection. Old ones among them are still copied."""
         self._lock = asyncio.Lock()
         self.last = Plan()
         """The plan of the last round."""
         self.last_s: float | None = None
-        self.by_copies: Mapping[str, int] = {}
         self.retention = Retention.longest(settings)
         """As of the last full scan for references."""
         self.missing = Missing()
@@ -124,11 +136,14 @@ class FileReplicator:
         """Run one round of replication and, when it is due, garbage collection."""
         if not self.leads():
             self._catalog, self.missing, self.retention = None, Missing(), Retention.longest(self._settings)
+            self._in_use = None
             return
         await self._recall_models()
         if self.has_settled():
             is_due = self._clock.monotonic_s() - self._collected_s >= COLLECT_EVERY_S
             await self.carry_out(collect_garbage=is_due)
+        else:
+            await _in_slices(self.catalog.sweep())
 
     async def carry_out(self, *, collect_garbage: bool) -> Plan:
         """Plan file copies and queue them for nodes. With ``collect_garbage``, also plan deletions (a full scan)."""
@@ -137,12 +152,17 @@ class FileReplicator:
             if collect_garbage:
                 # Cancel older deletions first: they could remove a replica that the new plan counts on.
                 catalog.cancel_removals()
+            complete = [report for report in catalog.nodes.values() if report.is_all]
             found = await self._plan(collect_garbage=collect_garbage)
             if collect_garbage:
                 self._collected_s, self._collected_seq = self._clock.monotonic_s(), newest
+                if len(found.removals) >= REMOVALS_PLANNED_MAX:
+                    self._collected_s -= COLLECT_EVERY_S - REMOVAL_S
             # If the epoch ended meanwhile, these orders go to a discarded catalog and reach no node.
             catalog.order(found, self._clock.monotonic_s())
             self.last, self.last_s = found, self._clock.monotonic_s()
+            for report in complete:
+                report.is_planned = True
         for removal in found.removals[:1]:
             log.info("deleting files action=files_go count=%d first=%s", len(found.removals), removal.sha256)
         return found
@@ -155,23 +175,26 @@ class FileReplicator:
     async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
         in_use = await self.references() if collect_garbage else None
+        if in_use is not None:
+            self._in_use = in_use
         for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > ABSENCE_GRACE_S]:
             catalog.forget(node_id)
-        for _ in catalog.sweep():
-            await asyncio.sleep(0)
-        rows, in_transit, links, sites = catalog.rows(), catalog.in_transit(now_s), catalog.links(now_s), self.sites()
-
+        await _in_slices(catalog.sweep())
+        planner = Planner(
+            self.sites(),
+            self._rules,
+            links=catalog.links(now_s),
+            kept=self._in_use,
+            may_delete=in_use is not None,
+            retention=self.retention.of,
+        )
         has_one_voter = len(self._replica.machine.tables.voters) < 2
-
-        def make() -> tuple[Plan, Mapping[str, int]]:
-            files = files_of(rows, in_transit, now_s, has_one_voter=has_one_voter, is_stored=self._is_stored)
-            return plan(files, sites, self._rules, links=links, kept=in_use, retention=self.retention.of), by_copies(
-                rows
-            )
-
-        # Planning a million files takes seconds, so it runs in a thread.
-        found, self.by_copies = await asyncio.to_thread(make)
-        return found
+        batches = catalog.files(
+            now_s, is_wanted=planner.is_concerned, has_one_voter=has_one_voter, is_stored=self._is_stored
+        )
+        await _in_slices(map(planner.add, batches))
+        await _in_slices(planner.decide())
+        return planner.plan
 
     def _is_stored(self, sha256: str) -> bool:
         return self.objects is not None and self.objects.size(sha256) is not None
@@ -211,14 +234,21 @@ class FileReplicator:
         return found
 
     def has_settled(self) -> bool:
-        """Return True if every live node has announced its files, or has had enough time to do so."""
+        """Return True if every live node has announced all its files, except those that have stopped announcing."""
         if self.objects is not None and not self.objects.is_listed and self.objects.fault is None:
             return False
-        catalog = self.catalog
-        announced = {name.lower() for name, each in catalog.nodes.items() if each.is_all}
-        is_up = {name.lower() for name, member in self._members().items() if member.state is MemberState.ALIVE}
-        waited_s = self._clock.monotonic_s() - catalog.begun_s
-        return is_up <= announced or waited_s >= SETTLE_ROUNDS * self._settings.sync_s
+        catalog, voters = self.catalog, self._replica.machine.tables.voters
+        reports = {name.lower(): one for name, one in catalog.nodes.items()}
+        now_s = self._clock.monotonic_s()
+
+        def is_awaited(name: str, report: NodeReport | None) -> bool:
+            patience_s = ABSENCE_GRACE_S if name in voters else SETTLE_ROUNDS * self._settings.sync_s
+            if report is None:
+                return now_s - catalog.begun_s < patience_s
+            return not report.is_all and now_s - report.grown_s < patience_s
+
+        is_up = (name.lower() for name, member in self._members().items() if member.state is MemberState.ALIVE)
+        return not any(is_awaited(name, reports.get(name)) for name in is_up)
 
     def sites(self) -> dict[str, StorageNode]:
         """Return the nodes that have announced their files."""
@@ -251,22 +281,24 @@ class FileReplicator:
     def status(self) -> dict[str, Any]:
         """Return the replication status as of the last round."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
-        sites = self.sites()
+        sites, untracked = self.sites(), max((one.untracked for one in catalog.nodes.values()), default=0)
+        found = problems(self._replica.machine.tables, self.missing, self.full_in_s, len(catalog), untracked)
         return {
-            "is_settled": self.has_settled(),
+            "is_settled": self.has_settled() and not untracked,
+            "files_max": FILES_MAX,
             "files": len(catalog),
-            "by_copies": dict(self.by_copies),
+            "by_copies": catalog.by_copies(),
             "copies": self._rules.copies,
             "lacking": self.last.lacking,
             "waiting": self.last.waiting,
             "coming": sum(len(nodes) for nodes in catalog.in_transit(now_s).values()),
             "missing": len(self.missing.files),
-            "problems": [one._asdict() for one in problems(self._replica.machine.tables, self.missing, self.full_in_s)],
+            "problems": [one._asdict() for one in found],
             "planned_s": None if self.last_s is None else round(now_s - self.last_s, 3),
             "nodes": [
                 {
                     "node_id": name,
-                    "files": len(announced.files),
+                    "files": announced.files,
                     "size_bytes": announced.size_bytes,
                     "room_bytes": announced.room_bytes,
                     "full_in_s": round(self.full_in_s[name]) if name in self.full_in_s else None,
@@ -306,6 +338,8 @@ class FileReplicator:
         is_voter = announcement["node_id"].lower() in self._replica.machine.tables.voters
         is_known = catalog.take(announcement, now_s, is_voter=is_voter)
         copies, removals = catalog.orders(announcement["node_id"], now_s) if is_known else ((), ())
+        report = catalog.nodes.get(announcement["node_id"])
+        is_judged = report is not None and report.is_planned
         removable: list[str] = []
         if removals:
             # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
@@ -315,6 +349,15 @@ class FileReplicator:
             "catalog": catalog.catalog_id,
             "is_known": is_known,
             "trainers": self.trainers(),
+            "only_here": self.last.only_here.get(announcement["node_id"], []) if is_judged else None,
             "fetch": [{"sha256": one.sha256, "size_bytes": one.size_bytes, "from": one.source} for one in copies],
             "remove": removable,
         }
+
+
+async def _in_slices(steps: Iterable[None]) -> None:
+    until_s = time.perf_counter() + SLICE_S
+    for _ in steps:
+        if time.perf_counter() >= until_s:
+            await asyncio.sleep(0)
+            until_s = time.perf_counter() + SLICE_S

@@ -363,7 +363,6 @@ class Node:
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)
         self._files = Files(store)
-        await self._files.load_newest()
         peers = PeersFile(directory.path)
         self.book = open_book(self.clock, self._advertised, peers.saved)
         if settings.node.is_voter:
@@ -596,6 +595,8 @@ class Node:
                 staging=Staging(self.files, self.announcer.transfers, wait_s=settings.data.wait_s),
                 built_in=with_run(built_in_executors(approved_dir), settings.worker.secrets, approved_dir),
                 admitted=self._admitted,
+                spare_bytes=settings.data.spare_bytes,
+                is_voter=settings.node.is_voter,
                 on_registered=self._app[SERVICE].registered,
             )
         except ExecutorError as fault:

@@ -45,15 +45,14 @@ def build_announcer(
 
     ``holders`` returns the nodes that have a file, according to gossip.
     """
-    announcer: Announcer = Announcer(
+    return Announcer(
         network.node_id,
         files,
-        _build_transfers(network, files, client, holders, lambda: announcer.trainers),
+        _build_transfers(network, files, client, holders),
         client,
         locate=lambda name: next(iter(_peers(network, [name])), None),
         every_s=network.settings.data.sync_s,
     )
-    return announcer
 
 
 def _peers(network: Network, names: Iterable[str]) -> list[Peer]:
@@ -67,7 +66,6 @@ def _build_transfers(
     files: Files,
     client: Client,
     holders: Callable[[str], Iterable[str]],
-    trainers: Callable[[], Iterable[str]],
 ) -> StoreTransfers:
     settings, own_id = network.settings, network.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
@@ -114,7 +112,6 @@ def _build_transfers(
         nodes=nodes,
         holders=lambda sha256: _peers(network, holders(sha256)),
         targets=targets,
-        trainers=lambda: _peers(network, trainers()),
         credential=credential,
         channel=network.channel,
         copies=settings.data.copies,

@@ -411,6 +411,7 @@ class WorkerSettings:
     secrets: Mapping[str, str]
     setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
     bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]
+    cache_gb: Annotated[float, Range(0, 1_000_000)] | None
 
 
 @dataclass(frozen=True, slots=True)

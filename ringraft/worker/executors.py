@@ -108,8 +108,12 @@ class Executor:
     """If True, each attempt gets a new output directory, and every file in it becomes an artifact."""
     grace_s: float | None = None
     """The time between SIGTERM and SIGKILL, for items that set no ``grace_s`` of their own."""
-    is_declared: bool = False
-    """True if the executor is declared in the worker's settings."""
+    has_nested_inputs: bool = True
+    """If True, the values of an object in an input field are inputs too."""
+    takes_state: bool = True
+    """If True, a training gets its dataset's state as ``config.state``, and leaves it to the next."""
+    window_variable: str | None = None
+    """The environment variable for the list of a training's window. Without one, the plan reads the list itself."""
     partial_input: str | None = None
     """The name of a list-valued input field. The program can run if at least one of its files is available."""
     resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
@@ -122,7 +126,7 @@ class Executor:
     isolates_gpus: bool = False
     """If True, an item sees GPUs only if it requests them."""
     borrows_gpu: bool = False
-    """If True, an item of a built-in game that requests no GPU borrows an unused one, if there is one."""
+    """If True, an item that requests no GPU borrows an unused one, if there is one."""
     refusal: Callable[[Mapping[str, Any]], str | None] | None = None
     """Returns the reason why an item must not run here, or None. Called before any of the item's files are fetched."""
     setup: Callable[[Path], Setup | None] | None = None
@@ -133,6 +137,8 @@ class Executor:
     """
     bundle: str | None = None
     """The cache key of the item's bundle: its SHA-256, and a suffix if the item names the setup. Set by ``bind``."""
+    runs_game_bundle: bool = False
+    """If True, the program is in the bundle of the item's game."""
     bind: Callable[[Executor, Mapping[str, Any]], Executor] | None = None
     """Returns a copy of the executor that is specialised for one item's config."""
     secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
@@ -140,12 +146,16 @@ class Executor:
     warm: bool | Callable[[Path], bool] = False
     """Whether the process is kept between items. A function reads that from the directory of the item's bundle."""
 
+    def bundle_of(self, item: Mapping[str, Any]) -> str | None:
+        """The cache key of the bundle that the item runs in, if any."""
+        return item["game"]["bundle"] if self.runs_game_bundle else self.bundle
+
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
         named: list[str] = []
         for field_name in self.inputs:
             value = config.get(field_name)
-            value = list(value.values()) if isinstance(value, dict) and not self.is_declared else value
+            value = list(value.values()) if isinstance(value, dict) and self.has_nested_inputs else value
             for each in value if isinstance(value, list) else [value]:
                 if isinstance(each, str) and NAMES_FILE.match(each):
                     named.append(each[:64])
@@ -177,6 +187,8 @@ class Executors:
     """By work type, for items that come with a bundle. Empty unless the worker allows code."""
     secrets: tuple[str, ...] = ()
     """The names of the secrets that the worker offers."""
+    for_games: Mapping[str, Executor] = field(default_factory=dict)
+    """By work type, for the items of an uploaded game: its bundle's stage, or else a declared executor."""
 
     @classmethod
     def load(
@@ -213,7 +225,13 @@ class Executors:
             offered = {name: executor for name, executor in offered.items() if name in work_types}
             missing = {name: why for name, why in missing.items() if name in work_types}
             bundled = {name: executor for name, executor in bundled.items() if name in work_types}
-        return cls(offered, missing, bundled, built_in.secrets if bundled else ())
+        own = {ALIASES.get(name, name) for name in declared} & offered.keys()
+        stages = {name: replace(executor, runs_game_bundle=True) for name, executor in bundled.items()}
+        for_games = {
+            name: replace(executor, isolates_gpus=True, borrows_gpu=False)
+            for name, executor in ({name: offered[name] for name in own} | stages).items()
+        }
+        return cls(offered, missing, bundled, built_in.secrets if bundled else (), for_games)
 
     @property
     def work_types(self) -> list[str]:
@@ -234,9 +252,12 @@ class Executors:
         if item.get("runs_code"):
             executor = self.bundled.get(work_type)
             return executor.bind(executor, item["config"]) if executor is not None and executor.bind else None
-        if item.get("game") and work_type in self.bundled:
-            return self.bundled[work_type]
-        return self.offered.get(work_type)
+        return (self.for_games if has_code(item) else self.offered).get(work_type)
+
+
+def has_code(item: Mapping[str, Any]) -> bool:
+    """Whether the item comes with uploaded code. Another worker may then be able to run it."""
+    return bool(item.get("runs_code") or item.get("game"))
 
 
 def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
@@ -265,7 +286,9 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         collect=declaration.get("collect") is True,
         grace_s=declaration.get("grace_s"),
         warm=declaration.get("warm") is True,
-        is_declared=True,
+        has_nested_inputs=False,
+        takes_state=False,
+        window_variable="RINGRAFT_FILES_LIST",
     )
     entry_point = declaration.get("entry_point")
     if entry_point is not None:

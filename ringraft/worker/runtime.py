@@ -25,9 +25,11 @@ from ringraft.worker.attempt.leftovers import end_leftovers
 from ringraft.worker.bundles.cache import Bundles
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import ExecutorError, Executors
-from ringraft.worker.files.input_copies import InputCopies
+from ringraft.worker.files import trainer_state, window
+from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
+from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.trainer_state import TrainerStates
 from ringraft.worker.files.window import Windows
@@ -53,6 +55,8 @@ logger = logging.getLogger(__name__)
 
 RENEWALS_PER_LEASE: Final = 3
 """Renewals per lease period. Two in a row may fail before the lease can expire."""
+DISK_MARGIN: Final = 1.2
+"""The cache keeps this many times ``worker.disk_free_min_gb`` free, which is enough for claims to resume."""
 TIDY_S: Final = 3600.0
 FINAL_REPORT_S: Final = 3.0
 """Maximum time that a stopping worker tries to reach the cluster. Undelivered reports stay in the spool."""
@@ -92,6 +96,8 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     def setup_timeout_s(self) -> float: ...
     @property
     def bundle_cache_gb(self) -> float: ...
+    @property
+    def cache_gb(self) -> float | None: ...
 
 
 class Worker:
@@ -117,6 +123,8 @@ class Worker:
         admitted: Callable[[], Awaitable[None]] | None = None,
         on_registered: Callable[[Mapping[str, Any]], None] = lambda answer: None,
         open_stream: Callable[[], Stream] | None = None,
+        spare_bytes: int = 0,
+        is_voter: bool = False,
     ) -> None:
         self._config = config
         self._admitted = admitted
@@ -138,7 +146,9 @@ class Worker:
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
         self._launcher = Launcher()
         self._reports = Reports(Spool(data_dir / "spool" / "results"), client, clock, self._disk)
-        self._services = self._make_services(node_id, client, Batches(self._reports, open_stream), slots)
+        self._services = self._make_services(
+            node_id, client, Batches(self._reports, open_stream), slots, spare_bytes, is_voter
+        )
         self._node = Registration(
             node_id=node_id,
             next_incarnation=incarnation if callable(incarnation) else lambda: incarnation,
@@ -157,8 +167,20 @@ class Worker:
         self._slots: Slots = Slots(slots, executors, self._services, self._renew_s)
         self._claims = Claims(self._node, self._slots, self._services, config.lease_s)
 
-    def _make_services(self, node_id: str, client: Cluster, batches: Batches, slots: int) -> Services:
-        config = self._config
+    def _make_services(
+        self, node_id: str, client: Cluster, batches: Batches, slots: int, spare_bytes: int, is_voter: bool
+    ) -> Services:
+        config, root = self._config, self._staging.root
+        windows, shared_inputs = Windows(self._staging, client), SharedInputs(self._staging.files)
+        cache = Cache(
+            self._staging.files,
+            limit_bytes=None if config.cache_gb is None else int(config.cache_gb * resources.GIB),
+            spare_bytes=spare_bytes,
+            free_bytes_min=int((config.disk_free_min_gb or 0) * DISK_MARGIN * resources.GIB),
+            is_voter=is_voter,
+            directories=(root / window.DIRECTORY, root / trainer_state.DIRECTORY),
+            releases=(lambda wanted_bytes: shared_inputs.retire_unused(), windows.release),
+        )
         gpus = Gpus((), (), isolate=config.isolate_gpus, recall=lambda token: self._slots.recall(token))
         bundles = Bundles(
             self._data_dir / BUNDLES_DIRECTORY,
@@ -174,10 +196,10 @@ class Worker:
             logs=Logs(self._data_dir / "work-logs"),
             uploader=Uploader(node_id, client),
             staging=self._staging,
-            windows=Windows(self._staging, client),
+            windows=windows,
             trainer_states=TrainerStates(self._staging, client),
-            # Like every name with a dot there, the directory is removed at the next start.
-            input_copies=InputCopies(self._runs_dir / "inputs.copies", lambda token: self._slots.has_slot(token)),
+            shared_inputs=shared_inputs,
+            cache=cache,
             gpus=gpus,
             bundles=bundles,
             failover=SetupFailover(node_id, client),
@@ -289,6 +311,7 @@ class Worker:
             "refused": self._reports.refused,
             "spooled": len(self._reports),
             "held_reports": self._reports.held(),
+            "cache": self._services.cache.status(),
             "work_types": self._node.executors.work_types,
             "missing": dict(self._node.executors.missing),
             "capabilities": self._node.capabilities,
@@ -329,7 +352,8 @@ class Worker:
                 self._slots.attempts, self._node, self._reports, every_s=self._renew_s, orphan_s=self._config.orphan_s
             )
             group.create_task(renewing, name="renew")
-            group.create_task(self._services.input_copies.run(), name="input-copies")
+            group.create_task(self._services.shared_inputs.run(), name="shared-inputs")
+            group.create_task(self._services.cache.run(), name="cache")
             group.create_task(self._tidy_loop(), name="tidy")
             prefetching = prefetch_models(
                 self._slots.selfplay_inputs, self._node.cluster, self._staging, every_s=self._node.poll_s
@@ -338,6 +362,7 @@ class Worker:
                 group.create_task(self._node.watch_gpus(), name="gpus"),
                 group.create_task(self._node.announce_games(), name="games"),
                 group.create_task(prefetching, name="prefetch"),
+                group.create_task(self._services.windows.prefetch(self._node.poll_s), name="prefetch-games"),
                 group.create_task(self._claims.run(), name="claim"),
             ]
 

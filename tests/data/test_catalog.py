@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.data.catalog import ORDER_S, REMOVAL_S, Catalog, by_copies, files_of
-from ringraft.data.plan import Copy, Plan, Removal
+from ringraft.data import catalog as catalog_module
+from ringraft.data.catalog import ORDER_S, REMOVAL_S, Catalog
+from ringraft.data.plan import Copy, File, Plan, Removal
 from tests.breadth import examples
 
 NODES = ("n1", "n2", "w1")
@@ -25,6 +28,10 @@ def announcement(
         "node_id": node_id, "catalog": catalog, "is_all": True, "room_bytes": 9, "gone": list(gone),
         "files": [{"sha256": name, "size_bytes": 7, "age_s": age_s} for name in files],
     }  # fmt: skip
+
+
+def files_of(catalog: Catalog, **options: Any) -> list[File]:
+    return [file for some in catalog.files(10.0, **options) for file in some]
 
 
 steps = st.lists(
@@ -57,11 +64,11 @@ def test_holders_match_the_latest_announcements(drawn: list[tuple[str, str, set[
         else:
             next(catalog.sweep(), None)
     assert all(each is None for each in catalog.sweep())
-    found = {sha256: known.holders for sha256, known in catalog.rows()}
+    found = {file.sha256: file.holders for file in files_of(catalog)}
     expected = {name: frozenset(node for node, files in truth.items() if name in files) for name in "abcde"}
     assert found == {name: nodes for name, nodes in expected.items() if nodes}
-    assert sum(by_copies(catalog.rows()).values()) == len(catalog)
-    assert all(report.size_bytes == 7 * len(report.files) for report in catalog.nodes.values())
+    assert sum(catalog.by_copies().values()) == len(catalog) == len(found)
+    assert all(one.size_bytes == 7 * one.files == 7 * len(truth[name]) for name, one in catalog.nodes.items())
 
 
 def test_delta_for_another_leaders_catalog_is_rejected() -> None:
@@ -75,7 +82,7 @@ def test_file_age_is_that_of_the_newest_copy_on_a_voter() -> None:
     catalog.take(announcement("w1", None, "a", "b", age_s=1e9), 0.0, is_voter=False)
     catalog.take(announcement("n1", None, "a", age_s=5), 0.0, is_voter=True)
     catalog.take(announcement("n2", None, "a", age_s=1e9), 0.0, is_voter=True)
-    ages = {file.sha256: file.age_s for file in files_of(catalog.rows(), {}, 10.0)}
+    ages = {file.sha256: file.age_s for file in files_of(catalog)}
     assert ages == {"a": 15.0, "b": 1e9 + 10}
 
 
@@ -83,9 +90,9 @@ def test_wrong_clock_of_the_only_voter_expires_no_file() -> None:
     catalog = new_catalog()
     catalog.take(announcement("n1", None, "a", age_s=1e9), 0.0, is_voter=True)
     catalog.take(announcement("w1", None, "a", age_s=5), 0.0, is_voter=False)
-    [file] = files_of(catalog.rows(), {}, 10.0, has_one_voter=True)
+    [file] = files_of(catalog, has_one_voter=True)
     assert file.age_s == 15.0
-    assert files_of(catalog.rows(), {}, 10.0)[0].age_s == 1e9 + 10, "with several voters, a worker's age is ignored"
+    assert files_of(catalog)[0].age_s == 1e9 + 10, "with several voters, a worker's age is ignored"
 
 
 def test_order_is_repeated_until_it_is_done_fails_or_expires() -> None:
@@ -125,3 +132,27 @@ def test_exhausted_link_budget_refills_at_its_rate() -> None:
     assert catalog.links(1.0) == {("n1", "n2"): -40}
     assert catalog.links(5.0) == {("n1", "n2"): 0}
     assert catalog.links(16.0) == {}
+
+
+def test_files_beyond_the_limit_are_counted_and_announced_again_once_they_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catalog_module, "FILES_MAX", 3)
+    catalog = new_catalog()
+    catalog.take(announcement("n1", None, *"abcde"), 0.0, is_voter=True)
+    assert (len(catalog), catalog.nodes["n1"].untracked) == (3, 2)
+    assert catalog.take(announcement("n1", "1-1", gone=("a", "b")), 0.0, is_voter=True)
+    assert not catalog.take(announcement("n1", "1-1"), 0.0, is_voter=True)
+    catalog.take(announcement("n1", None, *"cde"), 0.0, is_voter=True)
+    assert (catalog.nodes["n1"].files, catalog.nodes["n1"].untracked) == (3, 0)
+
+
+def test_files_add_nothing_for_the_garbage_collector_and_only_wanted_ones_are_visited() -> None:
+    catalog = new_catalog()
+    gc.collect()
+    before = len(gc.get_objects())
+    for name in NODES:
+        catalog.take(announcement(name, None, *map(str, range(5000))), 0.0, is_voter=True)
+    gc.collect()
+    assert len(gc.get_objects()) - before < 100
+    assert list(catalog.files(0.0, is_wanted=lambda holders: len(holders) < 3)) == []
+    catalog.take(announcement("n1", "1-1", gone=("7",)), 0.0, is_voter=True)
+    assert [file.sha256 for file in files_of(catalog, is_wanted=lambda holders: len(holders) < 3)] == ["7"]

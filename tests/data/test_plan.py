@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.data.plan import VOTER_COPIES_MIN, File, Plan, ReplicationRules, StorageNode, plan
+from ringraft.data import plan as plan_module
+from ringraft.data.plan import VOTER_COPIES_MIN, File, Plan, Planner, ReplicationRules, StorageNode
 from tests.breadth import examples
 
 RULES = ReplicationRules(copies=3, retention_s=100, spare_bytes=10, link_bytes=50)
@@ -24,6 +26,13 @@ def sites(*names: str, room: int = 1000) -> dict[str, StorageNode]:
 
 def a_file(name: str, *holders: str, size: int = 5, age_s: float = 1) -> File:
     return File(name, size, age_s, frozenset(holders))
+
+
+def plan(files, sites, rules, **options) -> Plan:
+    planner = Planner(sites, rules, **options)
+    planner.add(file for file in files if planner.is_concerned(file.holders))
+    list(planner.decide())
+    return planner.plan
 
 
 def targets(found: Plan) -> list[tuple[str, str]]:
@@ -45,7 +54,7 @@ def test_copy_in_transit_is_not_reordered_and_the_file_is_still_under_replicated
 
 def test_the_rarest_file_goes_first_where_a_link_is_used_up() -> None:
     here = sites("n1", "n2")
-    files = [a_file("c", "n1", "n2"), *(a_file(name, "n1", size=40) for name in "ab")]
+    files = [a_file("c", "n1", "n2"), a_file("a", "n1", size=40), a_file("b", "n1", size=40, age_s=2)]
     found = plan(files, here, replace(RULES, copies=2), links={("n1", "n2"): 1})
     assert (targets(found), found.lacking, found.waiting) == ([("a", "n2")], 2, 1)
     assert plan(files, here, replace(RULES, copies=2), links={("n1", "n2"): 0}).copies == ()
@@ -66,6 +75,8 @@ def test_expired_unreferenced_file_is_deleted_on_every_node() -> None:
     ]
     assert {copy.sha256 for copy in found.copies} == {"b"}
     assert plan(old, sites(), RULES, links={}) == Plan(), "nothing is deleted while the references are unknown"
+    later = plan(old, sites(), RULES, links={}, kept={"b"}, may_delete=False)
+    assert (later.copies, later.removals) == (found.copies, ())
 
 
 def test_full_node_deletes_its_surplus_copies() -> None:
@@ -95,6 +106,23 @@ def test_voter_keeps_a_file_whose_other_copies_are_on_workers() -> None:
     here = sites() | {"n1": site("n1", 0)}
     found = plan([a_file("a", "n1", "w1", "w2", "w3")], here, RULES, links={}, kept=set())
     assert found.removals == () and ("a", "n2") in targets(found)
+
+
+def test_a_copy_comes_from_a_voter_if_one_has_it_and_a_worker_learns_what_only_it_has() -> None:
+    found = plan([a_file("a", "n1", "w1"), a_file("b", "w1")], sites(), RULES, links={("n1", "n2"): 1})
+    assert {(copy.sha256, copy.source) for copy in found.copies} == {("a", "n1"), ("b", "w1")}
+    assert found.only_here == {"w1": ["b"]}
+
+
+def test_a_bounded_plan_counts_every_file_and_passes_over_those_without_a_source(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(plan_module, "COPIES_PLANNED_MAX", 2)
+    here = sites() | {"n3": site("n3", is_up=False)}
+    files = [
+        *(a_file(name, "n3") for name in "abc"),
+        *(a_file(name, "n1", "n2", age_s=ord(name) - 99) for name in "fed"),
+    ]
+    found = plan(files, here, RULES, links={})
+    assert (targets(found), found.lacking, found.waiting) == ([("d", "w3"), ("e", "w3")], 6, 4)
 
 
 files_drawn = st.dictionaries(

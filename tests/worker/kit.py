@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -44,6 +44,7 @@ class Config:
     allow_code: bool = False
     setup_timeout_s: float = 60.0
     bundle_cache_gb: float = 1.0
+    cache_gb: float | None = None
     work_types: tuple[str, ...] | None = None
     capabilities: Mapping[str, Any] = field(default_factory=lambda: {"gpus": []})
     all_gpus: bool = False
@@ -62,7 +63,7 @@ class FakeTransfer:
     async def fetch(self, sha256: str) -> None:
         await self._pass(sha256)
 
-    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> Sequence[str]:
+    async def deliver(self, sha256: str) -> object:
         await self._pass(sha256)
         self.sent.append(sha256)
         return ["http://n1"]

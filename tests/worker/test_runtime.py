@@ -542,10 +542,9 @@ async def test_registration_is_retried_until_the_incarnation_is_high_enough(make
     assert [body["incarnation"] for path, body in cluster.calls if path == "/nodes/register"] == [1, 7]
 
 
-async def test_a_full_disk_delays_a_report_and_loses_none(
+async def test_a_report_that_the_disk_refuses_is_sent_from_memory(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("ringraft.worker.reporting.reports.DISK_RETRY_S", 0.05)
     full = [OSError(28, "No space left on device")] * 2
     put = Spool.put
 
@@ -558,7 +557,7 @@ async def test_a_full_disk_delays_a_report_and_loses_none(
     await make().start()
     cluster.add("a", "answer")
     await until(lambda: cluster.state("a") == "COMPLETED")
-    assert caplog.text.count("action=spool_failed") == 2
+    assert caplog.text.count("action=spool_failed") == 1
 
 
 async def test_a_worker_without_the_extra_says_what_to_install(

@@ -214,8 +214,8 @@ def _file_routes() -> list[Route]:
               answers=[Answer(200, "The upload's progress.", taken,
                               {"sha256": EXAMPLE, "size_bytes": 4, "offset": 4, "is_whole": True})],
               problems=("conflict", "disk_full", "too_large"), path_fields={"sha256": SHA256}),
-        Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER), "Copy a file to other nodes",
-              "data", is_local=True,
+        Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER, Role.PEER),
+              "Copy a file to other nodes", "data", is_local=True,
               doc=f"Send this to a node that has the file. It responds within {REPLICATE_S:g} s; repeat until "
                   "`is_replicated` is true.",
               body=Object({"sha256": Field(SHA256.type, "The content's SHA-256.", required=True),

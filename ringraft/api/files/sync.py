@@ -130,24 +130,28 @@ def routes() -> list[Route]:
                   "full_in_s": NUMBER_OR_NULL})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
     problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT})
-    status_shape = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
+    status_shape = shape({"is_settled": FLAG, "files": COUNT, "files_max": COUNT,
+                     "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),
                     "missing": COUNT, "problems": array(problem), "faults": array(fault), "store": STORE})  # fmt: skip
-    status_example = {"is_settled": True, "files": 120, "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
+    status_example = {"is_settled": True, "files": 120, "files_max": 2_000_000,
+                      "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
                       "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": [], "missing": 0,
                       "problems": [],
                       "store": None}  # fmt: skip
     answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": array(TEXT),
                       "fetch": array(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),
-                      "remove": array(TEXT)})  # fmt: skip
+                      "remove": array(TEXT), "only_here": {**array(TEXT), "type": ["array", "null"]}})  # fmt: skip
     located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": array(TEXT), "is_in_store": FLAG, "is_pinned": FLAG})
     plan_roles, at_leader = (Role.SUBMITTER, Role.WORKER, Role.PEER), Consistency.LEADER
     return [
         Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Announce a node's files to the leader",
               "data",
               answers=[Answer(200, "The files to fetch and to remove. If `is_known` is false, the node must "
-                                   "announce all its files again.", answered,
-                              {"catalog": "1-7", "is_known": True, "trainers": ["w1"], "fetch": [], "remove": []})],
+                                   "announce all its files again. `only_here` has its files that no voter has; null "
+                                   "while that is unknown.", answered,
+                              {"catalog": "1-7", "is_known": True, "trainers": ["w1"], "fetch": [], "remove": [],
+                               "only_here": []})],
               problems=("conflict",), consistency=at_leader, body=ANNOUNCEMENT,
               body_example={"node_id": "w1", "catalog": None, "is_all": True, "room_bytes": 10**9, "files": []},
               doc="Nodes announce automatically every `data.sync_s`. An announcement affects only its own node."),

@@ -44,6 +44,7 @@ class StoreTransfers(Transfers):
         if not first and await self._uses_store():
             try:
                 if (size := await self._download(sha256)) is not None:
+                    self.files.note_elsewhere(sha256)
                     return size
             except presigned.NoStore:
                 self._has_store = False
@@ -89,12 +90,13 @@ class StoreTransfers(Transfers):
                     return
                 offset += len(piece)
 
-    async def deliver(self, sha256: str, **options: Any) -> list[str]:
+    async def deliver(self, sha256: str) -> int:
         """Upload the file to the store, or without one to other nodes. Raises TransferFailed, StoreError."""
         if await self._uses_store():
             with contextlib.suppress(presigned.NoStore):
-                return [await self.upload(sha256)]
-        return await super().deliver(sha256, **options)
+                await self.upload(sha256)
+                return 1
+        return await super().deliver(sha256)
 
     async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
         """The user has sent the file to this node already, so other voters take copies while the store fails."""
@@ -117,7 +119,7 @@ class StoreTransfers(Transfers):
                 sending.is_checkpoint = await self.files.on_disk(file.read, len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC
             sending.name, sending.age_s, before = name and replace(name, renames=renames), age_s, sending.sent_bytes
             try:
-                return await presigned.upload(self._cluster, file, sending)
+                url = await presigned.upload(self._cluster, file, sending)
             except presigned.NoStore:
                 self._has_store = False
                 raise
@@ -127,3 +129,5 @@ class StoreTransfers(Transfers):
                 raise StoreUnavailable(f"file {sha256} cannot be uploaded: {presigned.reason(error)}") from None
             finally:
                 self.synced_bytes[RESULT] += sending.sent_bytes - before
+        self.files.note_elsewhere(sha256)
+        return url

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
+import os
 import signal
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -38,10 +40,11 @@ from ringraft.worker.attempt.states import (
 from ringraft.worker.attempt.waiting import Waiting, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
-from ringraft.worker.executors import Executor, Resolved, SecretMissing
+from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
+from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoints import Checkpoints
-from ringraft.worker.files.input_copies import InputCopies
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
+from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows
@@ -96,7 +99,8 @@ class Services:
     staging: Staging
     windows: Windows
     trainer_states: TrainerStates
-    input_copies: InputCopies
+    shared_inputs: SharedInputs
+    cache: Cache
     gpus: Gpus
     bundles: Bundles
     failover: SetupFailover
@@ -137,10 +141,7 @@ class Attempt:
         self.directory = self._context.run
         self._item, self._offered, self._services = item, executor, services
         self._is_short, self._safe_until_s, self._on_slot_free = is_short, safe_until_s, on_slot_free
-        self._bundle = None if executor is None else executor.bundle
-        """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
-        if item.get("game") and not (executor is not None and executor.is_declared):
-            self._bundle = item["game"]["bundle"]
+        self._bundle = None if executor is None else executor.bundle_of(item)
         self._loop = asyncio.get_running_loop()
         self._claimed_s = self.started_s = self._loop.time()
         self._progress = Progress(self.work_id, services.staging)
@@ -148,6 +149,7 @@ class Attempt:
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
         self._waiting: Waiting | None = None
+        self._is_upload_noted = False
         self._trainer_state: Restored | None = None
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
@@ -269,9 +271,7 @@ class Attempt:
         another capable worker has not tried it.
         """
         if self._bundle is None:
-            return self._offered is None and bool(self._item.get("runs_code"))
-        if self._offered is None or self._offered.setup is None:
-            return True
+            return self._offered is None and has_code(self._item)
         has_failed = self._services.bundles.has_failed(self._bundle) and self._services.failover.has_tried(self._item)
         return has_failed and await self._services.failover.should_release(self._item)
 
@@ -311,6 +311,13 @@ class Attempt:
             self._closers.append(self._waiting.close)
         if self._waiting is not None:
             self._waiting.set(self._redactor.text(text) if isinstance(text, Wait) else "")
+
+    def note_behind(self) -> None:
+        """Show on the item that the worker's slots wait for its upload, unless a reason is shown already."""
+        if self.state.phase is Phase.UPLOADING and not self._is_upload_noted:
+            self._is_upload_noted = True
+            node_id = self._item["lease"]["node_id"]
+            self._log.note(Wait(f"waiting for upload: the uploads of {node_id} are behind, and its slots are idle"))
 
     async def _start(self) -> Outcome | None:
         """Short items and self-play do not wait for the answer, unless the lease may have expired.
@@ -368,10 +375,10 @@ class Attempt:
         self.inputs = executor.files(self._resolved.config)
         if self.inputs or item.get("progress"):
             await self._stage_inputs(self.inputs)
-        # A declared executor reads the files that the config lists, if it lists any.
+        # An executor reads the files that the config lists, if it lists any.
         if (item.get("game_dataset") or {}).get("window") and "files" not in item["config"]:
             await self._stage_window()
-        if (item.get("game_dataset") or {}).get("has_state") and not executor.is_declared:
+        if (item.get("game_dataset") or {}).get("has_state") and executor.takes_state:
             await self._restore_trainer_state()
         await self._checkpoints.restore()
         if item.get("gang"):
@@ -381,6 +388,9 @@ class Attempt:
 
     async def _stage_inputs(self, files: list[str]) -> None:
         staging, note = self._services.staging, self._log.note
+        shared = self._services.shared_inputs
+        self._until_report().enter_context(staging.holding((*files, *named_files(self._item.get("progress")))))
+        await shared.check(files)
         missing = await staging.fetch(files, note)
         if missing and not self._executor.can_do_without(self._resolved.config, missing):
             raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
@@ -392,8 +402,11 @@ class Attempt:
             # Without its checkpoint the item starts from the beginning.
             logger.warning("cannot fetch a checkpoint action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
         if not self.state.is_inline:
-            reuse = partial(self._services.input_copies.place, self.token) if self.is_selfplay else None
-            inputs = await staging.stage(files, self.directory / INPUTS_DIRECTORY, reuse)
+            self._closers.append(partial(shared.release, self.token))
+            # Files of games need modification times of their own, in the order of play.
+            ordered = self._executor.partial_input and self._resolved.config.get(self._executor.partial_input)
+            share = partial(shared.place, self.token, self.work_type)
+            inputs = await staging.stage(files, self.directory / INPUTS_DIRECTORY, share, ordered or ())
             self._context = replace(self._context, inputs=inputs)
 
     async def _stage_window(self) -> None:
@@ -401,9 +414,9 @@ class Attempt:
         missing = await self._services.windows.stage(
             item["game_dataset"], self.directory, context.user, self._log.note, self._until_report()
         )
-        if self._executor.is_declared:
+        if (variable := self._executor.window_variable) is not None:
             path = str(self.directory.absolute() / WINDOW_FILE)
-            self._context = replace(context, variables={**context.variables, "RINGRAFT_FILES_LIST": path})
+            self._context = replace(context, variables={**context.variables, variable: path})
         else:
             self._item = {**item, "config": {**item["config"], "files_missing": missing}}
 
@@ -420,6 +433,7 @@ class Attempt:
         )
 
     async def _spawn(self) -> None:
+        self._services.staging.release_fetched()
         program = Program(self._executor, self._item, self._context, self._log, self._gpus)
         self._process = await program.start(self._services.processes, self._resolved.surroundings)
 
@@ -444,6 +458,9 @@ class Attempt:
         level = logging.DEBUG if self._is_short and not code else logging.INFO
         message = "the program ended action=run_ended work_id=%s token=%d code=%d"
         logger.log(level, message, self.work_id, self.token, code)
+        if self.inputs and not await self._services.shared_inputs.finish(self.token, self.work_type, self.inputs):
+            self._log.note("a program has changed an input that several shared; the item runs again with its own copy")
+            return Exited(RELEASED, was_signalled=self._stopper.has_signalled)
         ending, was_signalled = process.ending(), self._stopper.has_signalled
         if not isinstance(ending, Finished):
             return Exited(_failure(ending.error, retryable=ending.retryable))
@@ -484,16 +501,18 @@ class Attempt:
                 body["trainer_state"], state_files = saved.field, saved.new_files
             await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
             stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
-        except StoreError as error:
+        except (StoreError, OSError) as error:
             return Outcome("fail", storage_failure(error))
         self._completion, self._files = body | {"artifacts": stored.artifacts}, (*stored.files, *state_files)
+        self._until_report().enter_context(staging.holding(self._files))
+        staging.release_fetched()
         return None
 
     async def _upload(self) -> Outcome:
         retries = 0
         while True:
             try:
-                await self._services.staging.send(self._files, is_training_data=self.is_selfplay)
+                await self._services.staging.send(self._files)
                 return Outcome("complete", self._completion)
             except StoreError as error:
                 return Outcome("fail", storage_failure(error))
@@ -502,6 +521,7 @@ class Attempt:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
                     logger.warning(message, self.work_id, error)
                     self._log.note(upload_wait(error))
+                    self._is_upload_noted = True
                 retries += 1
             await asyncio.sleep(REPLICATE_RETRY_S)
 
@@ -515,6 +535,10 @@ class Attempt:
         services, capture, verb = self._services, self._capture, self.state.outcome.verb
         await capture.finish_metrics()
         self._close()
+        if verb == "fail" and os.strerror(errno.ENOSPC) in self.state.outcome.body.get("error", ""):
+            await asyncio.to_thread(services.cache.clear)
+        elif self._trainer_state is not None or (self._item.get("game_dataset") or {}).get("window"):
+            services.cache.recount()
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
         body = self._redactor.report(dict(self.state.outcome.body))

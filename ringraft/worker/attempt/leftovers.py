@@ -22,7 +22,9 @@ logger = logging.getLogger(__name__)
 async def end_leftovers(services: Services, retry_s: float) -> None:
     """Return once every finished leftover has its artifacts replicated and its report in the spool."""
     reports = services.reports
-    for leftover in await reports.on_disk(clear_leftovers, services.runs_dir):
+    leftovers = await reports.on_disk(clear_leftovers, services.runs_dir)
+    await reports.on_disk(services.shared_inputs.recover)
+    for leftover in leftovers:
         try:
             artifacts = await _store_artifacts(leftover, services, retry_s)
         except (StoreError, TransferFailed) as error:
@@ -31,6 +33,7 @@ async def end_leftovers(services: Services, retry_s: float) -> None:
             body = replace(leftover.finished, artifacts=artifacts).body()
             await reports.put("complete", leftover.work_id, leftover.token, body)
         await reports.on_disk(remove_tree, leftover.directory)
+    services.staging.release_fetched()
 
 
 async def _store_artifacts(leftover: Leftover, services: Services, retry_s: float) -> Any:

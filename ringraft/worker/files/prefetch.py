@@ -2,7 +2,8 @@
 
 The cluster gives each item the best model of the moment, so the first items after a promotion would all wait for one
 download. A worker therefore fetches the best model of each variant that it is playing, and the newest trained model,
-which is the candidate for the next promotion. This only fills the store: it never decides which model an item uses.
+which is the candidate for the next promotion, unless most of the last candidates were rejected. This only fills the
+store: it never decides which model an item uses.
 """
 
 from __future__ import annotations
@@ -10,13 +11,35 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
 
 from ringraft.client import ClientError
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
+
+CANDIDATES_KEPT: Final = 8
+
+
+class Candidates:
+    """The last candidates of one variant that this worker has seen, and which of them became the best."""
+
+    def __init__(self) -> None:
+        self._was_best: dict[str, bool] = {}
+
+    def worth_fetching(self, row: Mapping[str, Any]) -> list[str]:
+        """The candidate in a row of ``/models``, if at least half of those before it became the best."""
+        newest = list(row.get("trained", ())[-1:])
+        for model in newest:
+            self._was_best.setdefault(model, False)
+        if row["model"] in self._was_best:
+            self._was_best[row["model"]] = True
+        self._was_best = dict(list(self._was_best.items())[-CANDIDATES_KEPT - 1 :])
+        before = [was_best for model, was_best in self._was_best.items() if model not in newest]
+        return newest if 2 * sum(before) >= len(before) else []
 
 
 async def prefetch_models(
@@ -26,6 +49,7 @@ async def prefetch_models(
     variant_of: dict[str, str] = {}
     """By model in use. The cluster stops listing a model some time after it is replaced."""
     fetched: set[str] = set()
+    candidates: defaultdict[str, Candidates] = defaultdict(Candidates)
     while True:
         await asyncio.sleep(every_s)
         if not (used := in_use()):
@@ -38,7 +62,8 @@ async def prefetch_models(
         variant_of |= {model: row["config"] for row in rows for model in (row["model"], *row.get("trained", ()))}
         variant_of = {model: variant for model, variant in variant_of.items() if model in used}
         played = [row for row in rows if row["config"] in variant_of.values()]
-        wanted = [*(row["model"] for row in played), *(new for row in played for new in row.get("trained", ())[-1:])]
+        wanted = [row["model"] for row in played]
+        wanted += [new for row in played for new in candidates[row["config"]].worth_fetching(row)]
         fetched.intersection_update(wanted)
         for model in wanted:  # One at a time, so that a candidate does not delay a best model.
             with contextlib.suppress(OSError):  # An item that needs the model reports the error.

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -15,8 +16,8 @@ from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
 from ringraft.data.transfer import StoreUnavailable, TransferFailed
 from ringraft.worker.files.artifacts import BadArtifacts, Sources, find_artifacts
-from ringraft.worker.files.input_copies import REUSED_BYTES_MIN
 from ringraft.worker.files.output_cleanup import mark
+from ringraft.worker.files.shared_inputs import SHARED_BYTES_MIN
 from ringraft.worker.files.workdir import copy_file
 
 PROGRESS_FILES_MAX: Final = 8
@@ -27,11 +28,11 @@ STAGED_AT_ONCE: Final = 32
 FETCH_RETRY_S: Final = 1.0
 NAMES_SHOWN: Final = 5
 TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
-"""Work types whose artifacts are also sent to a trainer as soon as they are stored."""
+"""Work types whose artifacts are games."""
 
 
-Reuse = Callable[[str, Path, Callable[[Path], None]], None]
-"""``InputCopies.place`` for one attempt."""
+Share = Callable[[str, Path, Callable[[Path], None]], None]
+"""``SharedInputs.place`` for one attempt."""
 
 
 class Wait(str):
@@ -45,7 +46,7 @@ class Transfer(Protocol):
 
     async def fetch(self, sha256: str) -> None: ...
 
-    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> Sequence[str]: ...
+    async def deliver(self, sha256: str) -> object: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,17 +67,47 @@ class Staging:
         self.files = files
         self._transfer = transfer
         self._wait_s = wait_s
+        self._fetched: dict[asyncio.Task[Any], contextlib.ExitStack] = {}
 
     @property
     def root(self) -> Path:
         """The store's directory."""
         return self.files.store.root
 
+    @contextlib.contextmanager
+    def holding(self, names: Iterable[str]) -> Iterator[None]:
+        """Keep the cache from evicting these files."""
+        held, names = self.files.held, tuple(names)
+        held.update(names)
+        try:
+            yield
+        finally:
+            for sha256 in names:
+                held[sha256] -= 1
+                if not held[sha256]:
+                    del held[sha256]
+
+    def _hold_for_task(self, names: Iterable[str]) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        if task not in self._fetched:
+            self._fetched[task] = contextlib.ExitStack()
+            task.add_done_callback(self.release_fetched)
+        self._fetched[task].enter_context(self.holding(names))
+
+    def release_fetched(self, task: asyncio.Task[Any] | None = None) -> None:
+        """Let the cache evict what a task, by default this one, has fetched. Its end does the same."""
+        if (task := task or asyncio.current_task()) is not None and task in self._fetched:
+            self._fetched.pop(task).close()
+
     async def fetch(self, names: Collection[str], note: Callable[[str], None]) -> dict[str, str]:
         """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
 
         ``note`` receives a message if there is a wait. A failing object store is waited for without a limit.
+        The files stay until ``release_fetched``.
         """
+        if names:
+            self._hold_for_task(names)
         ends_s = asyncio.get_running_loop().time() + self._wait_s
         missing = await self.try_fetch(names, note)
         if missing and self._wait_s:
@@ -127,25 +158,29 @@ class Staging:
                 group.create_task(fetch())
         return missing
 
-    async def stage(self, names: Sequence[str], directory: Path, reuse: Reuse | None = None) -> dict[str, Path]:
-        """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
+    async def stage(
+        self, names: Sequence[str], directory: Path, share: Share | None = None, ordered: Collection[Any] = ()
+    ) -> dict[str, Path]:
+        """Place the available files at ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
 
-        They are copied because a link would let a program that runs as root, or as the worker's user, modify the store.
-        ``reuse`` places the copies of large files. The others get modification times in the order of ``names``.
+        ``share`` places the large files, except those in ``ordered``. The others are copied, and get modification times
+        in the order of ``names``.
         """
+        copied = {name for name in ordered if isinstance(name, str)}
         staged: dict[str, Path] = {}
         begun_ms = time.time_ns() // 1_000_000 - len(names)
 
         def stage(first: int) -> None:
             for time_ms, sha256 in enumerate(names[first : first + STAGED_AT_ONCE], begun_ms + first):
-                if (path := self._stage(sha256, directory, reuse, time_ms * 1_000_000)) is not None:
+                path = self._stage(sha256, directory, None if sha256 in copied else share, time_ms * 1_000_000)
+                if path is not None:
                     staged[sha256] = path
 
         for first in range(0, len(names), STAGED_AT_ONCE):
             await asyncio.to_thread(stage, first)
         return staged
 
-    def _stage(self, sha256: str, directory: Path, reuse: Reuse | None, time_ns: int) -> Path | None:
+    def _stage(self, sha256: str, directory: Path, share: Share | None, time_ns: int) -> Path | None:
         store = self.files.store
         if not store.has(sha256):
             return None
@@ -153,29 +188,29 @@ class Staging:
         path = directory / sha256 / (sha256 if name is None else name.text)
 
         def copy_to(target: Path) -> None:
-            store.check_room(store.size(sha256), f"the copy of the input {path.name}")
+            store.check_copyable(sha256, f"the copy of the input {path.name}")
             copy_file(store.path(sha256), target, 0o444)
 
         directory.parent.mkdir(mode=0o700, exist_ok=True)
         path.parent.mkdir(parents=True)
-        if reuse is not None and store.size(sha256) >= REUSED_BYTES_MIN:
-            reuse(sha256, path, copy_to)
+        if share is not None and store.size(sha256) >= SHARED_BYTES_MIN:
+            share(sha256, path, copy_to)
         else:
             copy_to(path)
             os.utime(path, ns=(time_ns, time_ns))
         path.parent.chmod(0o555)
         return path
 
-    async def send(self, names: Sequence[str], *, is_training_data: bool = False) -> None:
+    async def send(self, names: Sequence[str]) -> None:
         """Replicate files to other nodes. Raises TransferFailed, StoreError."""
         if self._transfer is None:
             return
-        for first in range(0, len(names), TRANSFERS_MAX):
-            some = names[first : first + TRANSFERS_MAX]
-            sent = (self._transfer.deliver(name, is_training_data=is_training_data) for name in some)
-            for outcome in await asyncio.gather(*sent, return_exceptions=True):
-                if isinstance(outcome, BaseException):
-                    raise outcome
+        with self.holding(names):
+            for first in range(0, len(names), TRANSFERS_MAX):
+                sent = map(self._transfer.deliver, names[first : first + TRANSFERS_MAX])
+                for outcome in await asyncio.gather(*sent, return_exceptions=True):
+                    if isinstance(outcome, BaseException):
+                        raise outcome
 
     async def keep(self, listed: Any, sources: Sources, note: Callable[[str], None]) -> StoredArtifacts:
         """Copy an attempt's artifacts into this node's content store. Raises StoreError, naming the file."""
@@ -197,6 +232,7 @@ class Staging:
                     raise StoreError(f"{entry['name']}: {error}") from error
                 if not sources.collect and artifact.path.is_relative_to(sources.output):
                     await self.files.on_disk(mark, artifact.path)
+                self._hold_for_task([stored.sha256])
                 entry = entry | {"sha256": stored.sha256, "bytes": stored.size_bytes}
             sha256 = entry.get("sha256") if isinstance(entry, dict) else None
             if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):

@@ -1,17 +1,20 @@
 """A trainer's copy of the windows of games: ``files/windows/<dataset>/<time>-<sha256>-<bytes>/<name>``.
 
-A file is copied out of the store once and then serves every training whose window has it. It cannot be a link into the
-store, because its modification time gives the order of play, and because a program may be able to change it. A copy
-whose time or size has changed is made again. That also covers a power cut, so copies are not synced.
+A file is placed once and then serves every training whose window has it. It is a hard link to the store's file if the
+cluster has that elsewhere, and otherwise a copy. Its modification time gives the order of play. A program may be able
+to change it, so a file whose time or size has changed is placed again, after the store's has been verified. That also
+covers a power cut, so copies are not synced.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import shutil
 import tarfile
+import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,8 +22,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
-from ringraft.client import ApiError
-from ringraft.data.store import Store, StoreError
+from ringraft.client import ApiError, ClientError
+from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
@@ -34,6 +37,8 @@ WINDOWS_KEPT: Final = 4
 """The files of this many of a dataset's last windows stay, so that trainings of different sizes can alternate."""
 UNUSED_S: Final = 7 * 86_400.0
 """The copy of a dataset is deleted after this long without a training."""
+FOLLOWED_S: Final = 6 * 3600.0
+"""For this long after a training, the dataset's new games are fetched as they appear."""
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
 MS: Final = 1_000_000
@@ -52,6 +57,9 @@ class Windows:
         self._running: defaultdict[str, list[int]] = defaultdict(list)
         self._recent: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=WINDOWS_KEPT))
         """Like ``_running``: by dataset, the time of each window's oldest file."""
+        self._followed: dict[str, tuple[int, int, float]] = {}
+        """By dataset: the position of the first item that is not fetched, its ``born``, and until when to go on."""
+        self._evicting = threading.Lock()
 
     async def stage(
         self, dataset: Mapping[str, Any], run: Path, user: User | None, note: Callable[[str], None],
@@ -72,15 +80,18 @@ class Windows:
             self._recent[key].append(files[0][1])
             in_use = {name for name, starts in self._running.items() if starts}
             oldest_ms = min(*self._running[key], *self._recent[key])
-            sizes = await in_thread(_prune, directory, oldest_ms, in_use, user)
+            sizes = await in_thread(self._prune, directory, oldest_ms, in_use, user)
             paths: dict[str, list[str]] = {}
             for some in _steps(files):
                 paths |= await in_thread(_intact, directory, some, sizes)
             new = [file for file in files if file[0] not in paths]
+            changed = [sha256 for sha256, time_ms in new if f"{time_ms}-{sha256}" in sizes]
+            await in_thread(list, map(self._staging.files.store.verify, changed))
             note(f"the window has {len(files)} files, of which {len(new)} are new to this worker")
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note)
             for some in _steps([file for file in new if file[0] not in missing]):
-                paths |= await in_thread(_copied, self._staging.files.store, directory, some)
+                paths |= await in_thread(_placed, self._staging, directory, some)
+        self._followed[key] = dataset["window"]["end"], dataset["window"]["born"], time.monotonic() + FOLLOWED_S
         if not paths:
             reason = next(iter(missing.values()), "it was deleted")
             raise TransferFailed(f"no node has any of the {len(files)} files of the window: {reason}")
@@ -88,6 +99,42 @@ class Windows:
         if lacking:
             note(f"continuing without {len(lacking)} files of the window that no node has, such as {lacking[0]}")
         return lacking
+
+    async def prefetch(self, every_s: float) -> None:
+        """Fetch the new games of the datasets that this worker trains on, until cancelled."""
+        while True:
+            await asyncio.sleep(every_s)
+            for key in list(self._followed):
+                with contextlib.suppress(ClientError, OSError):  # The training that needs the files reports the error.
+                    await self._fetch_new(key)
+
+    async def _fetch_new(self, key: str) -> None:
+        first, born, until_s = known = self._followed[key]
+        try:
+            page = await self._cluster.get(f"/datasets/{key}/items", params={"first": str(first), "born": str(born)})
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            page, until_s = {"items": [], "next": None}, 0.0
+        await self._staging.try_fetch([file["sha256"] for item in page["items"] for file in item["files"]])
+        if self._followed[key] is known:
+            self._followed[key] = page["next"] or first + len(page["items"]), born, until_s
+            if time.monotonic() > until_s:
+                del self._followed[key]
+
+    def release(self, wanted_bytes: float) -> None:
+        """Delete the oldest files that no running training has, about this many bytes. Blocks on the disk."""
+        root = self._staging.root / DIRECTORY
+        with self._evicting, contextlib.suppress(FileNotFoundError):
+            names = ((name.split("-"), key) for key in os.listdir(root) for name in os.listdir(root / key))
+            for parts, key in sorted(one for one in names if len(one[0]) == 3 and (one[0][0] + one[0][2]).isdecimal()):
+                if wanted_bytes > 0 and int(parts[0]) < min(list(self._running.get(key, ())), default=math.inf):
+                    _remove(self._staging.files.store, root / key / "-".join(parts))
+                    wanted_bytes -= int(parts[2])
+
+    def _prune(self, directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> dict[str, str]:
+        with self._evicting:  # From here on, ``release`` sees that this training runs.
+            return _prune(self._staging.files.store, directory, oldest_ms, in_use, user)
 
     async def _read(self, dataset: Mapping[str, Any]) -> Files:
         """The window's files. One that several items have produced counts as of the first."""
@@ -112,7 +159,15 @@ def _steps(files: Files) -> Iterator[Files]:
     return (files[first : first + STEP_FILES] for first in range(0, len(files), STEP_FILES))
 
 
-def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> dict[str, str]:
+def _remove(store: Store, entry: Path) -> None:
+    """Delete a file of a window. The store's file may have been a link to it, so it is verified."""
+    sha256 = [*entry.name.split("-"), ""][1]
+    if SHA256.match(sha256):
+        store.verify(sha256)
+    remove_tree(entry)
+
+
+def _prune(store: Store, directory: Path, oldest_ms: int, in_use: set[str], user: User | None) -> dict[str, str]:
     """Delete the dataset's copies from before ``oldest_ms``, unfinished copies, and datasets that are out of use.
 
     Returns the size in the name of each remaining copy, by the rest of that name.
@@ -126,13 +181,15 @@ def _prune(directory: Path, oldest_ms: int, in_use: set[str], user: User | None)
     for name in os.listdir(directory):
         time_ms = name.partition("-")[0]
         if not time_ms.isdecimal() or int(time_ms) < oldest_ms:
-            remove_tree(directory / name)
+            _remove(store, directory / name)
         else:
             start, _, size = name.rpartition("-")
             sizes[start] = size
     for other in directory.parent.iterdir():
         with contextlib.suppress(FileNotFoundError):
             if other.name not in in_use and time.time() - other.stat().st_mtime > UNUSED_S:
+                for entry in other.iterdir():
+                    _remove(store, entry)
                 remove_tree(other)
     return sizes
 
@@ -165,23 +222,27 @@ def _times_of(time_ms: int, count: int) -> list[int]:
     return [time_ms * MS + number * MS // count for number in range(count)]
 
 
-def _copied(store: Store, directory: Path, files: Files) -> dict[str, list[str]]:
-    """Copy files out of the store, and return their paths by SHA-256. Raises StoreError, ArgumentError, OSError."""
-    found = {}
+def _placed(staging: Staging, directory: Path, files: Files) -> dict[str, list[str]]:
+    """Link or copy stored files, and return their paths by SHA-256. Raises StoreError, ArgumentError, OSError."""
+    found, store = {}, staging.files.store
     for sha256, time_ms in files:
         if not store.has(sha256):
             continue
         partial = directory / f"partial-{sha256}"
         name = store.name(sha256) or FileName(sha256)
-        try:
-            store.check_room(store.size(sha256), f"the window's copy of {name.text}")
-        except StoreError as error:
-            raise StoreError(f"{error}, or train on a smaller window") from error
+        remove_tree(directory / f"{time_ms}-{sha256}-{store.size(sha256)}")
         partial.mkdir()
-        if name.text == OVERFLOW_NAME:
-            paths = unpack_overflow(store.path(sha256), partial, time_ms)
-        else:
-            copy_file(store.path(sha256), (paths := [partial / name.text])[0], 0o444)
+        paths, is_archive = [partial / name.text], name.text == OVERFLOW_NAME
+        if is_archive or not (staging.files.is_spare(sha256, is_old=True) and store.lend(sha256, paths[0])):
+            try:
+                store.check_copyable(sha256, f"the window's copy of {name.text}")
+            except NoRoom as error:
+                raise StoreError(f"{error}, or train on a smaller window") from error
+            if is_archive:
+                paths = unpack_overflow(store.path(sha256), partial, time_ms)
+            else:
+                copy_file(store.path(sha256), paths[0], 0o444)
+        if not is_archive:
             os.utime(paths[0], ns=(time_ms * MS, time_ms * MS))
         for folder in {partial, *(path.parent for path in paths)}:
             folder.chmod(0o555)

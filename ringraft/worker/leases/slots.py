@@ -18,6 +18,8 @@ logger = logging.getLogger(__name__)
 
 ATTEMPTS_PER_SLOT: Final = 2
 """The limit on attempts, including those whose program has exited. Beyond it a slow uplink leaves slots idle."""
+BEHIND_S: Final = 2.0
+"""Uploads count as behind when slots are still waiting for them after this time."""
 WARN_EVERY_S: Final = 600.0
 REPORT_S_MAX: Final = 3.0 + CLOSE_S
 """Maximum time that a stopping worker waits for a stopped program to end and its report to be spooled."""
@@ -44,6 +46,7 @@ class Slots:
         self._releasing: set[asyncio.Task[None]] = set()
         self._exited: set[int] = set()
         """The tokens of the attempts that have given up their slot."""
+        self._watching: asyncio.TimerHandle | None = None
         self._quiet_until_s = 0.0
 
     @property
@@ -58,10 +61,6 @@ class Slots:
         services.gpus.admit(items)
         for claimed, (item, executor) in zip(taken, items, strict=True):
             self._begin(item, executor, claimed.asked_s + self._renew_s)
-
-    def has_slot(self, token: int) -> bool:
-        attempt = self.attempts.get(token)
-        return attempt is not None and attempt.state.has_slot
 
     def selfplay_inputs(self) -> set[str]:
         return {name for attempt in self.attempts.values() if attempt.is_selfplay for name in attempt.inputs}
@@ -112,12 +111,22 @@ class Slots:
     def _on_slot_free(self, token: int) -> None:
         self._exited.add(token)
         self._vacate(self.attempts[token])
-        now_s = asyncio.get_running_loop().time()
-        if len(self._exited) > self.count and now_s >= self._quiet_until_s:
-            if uploads := sum(attempt.state.phase is Phase.UPLOADING for attempt in self.attempts.values()):
-                self._quiet_until_s = now_s + WARN_EVERY_S
-                logger.warning("slots wait until earlier items are uploaded action=uploads_behind uploads=%d", uploads)
+        if len(self._exited) > self.count and self._watching is None:
+            self._watching = asyncio.get_running_loop().call_later(BEHIND_S, self._check_uploads)
         self._refill()
+
+    def _check_uploads(self) -> None:
+        """Report it if slots are still idle because earlier items are being uploaded."""
+        self._watching, loop = None, asyncio.get_running_loop()
+        if len(self._exited) <= self.count:
+            return
+        uploads = [attempt for attempt in self.attempts.values() if attempt.state.phase is Phase.UPLOADING]
+        for attempt in uploads:
+            attempt.note_behind()
+        if uploads and loop.time() >= self._quiet_until_s:
+            self._quiet_until_s = loop.time() + WARN_EVERY_S
+            logger.warning("slots wait until earlier items are uploaded action=uploads_behind uploads=%d", len(uploads))
+        self._watching = loop.call_later(BEHIND_S, self._check_uploads)
 
     def _vacate(self, attempt: Attempt) -> None:
         self._services.gpus.release(attempt.token)

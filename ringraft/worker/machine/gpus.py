@@ -86,11 +86,11 @@ class Gpus:
             return (self._lent[token],)
         if self._borrows(item, executor) and not self._offered:
             return None  # Without pynvml, the machine may have GPUs that cannot be leased.
-        return () if self._isolate or executor.isolates_gpus or item.get("game") else None
+        return () if self._isolate or executor.isolates_gpus else None
 
     def _borrows(self, item: Mapping[str, Any], executor: Executor | None) -> bool:
         may_borrow = executor is not None and executor.borrows_gpu and not self._isolate
-        return may_borrow and not item.get("game") and _request(item)[1] is None
+        return may_borrow and _request(item)[1] is None
 
     def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
         """Assign GPUs to a lease unless it has them. Returns False if they are not free yet.

@@ -15,6 +15,7 @@ from ringraft.worker.reporting.redaction import Redactor
 
 LOG_BYTES_MAX: Final = 1 << 20
 """The size limit of one file. When it is reached the older half is dropped, because errors come last."""
+TAIL_BYTES: Final = 4096
 LOGS_MAX: Final = 1000
 CUT: Final = b"[... earlier output was dropped ...]\n"
 HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
@@ -35,6 +36,7 @@ class ItemLog:
         self.on_note: Callable[[str], None] = lambda text: None
         self._file: BinaryIO | None = None
         self._size = 0
+        self._tail = b""
 
     def __enter__(self) -> ItemLog:
         return self
@@ -56,12 +58,13 @@ class ItemLog:
         if not data:
             return
         self.copy(data)
-        if self._file is None:
-            self._file = self.path.open("w+b", buffering=0)
-        if self._size + len(data) > LOG_BYTES_MAX:
-            self._file = self._drop_older_half(self._file)
-        self._file.write(data)
-        self._size += len(data)
+        self._tail = (self._tail + data)[-TAIL_BYTES:]
+        with contextlib.suppress(OSError):  # On a full disk the cluster still gets the output, and the attempt goes on.
+            if self._file is None:
+                self._file = self.path.open("w+b", buffering=0)
+            if self._size + len(data) > LOG_BYTES_MAX:
+                self._file = self._drop_older_half(self._file)
+            self._size += self._file.write(data)
 
     def note(self, text: str) -> None:
         """Append a message from the worker."""
@@ -70,12 +73,8 @@ class ItemLog:
 
     def last_line(self, chars_max: int) -> str:
         """The last non-empty line, with printable characters only."""
-        if self._file is None:
-            return ""
-        self._file.seek(max(0, self._size - 4096))
-        text = TERMINAL_CODE.sub("", self._file.read().decode("utf-8", "replace"))
+        text = TERMINAL_CODE.sub("", self._tail.decode("utf-8", "replace"))
         lines = [line.strip() for line in text.splitlines()]
-        self._file.seek(self._size)
         return printable(next((line for line in reversed(lines) if line), ""), chars_max)
 
     def close(self) -> None:
@@ -90,8 +89,8 @@ class ItemLog:
         file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
         tail = file.read()
         place = self.path.with_suffix(".next")
-        following = place.open("w+b", buffering=0)
-        following.write(CUT + tail)
+        place.write_bytes(CUT + tail)
+        following = place.open("a+b", buffering=0)
         place.replace(self.path)
         file.close()
         self._size = len(CUT) + len(tail)

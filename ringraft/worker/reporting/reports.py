@@ -21,8 +21,6 @@ logger = logging.getLogger(__name__)
 
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 5.0
-DISK_RETRY_S: Final = 5.0
-"""The retry interval for a report that could not be written to disk."""
 SYNC_S: Final = 0.2
 """The reports of short items are fsynced after this time, unless the cluster has acknowledged them by then."""
 FORBIDDEN_RETRY_S: Final = 60.0
@@ -102,16 +100,16 @@ class Reports:
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *arguments)
 
     async def put(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> None:
-        """Spool a report and return once it is durable. Retries for as long as the disk is full."""
+        """Spool a report and return once it is durable. One that the disk does not take is sent from memory."""
         self._spool.end_segment()
-        await self._append(verb, work_id, token, body)
+        self._append(verb, work_id, token, body)
         self._spool.end_segment()
         self._changed.set()
         await self._sync()
 
     async def put_for_batch(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
         """Spool a report without waiting for a sync. The caller sends it, and then calls ``settle``."""
-        spooled = await self._append(verb, work_id, token, body)
+        spooled = self._append(verb, work_id, token, body)
         self._batched.add(spooled.number)
         self._is_unsynced.set()
         return spooled
@@ -127,21 +125,15 @@ class Reports:
             self._acknowledge(spooled)
         self._changed.set()
 
-    async def _append(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
+    def _append(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
         report = Report(verb, work_id, token, body, self._clock.wall_ms(), traced_request())
-        while True:
-            try:
-                spooled = self._spool.put(report)
-            except OSError as error:
-                logger.error(
-                    "cannot write an item's report to disk; retrying action=spool_failed work_id=%s error=%s",
-                    work_id,
-                    error,
-                )
-                await asyncio.sleep(DISK_RETRY_S)
-            else:
-                self._idle.clear()
-                return spooled
+        self._idle.clear()
+        try:
+            return self._spool.put(report)
+        except OSError as error:
+            message = "cannot write a report to disk; sending it from memory action=spool_failed work_id=%s error=%s"
+            logger.error(message, work_id, error)
+            return self._spool.put_in_memory(report)
 
     async def _sync(self) -> None:
         try:

@@ -80,7 +80,8 @@ class Spooled:
     """An undelivered report, and where it is stored on disk."""
 
     number: int
-    segment: Path
+    segment: Path | None
+    """None for a report that the disk did not take."""
     size_bytes: int
     report: Report
 
@@ -135,6 +136,12 @@ class Spool:
         self._unsynced.add(segment)
         return self._add(self._last, segment, len(line), report)
 
+    def put_in_memory(self, report: Report) -> Spooled:
+        """Hold a report that ``put`` has failed to store. A crash loses it, and its item then runs again."""
+        self._last += 1
+        spooled = self._held[self._last] = Spooled(self._last, None, len(json.dumps(report.to_json())), report)
+        return spooled
+
     def end_segment(self) -> None:
         """Close the spool file that is being appended to. The next report starts a new one."""
         if self._open is not None:
@@ -164,6 +171,8 @@ class Spool:
         """Forget an acknowledged report, and delete its spool file if no other report is left in it."""
         segment = spooled.segment
         del self._held[spooled.number]
+        if segment is None:
+            return
         self._counts[segment] -= 1
         if not self._counts[segment]:
             del self._counts[segment]

@@ -20,6 +20,7 @@ from ringraft.data import files as files_module
 from ringraft.data import transfer as transfer_module
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
+from ringraft.data.inventory import SINCE, Inventory
 from ringraft.data.store import Partial, Store
 from ringraft.data.transfer import TransferFailed, Transfers
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
@@ -144,10 +145,10 @@ async def test_a_file_is_uploaded_to_other_nodes_and_fetched_back(
     other = Files(Store(tmp_path / "other", free_bytes_min=0))
     async with aiohttp.ClientSession() as session:
         sender = make_transfers(own, session, *urls)
-        assert await sender.deliver(name) == urls[:2]
-        assert sender.synced_bytes == {"input": 0, "copy": 0, "result": 2 * len(data)}
+        assert await sender.deliver(name) == 3
+        assert sender.synced_bytes == {"input": 0, "copy": 0, "result": len(data)}
         assert content(cluster.nodes["n1"], data) == content(cluster.nodes["n2"], data) == data
-        assert not cluster.nodes["n3"].files.store.has(name)
+        cluster.nodes["n3"].files.store.remove(name)
         # The first node lacks the file, so the next one is asked.
         fetcher = make_transfers(other, session, *reversed(urls))
         await fetcher.fetch(name)
@@ -289,26 +290,49 @@ async def test_a_peer_that_reports_a_wrong_size_does_not_block_a_download(own: F
     assert own.store.has(sha256(DATA))
 
 
-async def test_training_data_is_copied_to_a_trainer_and_to_voters(
+async def test_a_worker_uploads_a_file_once_and_all_voters_have_it_when_it_returns(
     cluster: FakeCluster, own: Files, tmp_path: Path
 ) -> None:
-    trainer, *voters = cluster.nodes.values()
-    name = await store_file(own, tmp_path)
+    data = DATA * 10
+    name = await store_file(own, tmp_path, data)
     async with aiohttp.ClientSession() as session:
-        transfers = Transfers(
-            own,
-            session,
-            nodes=list,
-            targets=lambda sha256: [Peer(voter.url) for voter in voters],
-            trainers=lambda: [Peer("http://127.0.0.1:1"), Peer(trainer.url)],
-            credential=lambda peer, method, path, body: {"Authorization": f"Bearer {SECRET}"},
-            copies=2,
-            is_durable=False,
-        )
-        assert await transfers.deliver(name, is_training_data=True) == [trainer.url, voters[0].url]
-        (tmp_path / "model").write_bytes(b"model")
-        model = (await own.keep(tmp_path / "model")).sha256
-        assert await transfers.deliver(model) == [voter.url for voter in voters]
+        transfers = make_transfers(own, session, *(node.url for node in cluster.nodes.values()), copies=3)
+        assert await transfers.deliver(name) == 3
+        assert [content(node, data) for node in cluster.nodes.values()] == [data] * 3
+        assert transfers.synced_bytes["result"] == len(data)
+        assert await transfers.deliver(name) == 3
+        assert transfers.synced_bytes["result"] == len(data) + 1
+
+
+async def test_a_full_voter_costs_a_worker_one_byte(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+    data = DATA * 10
+    name = await store_file(own, tmp_path, data)
+    cluster.nodes["n1"].files.store.free_bytes_min = 1 << 60
+    async with aiohttp.ClientSession() as session:
+        transfers = make_transfers(own, session, *(node.url for node in cluster.nodes.values()), copies=3)
+        assert await transfers.deliver(name) == 2
+        assert len(data) < transfers.synced_bytes["result"] < len(data) + 5
+
+
+async def test_a_worker_uploads_to_the_voters_that_the_first_cannot_reach(
+    cluster: FakeCluster, own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = await store_file(own, tmp_path)
+    monkeypatch.setattr(cluster.nodes["n1"].transfers, "_targets", lambda sha256: [])
+    async with aiohttp.ClientSession() as session:
+        transfers = make_transfers(own, session, *(node.url for node in cluster.nodes.values()), copies=3)
+        assert await transfers.deliver(name) == 3
+    assert [content(node) for node in cluster.nodes.values()] == [DATA] * 3
+
+
+async def test_another_worker_is_asked_for_a_file_only_if_no_voter_has_it(own: Files) -> None:
+    async with aiohttp.ClientSession() as session, Source(DATA) as voter, Source(DATA) as worker:
+        for url in (voter.url, "http://127.0.0.1:1"):
+            transfers = make_transfers(own, session, url)
+            transfers._holders = lambda sha256: [Peer(worker.url)]
+            await transfers.fetch(sha256(DATA))
+            assert bool(worker.asked) == (url != voter.url)
+            await own.remove(sha256(DATA))
 
 
 async def test_an_unreachable_node_does_not_block_an_upload_forever(
@@ -318,7 +342,7 @@ async def test_an_unreachable_node_does_not_block_an_upload_forever(
     monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.1)
     name, url = await store_file(own, tmp_path), cluster.nodes["n1"].url
     async with aiohttp.ClientSession() as session:
-        assert await make_transfers(own, session, "http://127.0.0.1:1", url).deliver(name) == [url]
+        assert await make_transfers(own, session, "http://127.0.0.1:1", url).deliver(name) == 3
 
 
 @pytest.mark.usefixtures("small_pieces")
@@ -372,7 +396,7 @@ async def test_an_upload_without_peers_fails_unless_the_node_is_a_voter(
     async with aiohttp.ClientSession() as session:
         with pytest.raises(TransferFailed, match=r"127\.0\.0\.1:1"):
             await make_transfers(own, session, "http://127.0.0.1:1").deliver(name)
-        assert await make_transfers(own, session, is_durable=True).deliver(name) == []
+        assert await make_transfers(own, session, is_durable=True).deliver(name) == 0
         with pytest.raises(TransferFailed, match=r"http://a\.\.b:1: "):
             await make_transfers(own, session, "http://a..b:1").deliver(name)
         with pytest.raises(TransferFailed, match="no node is known"):
@@ -409,7 +433,10 @@ async def test_a_node_publishes_its_newest_files(tmp_path: Path, monkeypatch: py
     last = [sha256(b"%d" % number) for number in (2, 3, 4)]
     assert list(files.newest()) == last
     files.close()
+    (files.store.root / SINCE).touch()
+    os.utime(files.store.root / SINCE, (0, 0))
     again = Files(Store(tmp_path / "files", free_bytes_min=0))
-    await again.load_newest()
+    await (inventory := Inventory(again)).scan()
+    again.note_earlier(inventory.newest(3))
     assert list(again.newest().items()) == [(name, 1) for name in last]
     again.close()

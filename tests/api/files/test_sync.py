@@ -14,10 +14,14 @@ import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.client import Client
+from ringraft.data import announcer as announcer_module
+from ringraft.data import catalog as catalog_module
+from ringraft.data import inventory as inventory_module
 from ringraft.data import sync
 from ringraft.data.announcer import Announcer
 from ringraft.data.download import Peer
-from ringraft.data.inventory import SINCE, Inventory
+from ringraft.data.files import Files
+from ringraft.data.inventory import SINCE, FileInfo, Inventory
 from ringraft.data.plan import Plan
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
@@ -112,7 +116,7 @@ async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster
     assert cluster.announcers["n1"].transfers.synced_bytes["copy"] == len(DATA)
     async with ApiClient(cluster.nodes["n3"]) as api:
         _, status, headers = await api.get("/sync/status")
-        assert (status["files"], status["by_copies"], status["coming"]) == (1, {"2": 1}, 0)
+        assert (status["files"], status["by_copies"], status["coming"]) == (1, {"3": 1}, 0)
         assert headers["X-Ringraft-Served-By"] == "n2"
         assert (await api.get(f"/data/where/{name}"))[1]["nodes"] == ["n1", "n2", "n3"]
         assert (await api.get(f"/data/where/{sha256(b'no')}"))[0] == 404
@@ -137,7 +141,7 @@ async def test_old_files_are_deleted_unless_an_item_or_a_pin_refers_to_them(clus
     for name in names[:3]:
         age(cluster, name)
     for announcer in cluster.announcers.values():
-        announcer._inventory._folders.clear()
+        announcer._inventory._changed_s.clear()
     cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
     cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
     cluster.lead("n1")
@@ -172,7 +176,7 @@ async def test_uploading_an_old_file_again_resets_its_age(cluster: Cluster, tmp_
     for node_id, announcer in cluster.announcers.items():
         folder = cluster.nodes[node_id].files.store.path(name).parent
         os.utime(folder, (0, 0))
-        announcer._inventory._folders.clear()
+        announcer._inventory._changed_s.clear()
     cluster.lead("n1")
     for announcer in cluster.announcers.values():
         while await announcer.announce():
@@ -245,17 +249,65 @@ async def test_no_earlier_removal_is_issued_while_a_new_plan_is_computed(
     await replicator.carry_out(collect_garbage=True)
 
 
-def test_files_of_an_earlier_release_count_as_new_at_the_first_inventory(tmp_path: Path) -> None:
-    store = Store(tmp_path / "files", free_bytes_min=0)
-    (tmp_path / "made").write_bytes(DATA)
-    path = store.path(store.keep(tmp_path / "made").sha256)
-    os.utime(path, (1, 1))
+async def test_files_of_an_earlier_release_count_as_new_at_the_first_inventory(tmp_path: Path) -> None:
+    files = Files(Store(tmp_path / "files", free_bytes_min=0))
+    name = await store_file(files, tmp_path)
+    os.utime(files.store.path(name), (1, 1))
+
+    async def used_s() -> float:
+        await (inventory := Inventory(files)).scan()
+        return FileInfo.unpacked(inventory.folders[name[:2]][name]).used_wall_s
+
     began_s = time.time()
-    [first] = Inventory(store).scan().values()
-    assert first.used_wall_s > began_s - 1
-    os.utime(store.root / SINCE, (2, 2))
-    [later] = Inventory(store).scan().values()
-    assert later.used_wall_s == 2
+    assert await used_s() > began_s - 1
+    os.utime(files.store.root / SINCE, (2, 2))
+    assert await used_s() == 2
+    files.close()
+
+
+def fill(store: Store, count: int) -> list[str]:
+    names = [f"{number % 7:02x}{number:062x}" for number in range(count)]
+    for name in names:
+        store.path(name).parent.mkdir(exist_ok=True)
+        store.path(name).touch()
+    return names
+
+
+async def test_the_leader_is_settled_only_when_it_knows_every_file_and_each_directory_is_read_once(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(announcer_module, "FILES_PER_ANNOUNCEMENT", 9)
+    monkeypatch.setattr(inventory_module, "RACY_S", -1.0)
+    store, leader, read = cluster.nodes["n1"].files.store, cluster.nodes["n2"], list[str]()
+    names, folder = fill(store, 100), store.folder
+    monkeypatch.setattr(store, "folder", lambda name: read.append(name) or folder(name))
+    assert leader.replicator is not None
+    for name in ("n2", "n3"):
+        await cluster.announcers[name].announce()
+    while await cluster.announcers["n1"].announce():
+        leader.replicator.catalog.begun_s -= 100.0
+        assert not leader.replicator.status()["is_settled"]
+    status = leader.replicator.status()
+    assert (status["is_settled"], status["files"], len(read)) == (True, 100, 7)
+    for name in names[:30]:
+        store.remove(name)
+    cluster.announcers["n1"]._inventory._changed_s.clear()
+    while await cluster.announcers["n1"].announce():
+        pass
+    assert {name for name in names if leader.replicator.catalog.holders(name)} == set(names[30:])
+
+
+async def test_files_beyond_the_limit_are_a_problem_in_the_status(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(catalog_module, "FILES_MAX", 10)
+    fill(cluster.nodes["n1"].files.store, 14)
+    for announcer in cluster.announcers.values():
+        await announcer.announce()
+    async with ApiClient(cluster.nodes["n3"]) as api:
+        _, status, _ = await api.get("/sync/status")
+    [problem] = status["problems"]
+    assert not status["is_settled"] and problem["is_urgent"] and problem["detail"].startswith("4 or more files")
 
 
 async def test_a_file_reference_is_found_anywhere_in_a_string(cluster: Cluster) -> None:

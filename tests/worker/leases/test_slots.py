@@ -6,7 +6,8 @@ import hashlib
 import pytest
 
 from ringraft.data.store import Store
-from ringraft.worker.files.input_copies import REUSED_BYTES_MIN
+from ringraft.worker.files.prefetch import Candidates
+from ringraft.worker.files.shared_inputs import SHARED_BYTES_MIN
 from tests.worker.kit import Config, FakeTransfer, until
 
 pytestmark = pytest.mark.process
@@ -101,13 +102,34 @@ async def test_the_best_model_and_the_candidate_of_a_variant_in_play_are_fetched
     assert [model for model in fetched if model != playing] == [promoted, candidate]
 
 
-async def test_selfplay_items_in_one_slot_share_one_copy_of_their_model(make, cluster, tmp_path):
-    (tmp_path / "model.pt").write_bytes(bytes(REUSED_BYTES_MIN))
-    model = Store(tmp_path / "data" / "files", free_bytes_min=0).keep(tmp_path / "model.pt").sha256
-    for name in "ab":
-        cluster.add(name, "selfplay", {"model": model})
+def test_a_candidate_is_fetched_ahead_only_while_half_of_them_are_promoted():
+    candidates, best, fetched = Candidates(), "first", []
+    for number, is_promoted in enumerate([False] * 10 + [True] * 6):
+        fetched += candidates.worth_fetching({"model": best, "trained": [str(number)]})
+        best = str(number) if is_promoted else best
+    assert fetched == ["0", "14", "15"]
+
+
+async def test_items_get_the_stored_model_itself(make, cluster, tmp_path):
+    (tmp_path / "model.pt").write_bytes(bytes(SHARED_BYTES_MIN))
+    store = Store(tmp_path / "data" / "files", free_bytes_min=0)
+    model = store.keep(tmp_path / "model.pt").sha256
+    for name in "abc":
+        cluster.add(name, "job", {"model": model})
     script = f'test -s "$RINGRAFT_INPUT_MODEL" && ls -i "$RINGRAFT_INPUT_MODEL" >> {tmp_path}/seen'
-    await make(Config({"selfplay": {"command": ["sh", "-c", script], "inputs": ["model"]}}, slots=1)).start()
-    await until(lambda: len(cluster.reports["complete"]) == 2)
-    [copy] = (tmp_path / "data" / "runs" / "inputs.copies").iterdir()
-    assert [line.split()[0] for line in (tmp_path / "seen").read_text().splitlines()] == [str(copy.stat().st_ino)] * 2
+    await make(Config({"job": {"command": ["sh", "-c", script], "inputs": ["model"]}}, slots=2)).start()
+    await until(lambda: len(cluster.reports["complete"]) == 3)
+    seen = [line.split()[0] for line in (tmp_path / "seen").read_text().splitlines()]
+    assert seen == [str(store.path(model).stat().st_ino)] * 3
+
+
+async def test_a_worker_whose_slots_wait_for_uploads_says_so_on_their_items(make, cluster, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.leases.slots.BEHIND_S", 0.05)
+    transfer = FakeTransfer()
+    transfer.is_stuck = True
+    for name in "abc":
+        cluster.add(name, "selfplay")
+    await make(Config({"selfplay": WRITES_GAMES}, slots=1), transfer=transfer).start()
+    await until(
+        lambda: "the uploads of w1 are behind" in str([body for path, body in cluster.calls if "renew" in path])
+    )

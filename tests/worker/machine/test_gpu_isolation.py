@@ -40,7 +40,12 @@ def two_cards(**options):
         (DECLARED, {}, False, None),
         (DECLARED, {}, True, ()),
         (STAGE, {}, False, ()),
-        (TRAINING, {"game": {"name": "nim"}}, False, ()),
+        (
+            Executors.load({"t": {"command": ["true"]}}, None).for_item({"work_type": "t", "game": {"name": "nim"}}),
+            {},
+            False,
+            (),
+        ),
         (TRAINING, {}, False, ("a",)),
         (TRAINING, {}, True, ()),
     ],

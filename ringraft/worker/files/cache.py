@@ -1,0 +1,175 @@
+"""Bounds a worker's files by ``worker.cache_gb`` and by its disk. The least recently used go first.
+
+A file may go once a voter or the object store has it, and no attempt needs it. The store calls ``make_room`` before
+each write. Programs write without asking, so ``run`` also keeps some space free for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.data.files import Files
+from ringraft.data.store import IDLE_S
+
+logger = logging.getLogger(__name__)
+
+LOOK_S: Final = 0.5
+SLACK: Final = 0.1
+"""An eviction frees this share of the limit or of the headroom on top, so that the files are listed rarely."""
+HEADROOM_SHARE_MAX: Final = 0.25
+"""At most this share of the disk is kept free for programs."""
+REPLICAS_SHARE: Final = 0.5
+"""The leader may fill this share of the limit with replicas. With more it would replace what the cache evicts."""
+REST_FACTOR: Final = 20
+"""After an eviction that fell short, the next waits for this many times its duration, unless a write would fail."""
+
+Release = Callable[[float], None]
+"""Gives up about this many bytes of unused links and copies."""
+
+
+class Cache:
+    """The evictor of a worker's store. Except for ``run`` and ``status``, its methods block on the disk."""
+
+    def __init__(
+        self, files: Files, *, limit_bytes: int | None, spare_bytes: int, free_bytes_min: int, is_voter: bool,
+        directories: Sequence[Path] = (), releases: Sequence[Release] = (),
+    ) -> None:  # fmt: skip
+        """Below ``free_bytes_min`` the worker would stop claiming. The copies in ``directories`` count too.
+
+        A voter's cache has only those of its files that are in the object store.
+        """
+        self._files, self._store = files, files.store
+        self._limit_bytes = math.inf if limit_bytes is None else limit_bytes
+        self._spare_bytes, self._is_voter = spare_bytes, is_voter
+        self._directories, self._releases = directories, releases
+        disk = os.statvfs(self._store.root)
+        self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
+        self._headroom_bytes = max(min(spare_bytes, self._share_bytes), free_bytes_min - self._store.free_bytes_min)
+        self._began_s = time.time()
+        self._lock = threading.Lock()
+        self._used_bytes = 0
+        """As of the last listing, plus what was stored since. So it errs on the high side."""
+        self._is_stale = limit_bytes is not None
+        self._rests_until_s = 0.0
+        self._evicted_bytes = 0
+        files.act_as_cache()
+        self._store.evictor = self
+
+    async def run(self) -> None:
+        """Keep within the limit, and keep the headroom free, until cancelled."""
+        while True:
+            try:
+                if self._is_stale or self._is_over(0, self._headroom_bytes):
+                    await asyncio.to_thread(self._trim, 0, self._headroom_bytes)
+            except OSError as error:
+                logger.warning("cannot evict files action=evict_failed error=%s", error)
+            await asyncio.sleep(LOOK_S)
+
+    def status(self) -> dict[str, Any]:
+        limited = self._limit_bytes != math.inf
+        return {
+            "limit_bytes": self._limit_bytes if limited else None,
+            "used_bytes": self._used_bytes if limited else None,
+            "evicted_bytes": self._evicted_bytes,
+        }
+
+    def recount(self) -> None:
+        """Note that one of the ``directories`` has changed, or that files have become removable."""
+        self._is_stale = self._limit_bytes != math.inf
+
+    def note_stored(self, size_bytes: int) -> None:
+        self._used_bytes += size_bytes
+
+    def offered_bytes(self) -> int:
+        room = self._store.room_bytes()
+        if self._is_voter:
+            return room
+        # The leader leaves ``spare_bytes`` of this unused, so it never fills the headroom.
+        room -= max(0, self._headroom_bytes - self._spare_bytes)
+        return int(min(room, self._spare_bytes + max(0, REPLICAS_SHARE * self._limit_bytes - self._used_bytes)))
+
+    def make_room(self, size_bytes: int, *, is_copy: bool = False) -> None:
+        stored_bytes = 0 if is_copy else size_bytes
+        if self._store.room_bytes() < size_bytes or self._is_over(stored_bytes, size_bytes):
+            self._trim(stored_bytes, size_bytes)
+
+    def clear(self) -> None:
+        with self._lock:
+            if not self._evict(self._list(), math.inf):
+                for release in self._releases:
+                    release(self._share_bytes)
+                self._evict(self._list(), math.inf)
+
+    def _is_over(self, stored_bytes: int, room_bytes: int) -> bool:
+        is_over = self._used_bytes + stored_bytes > self._limit_bytes or self._store.room_bytes() < room_bytes
+        return is_over and time.monotonic() >= self._rests_until_s
+
+    def _trim(self, stored_bytes: int, room_bytes: int) -> None:
+        """Evict until ``stored_bytes`` more fit within the limit, and the disk has ``room_bytes`` of room."""
+
+        def excess(slack: float) -> float:
+            over_limit = self._used_bytes + stored_bytes - (1 - slack) * self._limit_bytes
+            return max(over_limit, room_bytes + slack * self._headroom_bytes - self._store.room_bytes())
+
+        with self._lock:
+            if not self._is_stale and excess(0) <= 0:
+                return
+            began_s, listed = time.monotonic(), self._list()
+            if excess(0) > 0:
+                self._evict(listed, excess(SLACK))
+            for release in self._releases:
+                if excess(0) > 0:
+                    release(excess(SLACK))
+                    listed = self._list()
+                    self._evict(listed, excess(SLACK))
+            if excess(0) > 0:
+                self._rests_until_s = time.monotonic() + REST_FACTOR * (time.monotonic() - began_s)
+
+    def _list(self) -> list[tuple[float, int, str]]:
+        """Count the cache, and return (time of last use, bytes, SHA-256) of its stored files, oldest first."""
+        store, found = self._store, []
+        self._is_stale = False
+        if self._is_voter:
+            for sha256 in self._files.elsewhere():
+                with contextlib.suppress(FileNotFoundError):
+                    found.append(((known := store.path(sha256).stat()).st_mtime, known.st_size, sha256))
+        else:
+            found = [(used_s, size, sha256) for name in store.folders() for sha256, size, used_s in store.folder(name)]
+        self._used_bytes = sum(size for _, size, _ in found)
+        if self._limit_bytes != math.inf:
+            self._used_bytes += sum(size for one in self._directories for size in _unlinked_sizes(one))
+        return sorted(found)
+
+    def _evict(self, listed: Sequence[tuple[float, int, str]], wanted_bytes: float) -> int:
+        old_s, freed, gone = max(self._began_s, time.time() - IDLE_S), 0, []
+        for used_s, size, sha256 in listed:
+            if freed >= wanted_bytes:
+                break
+            if self._files.is_spare(sha256, is_old=used_s < old_s):
+                if self._store.evict(sha256, self._files.held.__contains__):
+                    self._files.forget([sha256])
+                    freed += size
+                    gone.append(sha256)
+        self._used_bytes -= freed
+        self._evicted_bytes += freed
+        if gone:
+            logger.info("evicted files from the cache action=files_evicted files=%d bytes=%d", len(gone), freed)
+        return freed
+
+
+def _unlinked_sizes(directory: Path) -> Iterator[int]:
+    """The sizes of the files below ``directory`` that are not links into the store."""
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                if (found := os.lstat(f"{parent}/{name}")).st_nlink == 1:
+                    yield found.st_size
