@@ -101,6 +101,13 @@ groups:
         annotations:
           summary: "{{ $value }} files that the state refers to are on no node."
           runbook: docs/failures.md#files-are-missing
+      - alert: RingraftStoreFailing
+        expr: max by (job) (ringraft_data_store_failing) > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "The object store fails, so uploads and backups wait. `ringraft status` has the reason."
+          runbook: docs/failures.md#the-object-store-fails
       - alert: RingraftDiskFilling
         expr: min by (job) (ringraft_data_disk_full_seconds) < 259200
         for: 30m

@@ -191,7 +191,8 @@ async def _put(
 async def _refusal(url: URL, answer: aiohttp.ClientResponse) -> TransferError:
     code = re.search(rb"<Code>(\w{1,80})<", await answer.content.read(4096))
     kind = Vanished if code and code[1] == b"NoSuchKey" else TransferError
-    return kind(f"the object store at {url.origin()} answers HTTP {answer.status} {code[1].decode() if code else ''}")
+    said = f" ({code[1].decode()})" if code else ""
+    return kind(f"the object store at {url.origin()} answers HTTP {answer.status}{said}")
 
 
 def _unreachable(url: URL, error: Exception) -> TransferError:

@@ -120,13 +120,14 @@ class StoreUpkeep:
         if epoch != self._epoch:
             self._epoch, store.indexes, store.upkeep_faults, store.last_backup = epoch, {}, {}, None
             self._due_s = {DELETING: self._clock.monotonic_s() + COLLECT_EVERY_S}
-        if not store.is_ready:
+        if not store.is_readable:
             return
         with suppress(StoreFault):  # These keys are deleted with the abandoned uploads instead.
             await self.writer.delete_committed()
         if epoch is not None:
             await self._when_due("listing the store", self._list)
-            await self._when_due("the backup", self._back_up)
+            if store.is_ready:
+                await self._when_due("the backup", self._back_up)
             await self._when_due(DELETING, self._collect)
 
     async def _when_due(self, name: str, task: Callable[[], Awaitable[float]]) -> None:
@@ -147,10 +148,7 @@ class StoreUpkeep:
         self._due_s[name] = self._clock.monotonic_s() + again_s
 
     async def _list(self) -> float:
-        known = self._store.indexes
-        self._store.indexes = {folder: known.get(folder, Index(folder)) for folder in await self._store.folders()}
-        for index in self._store.indexes.values():
-            await index.list(self._bucket)
+        await self._store.relist()
         return LIST_EVERY_S
 
     # Backups.
@@ -223,7 +221,6 @@ class StoreUpkeep:
             await asyncio.sleep(min(DELETE_S, self._settings.data.sync_s))
             self.writer.end_failed_deletions()
         await self._store.probe()
-        self._store.check_writable()
         now_s, replaced_s = await self._store.now_wall_s(), {}
         own = await self._own_folders()
         for index in [one for one in self._store.indexes.values() if one.folder in own]:

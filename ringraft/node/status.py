@@ -130,6 +130,8 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
         gauges["data_files_lacking"] = float(node.voter.replicator.last.lacking)
         gauges["data_files_missing"] = float(len(node.voter.replicator.missing.files))
         gauges["data_disk_full_seconds"] = min(node.voter.replicator.full_in_s.values(), default=math.inf)
+    store = node.voter.replicator.objects
+    gauges["data_store_failing"] = float(store is not None and store.fault is not None)
     gauges["data_selfplay_paused"] = float(GAMES in work["paused_because"])
     gauges["local_adds"] = float(len(node.voter.local_adds))
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}

@@ -55,6 +55,7 @@ GAUGE_HELP = {
     "raft_pending_commands": "Proposed commands that have no result yet.",
     "training_unpromoted_seconds": "Longest time for which a campaign has trained without promoting a model.",
     "locks": "Named locks that are held.",
+    "data_store_failing": "1 while the object store fails.",
     "data_files_lacking": "Files with too few copies. Only the leader reports this.",
     "data_files_missing": "Files that the state refers to and no node has. Only the leader reports this.",
     "data_disk_full_seconds": "Predicted time until a voter's disk is full. Only the leader reports this.",

@@ -222,6 +222,16 @@ def test_a_damaged_object_is_refused_shown_and_replaced_by_the_next_upload(store
     assert stored.store()["fault"] is None
 
 
+def test_data_check_finds_an_object_that_someone_has_deleted(stored):
+    sha256 = stored.put("pinned.bin", noise())
+    stored.post("n1", "/data/pin", {"sha256": sha256}).ok()
+    asyncio.run(stored.bucket.delete([stored.key(sha256)]))
+    found = eventually(lambda: (one := stored.get("n1", "/data/check").ok())["state"] == "done" and one)
+    assert [row["files"] for row in found["items"]] == [[sha256]]
+    stored.post("n1", "/data/unpin", {"sha256": sha256}).ok()
+    eventually(lambda: stored.get("n1", "/data/check").ok()["state"] == "done")
+
+
 REASONS = {"refusing": "InvalidAccessKeyId", "full": "507", "down": "cannot be reached", "hung": "no answer within"}
 
 
@@ -248,8 +258,6 @@ def test_setting_the_store_on_a_running_cluster_moves_its_files(tmp_path, endpoi
     with closing(Stored(tmp_path, endpoint, has_store=False)) as cluster:
         cluster.start()
         files = {cluster.put(f"game-{number}.npz", data := noise(1000)): data for number in range(5)}
-        for path in tmp_path.glob("n?/files/??/*"):
-            os.utime(path, (time.time() - 600,) * 2)
         damaged = next(tmp_path.glob("n1/files/??/*"))
         damaged.unlink()
         damaged.write_bytes(b"bit rot")
@@ -258,7 +266,14 @@ def test_setting_the_store_on_a_running_cluster_moves_its_files(tmp_path, endpoi
             node.command += cluster.store_flags
             node.start().wait_ready()
             assert cluster.fetch(last := max(files)).read_bytes() == files[last]
-        eventually(lambda: set(cluster.on_voters()) <= {damaged.name} and cluster.store()["files"] == len(files))
+        eventually(lambda: cluster.store()["files"] == len(files))
+
+        def are_gone():
+            for path in tmp_path.glob("n?/files/??/*"):  # A voter keeps a file for a minute after its last use.
+                os.utime(path, (time.time() - 600,) * 2)
+            return set(cluster.on_voters()) <= {damaged.name}
+
+        eventually(are_gone)
         for number, (sha256, data) in enumerate(files.items()):
             assert (cluster.stored(sha256), cluster.fetch(sha256).name) == (data, f"game-{number}.npz")
 
@@ -329,6 +344,7 @@ def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_l
         cluster.nodes["n1"].start().wait_ready()
         assert cluster.leader() and cluster.store()["folder"] != original
         eventually(lambda: rated() >= agents)
+        cluster.cli("data", "check")
         restored = trained(before["steps"])
         cluster.trainer("w2", *runs_code)
         after = eventually(lambda: trained(restored["steps"] + 2), 200)
@@ -351,9 +367,9 @@ class Leader:
         self.cluster.form()
         self.cluster.append(Command(Configure(node.settings.limits())))
         data = replace(node.settings.data, **{"retention_s": -5, **data})
-        node.objects = self.store
+        node.objects, node.replicator._settings = self.store, data
         self.upkeep = node.store_upkeep = store_upkeep.StoreUpkeep(
-            self.store, replica=node.replica, consensus=node.consensus, leads=node.replicator.leads,
+            self.store, replica=node.replica, consensus=node.consensus, files=node.replicator,
             backup=lambda: backup_frames(lambda: node.replica.machine, None, "c", "n1"), cache=self.directory / "lists",
             settings=replace(node.settings, data=data, backup=replace(node.settings.backup, every_s=1e-6, keep=2)),
         )  # fmt: skip
@@ -383,11 +399,12 @@ class Leader:
 
 
 @pytest.fixture
-async def leader(endpoint, tmp_path):
+async def leader(endpoint, tmp_path, monkeypatch):
+    monkeypatch.setattr(store_upkeep, "IDLE_S", -5)
     prefix, started = fresh("runs/p"), []
 
-    async def start(formation_id="f", **data):
-        started.append(await Leader(endpoint, prefix, formation_id, tmp_path).start(**data))
+    async def start(formation_id="f", through=endpoint, **data):
+        started.append(await Leader(through, prefix, formation_id, tmp_path).start(**data))
         return started[-1]
 
     yield start
@@ -408,6 +425,16 @@ async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_
     await one.round()
     assert (await one.keys("files"), await one.keys("incoming")) == ([stranger], [])
     assert len(await one.keys("backups")) == 4
+
+
+async def test_expired_files_are_deleted_from_a_full_store(leader, endpoint):
+    with FaultyProxy(endpoint) as proxy:
+        one = await leader(through=proxy.endpoint)
+        loose, proxy.fault = await one.put(noise()), "full"
+        await one.store.probe()
+        one.upkeep.collect_soon()
+        await one.upkeep.run()
+        assert "507" in one.store.fault and not await one.has(loose)
 
 
 async def test_a_leader_that_cannot_confirm_its_office_deletes_nothing(leader):

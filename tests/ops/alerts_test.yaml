@@ -20,6 +20,7 @@ tests:
       - {series: 'ringraft_leases_fenced_total{job="ringraft", instance="n1"}', values: '2x240'}
       - {series: 'ringraft_background_loops_failed{job="ringraft", instance="n1"}', values: '0x240'}
       - {series: 'ringraft_data_files_missing{job="ringraft", instance="n1"}', values: '0x240'}
+      - {series: 'ringraft_data_store_failing{job="ringraft", instance="n1"}', values: '0x240'}
       - {series: 'ringraft_data_disk_full_seconds{job="ringraft", instance="n1"}', values: '900000x240'}
       - {series: 'ringraft_data_room_bytes{job="ringraft", instance="n1"}', values: '5000000000x240'}
       - {series: 'ringraft_data_selfplay_paused{job="ringraft", instance="n1"}', values: '0x240'}
@@ -44,6 +45,7 @@ tests:
       - {series: 'ringraft_leases_fenced_total{job="ringraft", instance="n1"}', values: '0+5x240'}
       - {series: 'ringraft_background_loops_failed{job="ringraft", instance="n1"}', values: '1x240'}
       - {series: 'ringraft_data_files_missing{job="ringraft", instance="n1"}', values: '3x240'}
+      - {series: 'ringraft_data_store_failing{job="ringraft", instance="n1"}', values: '1x240'}
       - {series: 'ringraft_data_disk_full_seconds{job="ringraft", instance="n1"}', values: '9000x240'}
       - {series: 'ringraft_data_room_bytes{job="ringraft", instance="n1"}', values: '0x240'}
       - {series: 'ringraft_data_selfplay_paused{job="ringraft", instance="n1"}', values: '1x240'}
@@ -54,4 +56,4 @@ tests:
     promql_expr_test:
       - expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))'
         eval_time: 1h
-        exp_samples: [{labels: '{}', value: 17}]
+        exp_samples: [{labels: '{}', value: 18}]

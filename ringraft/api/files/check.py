@@ -19,6 +19,7 @@ from ringraft.api.server.service import Service
 from ringraft.auth.principals import Role
 from ringraft.base.schema import Array, Boolean, Field, Object
 from ringraft.consensus.base import ProposalError
+from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.file_references import KINDS, OTHER
 from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing
 
@@ -55,7 +56,7 @@ class FileCheck:
             self.requested.cancel()
 
     async def check(self, *, is_thorough: bool) -> Missing | Undecided:
-        """A thorough check asks the voters also for the files that they have announced."""
+        """A thorough check asks the voters also for the files that they have announced, and lists the store again."""
         node = self._service.node
         replicator = node.replicator
         assert replicator is not None
@@ -70,9 +71,11 @@ class FileCheck:
                 return (found is not None and not found[1] <= asked) or self._is_stored(sha256)
 
             try:
+                if is_thorough and replicator.objects is not None:
+                    await replicator.objects.relist()
                 await node.replica.read_barrier(deadline_s=BARRIER_S)
                 found = await find_missing(lambda: node.replica.machine.tables, voters, is_cleared, self._ask)
-            except (Undecided, ProposalError) as fault:
+            except (Undecided, ProposalError, StoreFault) as fault:
                 log.info("cannot check the files now action=check_waits fault=%s", fault)
                 return Undecided(str(fault) or type(fault).__name__)
             if found.files - replicator.missing.files:

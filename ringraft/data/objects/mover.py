@@ -9,6 +9,7 @@ import time
 from typing import Final
 
 from ringraft.client.presigned import NoStore
+from ringraft.data.inventory import RACY_S
 from ringraft.data.objects.service import REPROBE_S, ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.store import NoSuchFile, StoreError
@@ -19,6 +20,8 @@ log = logging.getLogger(__name__)
 MOVES_AT_ONCE: Final = 4
 SETTLE_S: Final = 60.0
 """A voter keeps a file for this long after its last use, because the request that sent it may not be finished."""
+CACHED_AGE_S: Final = 1e10
+"""The age given for a file in a cache, so that a download does not count as a new upload of it."""
 
 
 class Mover:
@@ -31,7 +34,11 @@ class Mover:
         self._files = transfers.files
         self._keeps_cache = keeps_cache
         self._done: dict[str, set[str]] = {}
-        """By directory: the files on the disk that were uploaded, or that cannot be read."""
+        """By directory: the files on the disk that were uploaded, or that are in ``_unfit``."""
+        self._unfit: set[str] = set()
+        """Damaged or oversized files. They stay on the disk until they expire."""
+        self._seen_s: dict[str, float] = {}
+        """By directory: its modification time when nothing was left to do in it."""
         self._waiting: dict[str, int] = {}
 
     async def run(self, every_s: float) -> None:
@@ -42,7 +49,8 @@ class Mover:
 
     async def move(self) -> None:
         """Go through the disk once. Stops at the store's first failure, which the next run takes up again."""
-        folders = list(await self._files.on_disk(self._files.store.folders))
+        begun_s, changed_s = time.time(), await self._files.on_disk(self._files.store.folders)
+        folders = [folder for folder in changed_s if changed_s[folder] != self._seen_s.get(folder)]
         for folder in folders:
             if folder not in self._waiting:
                 await self._list(folder)
@@ -51,6 +59,8 @@ class Mover:
         try:
             for folder in folders:
                 await self._move_all(folder)
+                if (self._keeps_cache or not self._done[folder]) and begun_s - changed_s[folder] > RACY_S:
+                    self._seen_s[folder] = changed_s[folder]
         except (NoStore, TransferFailed) as fault:
             log.debug("files wait to be moved to the object store action=move_waits fault=%s", fault)
 
@@ -78,12 +88,13 @@ class Mover:
 
     async def _move(self, folder: str, sha256: str, age_s: float) -> None:
         is_new, may_go = sha256 not in self._done[folder], not self._keeps_cache and age_s > SETTLE_S
-        if not is_new and not may_go:
+        if not is_new and (not may_go or sha256 in self._unfit):
             return
         if not self._store.is_ready:
             raise TransferFailed(self._store.probe_fault or "the object store was not probed yet")
         try:
-            url = await self._transfers.upload(sha256, age_s=age_s)
+            url = await self._transfers.upload(sha256, age_s=CACHED_AGE_S if self._keeps_cache else age_s)
+            self._unfit.discard(sha256)
             if url != self._store.url:
                 self._store.report("this voter", f"its data.store is {self._store.url}, but the leader's is {url}")
                 raise TransferFailed("the leader uses another store")
@@ -92,8 +103,7 @@ class Mover:
         except NoSuchFile:
             pass
         except StoreError as fault:
-            log.log(
-                logging.ERROR if is_new else logging.DEBUG, "a file is not moved action=move_failed fault=%s", fault
-            )
+            log.error("a file is not moved to the object store action=move_failed fault=%s", fault)
+            self._unfit.add(sha256)
         self._done[folder].add(sha256)
         self._count(folder, self._waiting[folder] - is_new)

@@ -60,7 +60,10 @@ class ObjectStore:
         self._folder = folder
         self._relatives: list[str] | None = None
         self._probe_now = asyncio.Event()
+        self._listing = asyncio.Lock()
         self.probe_fault: str | None = None
+        self.is_readable = False
+        """Whether the last probe could list the store. A full store can still be read, and deleted from."""
         self.upkeep_faults: dict[str, str] = {}
         """By the leader's task: why it last failed."""
         self._reports: dict[str, tuple[str, float]] = {}
@@ -91,6 +94,14 @@ class ObjectStore:
         return [self.folder, *self._relatives]
 
     # What the leader has listed.
+
+    async def relist(self) -> None:
+        """List the files of all folders. Call it only on the leader."""
+        async with self._listing:
+            folders = await self.folders()
+            self.indexes = {folder: self.indexes.get(folder, Index(folder)) for folder in folders}
+            for index in self.indexes.values():
+                await index.list(self.bucket)
 
     @property
     def is_listed(self) -> bool:
@@ -158,6 +169,7 @@ class ObjectStore:
 
     async def probe(self) -> None:
         """Load changed credentials, list the prefix and write an object. Sets ``probe_fault``."""
+        is_readable = False
         try:
             if (access := await asyncio.to_thread(self._access)) != self.bucket.access:
                 await asyncio.to_thread(self.bucket.use, access)
@@ -165,7 +177,7 @@ class ObjectStore:
                 # Listing comes first, because some stores create a misspelled bucket when it is written to.
                 names = await self.bucket.folders()
                 if (folder := self._folder()) is not None:
-                    self._relatives = relatives_of(folder, names)
+                    self._relatives, is_readable = relatives_of(folder, names), True
                     await self.bucket.write(f"{folder}/probe-{self._node_id}", b"probe")
         except (StoreFault, BadAccess) as fault:
             if self.probe_fault != str(fault):
@@ -175,6 +187,7 @@ class ObjectStore:
             if self.probe_fault is not None:
                 log.info("the object store works again action=store_works")
             self.probe_fault = None
+        self.is_readable = is_readable
 
     def check_writable(self) -> None:
         """Raises StoreFault if the last probe failed, so that no one sends bytes that would be refused."""
