@@ -13,6 +13,8 @@ from typing import Any, Final
 
 NUMBER: Final = re.compile(r"[-+]?((0|[1-9][0-9]*)(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
 """A decimal number. One with leading zeros, such as ``007``, is a label."""
+TO_ASCII: Final = str.maketrans({"\N{MINUS SIGN}": "-"} | {chr(ord(one) + 0xFEE0): one for one in "0123456789+-.eE"})
+"""The minus sign of typeset text, and the full-width characters of East Asian keyboards."""
 VERSION: Final = re.compile(r"[vV][0-9]+(\.[0-9]+)*|[0-9]+(\.[0-9]+){2,}")
 AMBIGUOUS: Final = re.compile(r"[1-9][0-9]*\.[1-9][0-9]*0")
 """Looks like a version number, and is another version without its last zero."""
@@ -21,7 +23,7 @@ LABEL_NAME: Final = re.compile(r"(.*[^a-z])?(label|name|tag|id|version|release|r
 
 def number(text: str) -> int | float | None:
     """The number that ``text`` spells. None also for a hash that looks like a huge number."""
-    text = text.strip().replace("\N{MINUS SIGN}", "-")
+    text = text.strip().translate(TO_ASCII)
     if not NUMBER.fullmatch(text) or not math.isfinite(float(text)):
         return None
     if not text.lstrip("+-").isdecimal():
@@ -31,7 +33,7 @@ def number(text: str) -> int | float | None:
 
 def decoded(cell: str) -> Any:
     """Decode a cell as a number or as JSON, or return it as text. A spreadsheet's TRUE and FALSE become booleans."""
-    if NUMBER.fullmatch(cell.strip()) or number(cell) is not None:
+    if NUMBER.fullmatch(cell.strip().translate(TO_ASCII)):
         return cell if (value := number(cell)) is None else value
     try:
         return json.loads(cell.lower() if cell.strip().lower() in ("true", "false") else cell, parse_constant=str)
