@@ -11,7 +11,7 @@ from typing import Any
 import ringraft
 from ringraft.api.server import strictjson
 from ringraft.api.server.responses import AT, COMPONENTS, ref
-from ringraft.api.server.route import JSON_TYPE, Answer, Route
+from ringraft.api.server.route import JSON_TYPE, Answer, Consistency, Route, consistency_field
 from ringraft.auth.problems import KINDS, PROBLEM_TYPE
 from ringraft.base.clock import Clock
 from ringraft.base.schema import NAME, Array, Field, Number
@@ -66,6 +66,8 @@ SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang":
 """Body fields whose schema occurs in many places, and the component name of each."""
 COMMON_PARAMETERS = ("timeout_s", "redirect")
 """Query parameters that every cluster route accepts."""
+CONSISTENCIES = {f"consistency.{default}": consistency_field(default) for default in Consistency}
+"""The ``consistency`` parameter with each default, by component name."""
 COMMON_HEADERS = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 
 
@@ -165,6 +167,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
             "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer"}},
             "parameters": {
                 **{name: _parameter(name, common_fields[name], "query") for name in COMMON_PARAMETERS},
+                **{key: _parameter("consistency", known, "query") for key, known in CONSISTENCIES.items()},
                 "Idempotency-Key": {
                     "name": "Idempotency-Key",
                     "in": "header",
@@ -249,7 +252,7 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc) -> Doc:
     if route.is_open:
         operation["security"] = []
     parameters = [_parameter(name, known, "path") for name, known in route.path_fields.items()]
-    parameters += [_parameter(name, known, "query") for name, known in query.items() if not known.refers]
+    parameters += [_query_parameter(name, known) for name, known in query.items() if not known.refers]
     if parameters:
         operation["parameters"] = parameters
     also = [
@@ -273,6 +276,11 @@ def _operation(route: Route, timeout_s_max: float, shared: Doc) -> Doc:
         content = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
         operation["requestBody"] = {"required": False, "content": content}
     return operation
+
+
+def _query_parameter(name: str, known: Field) -> Doc:
+    key = next((key for key, one in CONSISTENCIES.items() if name == "consistency" and one == known), None)
+    return _parameter(name, known, "query") if key is None else {"$ref": f"#/components/parameters/{key}"}
 
 
 def _parameter(name: str, known: Field, place: str) -> Doc:

@@ -44,6 +44,11 @@ class BodyLimit(StrEnum):
     BATCH = "batch"
 
 
+def consistency_field(default: Consistency) -> Field:
+    """The query parameter ``consistency`` of a route."""
+    return Field(Choice(tuple(Consistency)), f"Read consistency. Default: {default}.")
+
+
 @dataclass(frozen=True, slots=True)
 class Answer:
     """A successful response as the OpenAPI document describes it, with an example."""
@@ -137,7 +142,7 @@ class Route:
                 Boolean(), "Return 307 with the leader's URL instead of forwarding.", refers=True
             )
         if self.consistency is not None:
-            fields["consistency"] = Field(Choice(tuple(Consistency)), f"Read consistency. Default: {self.consistency}.")
+            fields["consistency"] = consistency_field(self.consistency)
         return Object(fields)
 
 
