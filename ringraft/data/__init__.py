@@ -6,7 +6,7 @@ may be fetched from any node, and a list of hashes is a training set that cannot
 The locations of copies are not in the Raft log, since they change with every file on every node. Each node reports its
 inventory to the leader (``announcer``). The leader keeps the reports in memory until it steps down (``catalog``) and
 answers with the files to fetch or delete (``plan``). The log holds only the references that keep a file alive: items,
-pins and the newest models. The leader confirms its leadership with a read barrier before it orders a deletion, so a
+pins, windows and models. The leader confirms its leadership with a read barrier before it orders a deletion, so a
 deposed leader deletes nothing.
 
 A file is fully replicated when ``data.copies`` nodes hold it, three by default. At least two of them must be voters,

@@ -11,6 +11,7 @@ import errno
 import fcntl
 import os
 import shutil
+import tempfile
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -37,7 +38,7 @@ class FileCopies:
         """Open an existing directory. Raises RescueRefused."""
         if not (root / MARKER).is_file():
             state = "was not written by" if root.exists() else "is missing; name the directory of"
-            raise RescueRefused(f"--files {root} {state} 'ringraft backup create --files'")
+            raise RescueRefused(f"{root} {state} 'ringraft backup create --files'")
         self.root = root
         self.store = Store(root, file_bytes_max=NO_LIMIT, free_bytes_min=0)
         self._verified_ns = (root / MARKER).stat().st_mtime_ns
@@ -104,6 +105,16 @@ class FileCopies:
     def intact(self, files: Sequence[str], progress: Progress) -> set[str]:
         """Those of ``files`` that are here and match their hashes."""
         return _each(self.is_intact, files, progress)
+
+    @contextlib.contextmanager
+    def named(self, sha256: str) -> Iterator[Path]:
+        """A temporary path of the file that has its original name."""
+        name = self.store.name(sha256)
+        with tempfile.TemporaryDirectory(prefix="ringraft-file-") as scratch:
+            (link := Path(scratch, sha256 if name is None else name.text)).symlink_to(
+                self.store.path(sha256).absolute()
+            )
+            yield link
 
     def paths(self, files: Iterable[str]) -> list[str]:
         """The relative paths that make up a copy of this directory with only ``files``."""

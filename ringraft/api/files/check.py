@@ -17,11 +17,12 @@ from ringraft.api.server.responses import COUNT, TEXT, TEXT_OR_NULL, array, enum
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Array, Boolean, Field, Object
+from ringraft.base.schema import Array, Boolean, Field, Integer, Object
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.file_references import KINDS, OTHER
 from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing
+from ringraft.state.datasets import WINDOW_FILES_MAX
 
 log = logging.getLogger(__name__)
 
@@ -125,16 +126,16 @@ async def check(call: Call) -> Reply:
     await asyncio.wait([task], timeout=call.left_s() / 2)
     found = task.result() if task.done() else None
     if isinstance(found, Missing):
-        rows = list(_rows(found))
+        rows = list(_rows(found, call.query.get("files", FILES_SHOWN)))
         counts = {"checked": found.checked, "missing": len(found.files), "references": len(found.references)}
         return Reply({"state": "done", "why": None, **counts, "items": rows, "voters_down": list(found.down)})
     unknown = {"state": "running", "why": None} if found is None else {"state": "undecided", "why": str(found)}
     return Reply(unknown | {"checked": 0, "missing": 0, "references": 0, "items": [], "voters_down": []})
 
 
-def _rows(found: Missing) -> Iterator[dict[str, Any]]:
+def _rows(found: Missing, files_max: int) -> Iterator[dict[str, Any]]:
     for one in found.references[:REFERENCES_SHOWN]:
-        yield {"kind": one.kind, "by": one.by, "count": len(one.files), "files": list(one.files[:FILES_SHOWN])}
+        yield {"kind": one.kind, "by": one.by, "count": len(one.files), "files": list(one.files[:files_max])}
 
 
 def routes() -> list[Route]:
@@ -149,9 +150,10 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/data/check", check, (Role.READER,), "Find the files that are referred to and missing", "data",
               answers=[Answer(200, f"`items` has the first {REFERENCES_SHOWN} of the `references` to missing files, "
-                                   f"each with its first {FILES_SHOWN} files.", checked, example)],
+                                   "each with its first files.", checked, example)],
               problems=("conflict",), consistency=Consistency.LEADER,
-              query={"continues": Field(Boolean(), "Return the result of the last check instead of starting one.")},
+              query={"continues": Field(Boolean(), "Return the result of the last check instead of starting one."),
+                     "files": Field(Integer(1, WINDOW_FILES_MAX), f"Files listed per item. Default: {FILES_SHOWN}.")},
               doc="While `state` is `running`, ask again with `continues`. It is `undecided` if a voter or the object "
                   "store cannot be asked."),
         Route("POST", "/data/lacking", lacking, (Role.READER, Role.PEER), "Ask which files this node lacks", "data",

@@ -160,7 +160,9 @@ class Loops(plans.Plans):
         report = _endless_report(tables, record) if record.order else await self._step_report(call, record)
         if record.state != ACTIVE:
             report["state"] = record.state.lower()
-        why = self._why_stuck(call, config) if record.state == ACTIVE else record.why
+        why = (
+            self._why_stuck(call, config) or _why_worker_waits(tables, record) if record.state == ACTIVE else record.why
+        )
         return {
             "id": record.loop_id,
             "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
@@ -197,9 +199,15 @@ class Loops(plans.Plans):
         return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := _why_waits(tables, each))), None)
 
 
+def _why_worker_waits(tables: Tables, record: LoopRecord) -> str | None:
+    """Name an item of the loop that needs a missing file, or cannot upload its own."""
+    live = (tables.items[work_id] for work_id in tables.indexes.loop_items.get(record.loop_id, ()))
+    return next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
+
+
 def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
-    if needs[0] in tables.paused:
-        return f"the work type {needs[0]} is paused"
+    if (paused := tables.paused.get(needs[0])) is not None:
+        return f"the work type {needs[0]} is paused" + (f": {paused.why}" if paused.why else "")
     if is_quarantined(tables, needs):
         return f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
     why = unsatisfiable_because(tables, needs)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.cli.files.check import in_parallel
 from ringraft.cli.files.data import size
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
@@ -20,7 +21,6 @@ from ringraft.rescue.file_copies import FileCopies
 from ringraft.rescue.restore import machine_of
 from ringraft.state.tables import Tables
 
-TRANSFERS_MAX: Final = 8
 REFERENCES_SHOWN: Final = 10
 KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
@@ -88,14 +88,7 @@ async def download(client: Client, wanted: Wanted, copies: FileCopies) -> dict[s
             progress(counts["done"], len(wanted.files))
 
     with count_bar("copying files") as progress:
-        left = iter(wanted.files)
-        tasks = [asyncio.create_task(copy(left)) for _ in range(TRANSFERS_MAX)]
-        try:
-            await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        await in_parallel(copy, wanted.files)
     await asyncio.to_thread(copies.finish)
     view = await wanted.view(present, copies.root)
     return view | {"new": counts["new"], "new_bytes": counts["new_bytes"], "pruned": 0}

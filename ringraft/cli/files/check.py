@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo_err, plural, print_json, stderr_console
+from ringraft.cli.support.output import count_bar, echo_err, plural, print_json, stderr_console
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
 
@@ -22,12 +24,13 @@ UNDECIDED_TRIES = 5
 RETRY_S = 1.0
 PROBE_S = 10.0
 LEADER_S = 2.0
-UPLOAD = "upload a copy with 'ringraft data put'; the directory of 'backup create --files' has each under its hash"
+TRANSFERS_MAX = 8
+UPLOAD = "upload them from the files of a backup: ringraft data check --repair DIR"
 WITHOUT_A_COPY = {
     "bundle": "add the game again: ringraft game add DIR",
     "best_model": "choose another best model: ringraft model promote VARIANT SHA256|none",
     "state": "give the trainer a new state: ringraft dataset import GAME --state DIR",
-    "model": "forget a former best model: ringraft data unpin SHA256",
+    "model": "forget an earlier model: ringraft data unpin SHA256",
     "pin": "remove the pin: ringraft data unpin SHA256",
     "input": "cancel the item: ringraft work cancel ID",
     "games": "trainings go on with the other games; 'ringraft dataset delete' forgets all",
@@ -35,8 +38,10 @@ WITHOUT_A_COPY = {
 
 
 @click.command()
+@click.option("--repair", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
+              help="Upload the missing files that 'backup create --files' has copied to DIR.")  # fmt: skip
 @cluster_command
-async def check(target: Target) -> int:
+async def check(target: Target, repair: Path | None) -> int:
     """Look for files that the state refers to and no node has.
 
     Exit 1 if there are any, and name what refers to them. The files' content is not read.
@@ -46,8 +51,9 @@ async def check(target: Target) -> int:
       ringraft data check
     """
     async with target.client() as client:
-        with stderr_console().status("checking files"):
-            found = await _checked(client)
+        if repair is not None:
+            echo_err(f"uploaded {plural(await _repair(client, repair), 'file')} from {repair}")
+        found = await _checked(client, {})
     if target.as_json:
         print_json(found)
     elif not found["missing"]:
@@ -66,11 +72,56 @@ async def check(target: Target) -> int:
     return ExitCode.ERROR if found["missing"] else ExitCode.OK
 
 
-async def _checked(client: Client) -> dict[str, Any]:
+async def _repair(client: Client, directory: Path) -> int:
+    """Upload the missing files under their original names, and return their number."""
+    from ringraft.client.transfer import put_file
+    from ringraft.rescue.file_copies import FileCopies
+    from ringraft.rescue.generation import RescueRefused
+    from ringraft.state.datasets import WINDOW_FILES_MAX
+
+    async def upload(left: Iterator[str]) -> None:
+        for sha256 in left:
+            if await asyncio.to_thread(copies.is_intact, sha256):
+                with copies.named(sha256) as path:
+                    uploaded.add(await put_file(client, path))
+            tried.add(sha256)
+            progress(len(tried), len(files))
+
+    try:
+        copies = FileCopies(directory)
+    except RescueRefused as error:
+        raise CommandFailed(ExitCode.ERROR, str(error)) from None
+    files, tried, uploaded = set[str](), set[str](), set[str]()
+    with local_files():
+        # A check lists only the first references, so it is repeated.
+        while True:
+            found = await _checked(client, {"files": WINDOW_FILES_MAX})
+            new = [sha256 for one in found["items"] for sha256 in one["files"] if sha256 not in files]
+            if not new:
+                return len(uploaded)
+            files.update(new)
+            with count_bar("uploading files") as progress:
+                await in_parallel(upload, dict.fromkeys(new))
+
+
+async def in_parallel(work: Callable[[Iterator[str]], Coroutine[Any, Any, None]], files: Iterable[str]) -> None:
+    """Run ``work`` in several tasks that share the files. The first error cancels the others, and is raised."""
+    left = iter(files)
+    tasks = [asyncio.create_task(work(left)) for _ in range(TRANSFERS_MAX)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _checked(client: Client, params: Mapping[str, Any]) -> dict[str, Any]:
     for _ in range(UNDECIDED_TRIES):
-        found: dict[str, Any] = await client.get("/data/check")
-        while found["state"] == "running":
-            found = await client.get("/data/check", params={"continues": "true"})
+        with stderr_console().status("checking files"):
+            found: dict[str, Any] = await client.get("/data/check", params=params)
+            while found["state"] == "running":
+                found = await client.get("/data/check", params={**params, "continues": "true"})
         if found["state"] == "done":
             return found
         await asyncio.sleep(RETRY_S)

@@ -6,11 +6,12 @@ A file that an item refers to is protected while the item exists, and needs no r
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.datasets import DATASETS_SINCE, key_of
 from ringraft.state.decide.control import key_lifetime
-from ringraft.state.decide.promotion import without_former
+from ringraft.state.decide.promotion import FORMER_SINCE, without_former
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import GameRecord, Item, LineageRecord, PinRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
@@ -54,13 +55,22 @@ def pin(tables: Tables, op: ops.PinFile, at: EntryContext) -> Decision | Rejecte
 
 
 def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
-    """Remove a pin. A former best model is protected as if by a pin, so a file without one loses that protection."""
-    records = {("pin", op.sha256): None} if op.sha256 in tables.pins else without_former(tables, op.sha256)
+    """Remove a pin. A file without one is dropped from the lists of earlier models, which protect it like a pin."""
+    records = {("pin", op.sha256): None} if op.sha256 in tables.pins else _without_model(tables, op.sha256)
     if not records:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})
     events = (("FILE_UNPINNED", {"sha256": op.sha256.hex()}),)
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def _without_model(tables: Tables, model: bytes) -> dict[RecordId, Any]:
+    records = without_former(tables, model)
+    for key, one in tables.lineages.items() if tables.version >= FORMER_SINCE else ():
+        if model in one.models:
+            others = tuple(each for each in one.models if each != model)
+            records["lineage", key] = replace(one, models=others) if others else None
+    return records
 
 
 def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:

@@ -176,6 +176,14 @@ async def test_the_check_names_what_refers_to_a_file_that_no_voter_has(cluster):
     assert await cluster.problems() == {}
 
 
+async def test_a_lost_model_that_was_never_the_best_can_be_forgotten(cluster):
+    await cluster.start()
+    cluster.finish("training", {"model": name_of("lost")})
+    assert [one["by"] for one in (await cluster.get("/data/check"))["items"]] == [f"a recent model of {HEX}"]
+    cluster.do(ops.UnpinFile(bytes.fromhex(name_of("lost"))))
+    assert (await cluster.get("/data/check"))["missing"] == 0
+
+
 async def test_a_new_leader_that_knows_no_file_yet_raises_no_alarm(cluster):
     await cluster.start()
     cluster.play("game")
