@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.base.filenames import FileName
-from ringraft.client import Client, ClientError, presigned
+from ringraft.client import ApiError, Client, ClientError, presigned
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import Gap
-from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, StoreError
+from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, StoreError
 from ringraft.data.transfer import RESULT, RESUMES_MAX, StoreUnavailable, TransferFailed, Transfers
 
 UNFINISHED_MAX: Final = 1024
@@ -124,6 +124,8 @@ class StoreTransfers(Transfers):
                 self._has_store = False
                 raise
             except ClientError as error:
+                if isinstance(error, ApiError) and error.code == "too_large":
+                    raise NoRoom(error.detail) from None
                 if len(self._unfinished) < UNFINISHED_MAX:
                     self._unfinished[sha256] = sending
                 raise StoreUnavailable(f"file {sha256} cannot be uploaded: {presigned.reason(error)}") from None
