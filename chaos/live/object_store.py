@@ -69,7 +69,8 @@ def seaweedfs(directory: Path, ports: Sequence[int] = ()) -> Iterator[str]:
         )
     try:
         host, until_s = f"127.0.0.1:{ports[0]}", time.monotonic() + START_S
-        for path in (f"/{BUCKET}", f"/{BUCKET}/ready"):
+        # The server takes one write at once, and then holds the others until it is 15 s old.
+        for path in (f"/{BUCKET}", f"/{BUCKET}/first", f"/{BUCKET}/ready"):
             while not _put(host, path):
                 assert server.poll() is None and time.monotonic() < until_s, f"see {directory}/weed.log"
                 time.sleep(0.1)
