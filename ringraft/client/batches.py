@@ -50,7 +50,7 @@ def _batches(items: Sequence[Item]) -> Iterator[list[Item]]:
 
 
 async def group_counts(client: Client, group: str) -> dict[str, int]:
-    """Return the number of a group's items in each state. Archived items are not counted."""
+    """Return the number of a group's items in each state."""
     page = await client.get("/work/groups", params={"group": group, "consistency": "leader"})
     return dict(page["items"][0]["by_state"]) if page["items"] else {}
 

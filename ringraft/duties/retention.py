@@ -33,6 +33,8 @@ class Retention:
 
     default_s: float
     others: Mapping[str, float] = field(default_factory=dict)
+    last_checkpoints: frozenset[str] = frozenset()
+    """The files that a retry of an archived item needs. No newer checkpoint has replaced them."""
 
     @classmethod
     def longest(cls, settings: DataSettings) -> Retention:
@@ -57,8 +59,9 @@ def _by_kind(settings: DataSettings) -> dict[str, float]:
 async def retention(tables: Tables, archive: Archive, settings: DataSettings, kept: Container[str]) -> Retention:
     """Find each file's retention. ``kept`` are the referenced files. Raises ArchiveBusy."""
     seconds, limit = _by_kind(settings), settings.games_bytes_max
+    checkpoints = frozenset(await archive.read(checkpoint_files))
     if limit is None and len(set(seconds.values())) == 1:
-        return Retention(settings.retention_s)
+        return Retention(settings.retention_s, {}, checkpoints)
     others: dict[str, float] = {}
     if limit is not None or seconds["games"] != settings.retention_s:
         used_bytes = 0
@@ -68,10 +71,10 @@ async def retention(tables: Tables, archive: Archive, settings: DataSettings, ke
                 others[sha256] = seconds["games"] if limit is None or 0 < limit >= used_bytes else 0.0
             if number % FILES_AT_ONCE == 0:
                 await asyncio.sleep(0)
-    for kind, query in (("models", model_files), ("checkpoints", checkpoint_files)):
-        for sha256 in await archive.read(query):
+    for kind, files in (("models", await archive.read(model_files)), ("checkpoints", checkpoints)):
+        for sha256 in files:
             others[sha256] = max(seconds[kind], others.get(sha256, 0.0))
-    return Retention(settings.retention_s, others)
+    return Retention(settings.retention_s, others, checkpoints)
 
 
 def _newest_games(tables: Tables) -> Iterator[tuple[str, int]]:

@@ -254,7 +254,7 @@ class StoreUpkeep:
                     continue
                 if now_s - entry.used_wall_s > max(IDLE_S, self._files.retention.of(sha256)):
                     expired[sha256] = entry
-                elif entry.is_checkpoint:
+                elif entry.is_checkpoint and sha256 not in self._files.retention.last_checkpoints:
                     checkpoints[sha256] = entry
             await asyncio.sleep(0)
         return expired, checkpoints

@@ -29,7 +29,11 @@ class Group:
 
     @property
     def is_array(self) -> bool:
-        return self.total >= (2 if self.work_type == RUN_TYPE else ARRAY_ITEMS_MIN)
+        return is_array(self.work_type, self.total)
+
+
+def is_array(work_type: str, total: int) -> bool:
+    return total >= (2 if work_type == RUN_TYPE else ARRAY_ITEMS_MIN)
 
 
 class GroupCounts:

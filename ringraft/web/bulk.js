@@ -1,25 +1,11 @@
 // Cancels or retries several rows of /work/search.
 
 import { confirm, toast, write } from "./actions.js";
-import { get } from "./api.js";
 import { count, plural, sum } from "./format.js";
 import { session } from "./session.js";
 import { isFinal } from "./widgets.js";
 
 const PARALLEL_REQUESTS = 4;
-const COPIED_FIELDS = [
-  "work_type",
-  "config",
-  "priority",
-  "max_attempts",
-  "timeout_s",
-  "grace_s",
-  "requirements",
-  "target_node",
-  "excluded_nodes",
-  "group",
-  "unique_key",
-];
 const VERBS = {
   cancel: {
     name: "Cancel",
@@ -32,9 +18,8 @@ const VERBS = {
     name: "Retry",
     past: "Retried",
     appliesTo: (state) => ["FAILED", "CANCELLED"].includes(state),
-    effect:
-      "They go back to the queue with new attempts. An item that has left the queue is added again with a new id.",
-    inGroups: "every failed or cancelled item that is still in the queue",
+    effect: "They go back to the queue with new attempts.",
+    inGroups: "every failed or cancelled item",
   },
 };
 
@@ -78,27 +63,5 @@ export async function applyToRows(verb, selected) {
 }
 
 async function applyToRow(verb, row) {
-  if (row.kind === "group") return (await write(`work/${verb}`, { group: row.group })).count;
-  try {
-    return (await write(`work/${verb}`, { work_id: row.work_id })).count;
-  } catch (error) {
-    if (verb !== "retry" || error.code !== "not_found") throw error;
-    return addAgain(row.work_id);
-  }
-}
-
-/** Adds a copy of an archived item, which cannot be retried. The copy has a fixed id, so it is added only once. */
-async function addAgain(workId) {
-  const item = await get(`work/item/${encodeURIComponent(workId)}`);
-  const [, stem, copies] = workId.match(/^(.*?)(?:\.again(\d{1,6}))?$/);
-  const id = `${stem}.again${Number(copies ?? 0) + 1}`;
-  const fields = COPIED_FIELDS.map((field) => [field, item[field] ?? null]).filter(([, value]) => value !== null);
-  const gang = item.gang ? { gang: { size: item.gang.size, timeout_s: item.gang.timeout_s } } : {};
-  const added = await write("work/add", {
-    ...Object.fromEntries(fields),
-    ...gang,
-    ...(id.length <= 64 ? { work_id: id } : {}),
-  });
-  if (added.status === "exists") throw new Error(`it was already added again as ${added.work_id}`);
-  return 1;
+  return (await write(`work/${verb}`, row.kind === "group" ? { group: row.group } : { work_id: row.work_id })).count;
 }

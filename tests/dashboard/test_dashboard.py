@@ -283,7 +283,7 @@ async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
             await page.shows("main", text)
 
 
-async def test_long_lists_are_paged_and_an_archived_failure_is_added_again(page):
+async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):
     gpus = ({"name": HOSTILE, "percent": 50},) * 8
     members = {f"w{n}": Member(f"w{n}", MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=gpus) for n in range(200)}
     async with one_node(secret=None) as node, ApiClient(node, None) as ask:
@@ -302,7 +302,7 @@ async def test_long_lists_are_paged_and_an_archived_failure_is_added_again(page)
         assert "1,600 of 1,600" in await page.text("#totals") and len(await page.column(".machine")) == 20
         await page.go("#/failures")
         await confirm(page, "[data-verb=retry]", "Retried 1 item.")
-        assert node.replica.machine.item("old.again1")["config"] == {"lr": 0.1}
+        assert node.replica.machine.item("old")["state"] == "PENDING"
 
 
 async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from typing import Any
 
+import aiohttp
+import msgpack
 import pytest
 
+from tests import forking
 from tests.integration.cluster import Cluster, eventually, fresh
 
 
@@ -49,11 +54,57 @@ def test_a_retired_item_reads_as_before_through_every_node(brief: Cluster) -> No
     assert brief.item(work_id) == before
 
 
-def test_a_retired_dependency_is_unknown(brief: Cluster) -> None:
-    work_id, _ = finished(brief)
-    eventually(lambda: retired(brief, brief.leader(), work_id))
-    body = {"work_type": fresh(), "depends_on": [work_id]}
-    brief.post("n2", "/work/add", body).refused(422, "unknown_dependency")
+def failed(cluster: Cluster, **fields: object) -> str:
+    work_type = fresh()
+    work_id = cluster.add(work_type=work_type, **fields)
+    lease = {"work_id": work_id, "token": cluster.claim(work_type)[0]["lease"]["token"]}
+    cluster.post("n1", "/work/fail", {**lease, "error": "at night", "retryable": False}).ok()
+    return work_id
+
+
+def test_retirement_does_not_show(brief: Cluster) -> None:
+    follower, night = brief.followers()[0], fresh("night")
+    done, streamed, cancelled, ranked = (finished(brief, group=night)[0] for _ in range(4))
+    first, alone, broken, unfixed = failed(brief, group=night), failed(brief), failed(brief), failed(brief)
+    second = brief.add(work_type=fresh(), group=night, depends_on=[first])
+    doomed = brief.add(work_type=fresh(), depends_on=[unfixed])
+
+    def counts() -> dict[str, int]:
+        return brief.get(follower, f"/work/groups?group={night}&consistency=linearizable").ok()["items"][0]["by_state"]
+
+    def added(*depends_on: str) -> str:
+        return brief.post(follower, "/work/add", {"work_type": fresh(), "depends_on": depends_on}).ok()["state"]
+
+    def cli(*words: str) -> Any:
+        environment = forking.clean_environment() | {"RINGRAFT_ADDR": brief.nodes[follower].url}
+        return forking.run("ringraft", "work", *words, environment=environment)
+
+    assert counts() == {"COMPLETED": 4, "FAILED": 1, "CANCELLED": 1}
+    eventually(lambda: all(retired(brief, follower, work_id) for work_id in (doomed, unfixed, second, first)))
+    assert counts() == {"COMPLETED": 4, "FAILED": 1, "CANCELLED": 1}
+    assert cli("wait", "--group", night).returncode == 3
+    assert cli("list", "--group", night, "--state", "failed", "-q").stdout.split() == [first]
+    assert brief.get(follower, f"/work/why/{first}").ok()["reasons"][0]["detail"] == "it is FAILED: at night"
+
+    assert (added(done.upper()), added(broken)) == ("PENDING", "CANCELLED")
+    brief.post(follower, "/work/add", {"work_type": "a", "depends_on": ["never"]}).refused(422, "unknown_dependency")
+    brief.post(follower, "/work/cancel", {"work_id": cancelled}).refused(409, "already_final")
+    brief.post(follower, "/work/priority", {"work_id": ranked, "priority": 1}).refused(409, "already_final")
+    brief.post(follower, "/work/retry", {"work_id": "never"}).refused(404, "not_found")
+    assert brief.post(follower, "/work/retry", {"work_id": alone}).ok()["count"] == 1
+    brief.post(follower, "/work/retry", {"work_id": doomed}).ok()
+    assert brief.item(doomed)["state"] == "CANCELLED", "its dependency is still FAILED"
+
+    async def over_a_stream() -> list[Any]:
+        async with aiohttp.ClientSession() as session:
+            socket = await session.ws_connect(f"{brief.nodes[follower].url}/work/stream", protocols=["ringraft.v1"])
+            await socket.send_bytes(msgpack.packb([[1, "add", {"work_type": "a", "depends_on": [streamed]}]]))
+            return msgpack.unpackb(await socket.receive_bytes())[0]
+
+    assert asyncio.run(over_a_stream())[2]["state"] == "PENDING"
+    key = fresh("key")
+    assert [brief.post(node, "/work/retry", {"group": night}, key=key).ok()["count"] for node in brief.nodes] == [2] * 3
+    assert counts() == {"COMPLETED": 4, "PENDING": 1, "BLOCKED": 1}
 
 
 def test_a_dependency_of_a_live_item_is_not_retired(brief: Cluster) -> None:

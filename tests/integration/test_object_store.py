@@ -20,6 +20,7 @@ import yaml
 
 from chaos.live import object_store
 from chaos.live.object_store import BUCKET, CREDENTIALS, PORT_FLAGS, FaultyProxy, find_weed, seaweedfs
+from ringraft.archive.row import to_row
 from ringraft.base.clock import SystemClock
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
@@ -29,7 +30,7 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.duties import store_upkeep
 from ringraft.rescue.live import backup_frames
-from ringraft.state.commands import Configure
+from ringraft.state.commands import Configure, Tick
 from ringraft.state.model import Command
 from tests import forking
 from tests.api import fake_node
@@ -502,3 +503,13 @@ async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkey
     await one.client.post("/work/checkpoint", {**lease, "checkpoint": {"serial": 2, "files": [saves[1]], "bytes": 1}})
     await one.round()
     assert [await one.has(sha256) for sha256 in (*saves, other)] == [False, True, True, True]
+
+    await one.client.post("/work/fail", {**lease, "error": "at night", "retryable": False})
+    machine = one.node.replica.machine
+    await one.node.archive.store([to_row(item := machine.tables.items["a"], machine.pack(item))], [], machine.index)
+    one.node.clock.advance_ms(2 * 3_600_000)
+    one.cluster.append(Command(Tick()))
+    assert machine.item("a") is None
+    for _ in range(3):
+        await one.round()
+    assert [await one.has(sha256) for sha256 in saves] == [False, True, False], "a retry needs the last one"

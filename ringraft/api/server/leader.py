@@ -7,7 +7,7 @@ import json
 from contextlib import suppress
 from dataclasses import replace
 
-from ringraft.api.server import strictjson
+from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_any, forward_to_node
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
@@ -157,7 +157,7 @@ async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalEr
             deadline_s = max(0.01, call.left_s() - wait_left_s)
             outcome = await call.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)
         else:
-            outcome = await call.node.replica.submit(command, deadline_s=max(0.01, call.left_s()))
+            outcome = await unarchive.submit(call.node, command, call.left_s())
     except (ProposalError, WaitersFull) as error:
         return error
     assert isinstance(outcome, Done | Rejected)

@@ -20,7 +20,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from ringraft.api.server import strictjson
+from ringraft.api.server import strictjson, unarchive
 from ringraft.api.server.fair_queue import Ticket
 from ringraft.api.server.forward import CONNECT_S_MAX
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
@@ -33,6 +33,7 @@ from ringraft.auth.problems import Problem, document
 from ringraft.consensus.base import ProposalError, Unavailable
 from ringraft.reach.address_book import strip_scheme
 from ringraft.replica.replica import WaitersFull, may_wait
+from ringraft.state.commands import Retry
 from ringraft.state.model import Command, Done, Outcome, Rejected
 from ringraft.telemetry import trace
 
@@ -86,7 +87,7 @@ class StreamCall:
     is_unknown: bool = False
     """The call was forwarded on a connection that broke, so it may have been applied."""
     waiting: asyncio.Task[Outcome] | None = None
-    """The long poll of a claim that found no item."""
+    """The long poll of a claim that found no item, or the submission of a call that needs archived items."""
     is_forgotten: bool = False
     """The client has disconnected."""
     span: trace.Span = trace.NO_SPAN
@@ -139,12 +140,21 @@ class Dispatcher:
 
     def dispatch(self, call: StreamCall) -> None:
         """Propose the call if this node leads, else forward it to the leader."""
+        if type(call.command.op) is Retry:
+            self._dispatch_with_archived(call)
+            return
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         if call.span.context:
             trace.tracer.follow("propose", future, within=call.span.context)
         future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
+
+    def _dispatch_with_archived(self, call: StreamCall) -> None:
+        left_s = call.end_s - asyncio.get_running_loop().time()
+        submission = unarchive.submit(self._service.node, call.command, left_s)
+        call.waiting = asyncio.create_task(submission, name="stream-unarchive")
+        call.waiting.add_done_callback(partial(self._on_outcome, call))
 
     def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
         """Handle the outcome of a call's proposal. A long-polling claim that got no item continues in its own task."""
@@ -169,6 +179,8 @@ class Dispatcher:
         outcome = done.exception() or done.result()
         if isinstance(outcome, Done):
             call.answer(200, call.verb.answer(outcome.value, self._service.node.replica.machine, call.body))
+        elif done is not call.waiting and unarchive.named_items(call.command.op, outcome):
+            self._dispatch_with_archived(call)
         elif isinstance(outcome, Rejected | ProposalError | WaitersFull):
             self._on_failure(call, outcome)
         else:

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import sqlite3
+from collections import Counter
 from itertools import islice
 from typing import Any
 
 from ringraft.api.server import responses
 from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TIME, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.archive.retired import retired_group
+from ringraft.archive.search import archived_item
+from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import NAME, Boolean, Field, Integer, String
-from ringraft.state.groups import ARRAY_ITEMS_MIN, Group
+from ringraft.state.groups import ARRAY_ITEMS_MIN, Group, is_array
 from ringraft.state.model import WorkState
 from ringraft.state.view import PAGE_SCAN_MAX, rfc3339
 
@@ -23,29 +29,45 @@ START = -(2**63)
 async def groups(call: Call) -> Reply:
     """Return a page of groups. Only a bounded number is scanned, so a short page may still have a next page."""
     counts, query = call.node.replica.machine.tables.indexes.group_counts, call.query
-    if "group" in query:
-        named = counts.by_name.get(query["group"])
-        return Reply({"items": [] if named is None else [_view(named)], "next_cursor": None})
-    following = counts.after(-int(query["cursor"]) if "cursor" in query else START)
-    found: list[dict[str, Any]] = []
+    names: list[str] = [query["group"]] if "group" in query else []
     cursor = None
-    for group in islice(following, PAGE_SCAN_MAX):
-        cursor = str(-group.position)
-        if query.get("arrays", group.is_array) == group.is_array:
-            found.append(_view(group))
-            if len(found) == query.get("limit", PAGE_DEFAULT):
-                break
-    return Reply({"items": found, "next_cursor": None if next(following, None) is None else cursor})
+    if not names:
+        following = counts.after(-int(query["cursor"]) if "cursor" in query else START)
+        for group in islice(following, PAGE_SCAN_MAX):
+            cursor = str(-group.position)
+            if query.get("arrays", group.is_array) == group.is_array:
+                names.append(group.name)
+                if len(names) == query.get("limit", PAGE_DEFAULT):
+                    break
+        cursor = None if next(following, None) is None else cursor
+    try:
+        found = [row for name in names if (row := await _view(call, name)) is not None]
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    return Reply({"items": found, "next_cursor": cursor})
 
 
-def _view(group: Group) -> dict[str, Any]:
+async def _view(call: Call, name: str) -> dict[str, Any] | None:
+    """A group with the counts of its items in the state and in the archive; None if it has none."""
+    indexes = call.node.replica.machine.tables.indexes
+    group, recent = indexes.group_counts.by_name.get(name), frozenset(indexes.groups.get(name, ()))
+    by_state = Counter[str]({} if group is None else {str(state): count for state, count in group.by_state.items()})
+
+    def read(connection: sqlite3.Connection) -> Group | None:
+        retired = retired_group(connection, name, recent)
+        by_state.update(retired.by_state)
+        return Group(name, archived_item(connection, retired.first_key)) if retired.first_key else None
+
+    oldest = None if call.node.archive is None else await call.node.archive.read(read)
+    if (first := oldest or group) is None:
+        return None
     return {
-        "group": group.name,
-        "work_type": group.work_type,
-        "total": group.total,
-        "by_state": {str(state): group.by_state[state] for state in WorkState if state in group.by_state},
-        "is_array": group.is_array,
-        "created_at": rfc3339(group.created_wall_ms),
+        "group": name,
+        "work_type": first.work_type,
+        "total": by_state.total(),
+        "by_state": {str(state): by_state[state] for state in WorkState if state in by_state},
+        "is_array": call.query.get("arrays", is_array(first.work_type, by_state.total())),
+        "created_at": rfc3339(first.created_wall_ms),
     }
 
 
@@ -70,8 +92,8 @@ def routes() -> list[Route]:
         Route(
             "GET", "/work/groups", groups, (Role.READER,), "List groups with their counts by state", "work",
             answers=[Answer(200, "A page, newest first.", page(row), {"items": [example], "next_cursor": None})],
-            query=query, consistency=Consistency.STALE,
-            doc="Items that finished more than `queue.retention_s` ago are not counted. "
+            query=query, consistency=Consistency.STALE, problems=("rate_limited",),
+            doc="Archived items are counted. A group with no other items is found only by `group`. "
                 "`work_type` is that of the group's first item. `is_array` is true for a group of two or more "
                 f"`{RUN_TYPE}` items, and for a group of {ARRAY_ITEMS_MIN} or more items of another type. "
                 "`POST /work/cancel` and `POST /work/retry` take a `group`.",

@@ -202,6 +202,10 @@ async def why(call: Call) -> Reply:
     per_s = call.node.rates().get("claimed_per_minute", 0) / 60
     unhealthy = health_faults(call.node.membership.members())
     found = call.node.replica.machine.why(work_id, per_s, unhealthy)
+    if found is None and (old := await find_item(call, work_id)) is not None:
+        detail = f"it is {old['state']}" + (f": {old['error']}" if old["error"] else "")
+        found = {"work_id": old["work_id"], "state": old["state"], "rejections": {}, "position": None}
+        found |= {"reasons": [{"code": "Deactivated", "detail": detail}], "estimate_s": None}
     if found is None:
         raise Problem("not_found", f"there is no item {work_id} in the queue")
     return Reply(found)

@@ -151,6 +151,8 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
         groups = await arrays.newest(client, limit) if is_overview else []
         params |= {"arrays": "false"} if groups else {}
         found = [item async for item in items.paginate(client, params, limit, path)]
+        if "group" in params and "node_id" not in params and not history:
+            found = (await _with_archived(client, params, found, limit))[:limit]
     if target.as_json:
         print_json({"items": found})
     else:
@@ -163,6 +165,19 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
         if len(found) == limit and is_terminal():
             echo_err(f"showing the first {plural(limit, 'item')}; use --limit for more")
     return ExitCode.OK
+
+
+async def _with_archived(
+    client: items.Reader, params: dict[str, Any], recent: list[items.Item], limit: int | None
+) -> list[items.Item]:
+    """The ``recent`` items and the archived ones with the same filters, oldest first.
+
+    The queue must be read first, so that an item that is retired between the two reads is still found.
+    """
+    known = {item["work_id"].lower() for item in recent}
+    history = items.paginate(client, params, limit and limit + len(recent), "/work/history")
+    archived = [item async for item in history if item["work_id"].lower() not in known]
+    return sorted([*reversed(archived), *recent], key=lambda item: item["created_at"]) if archived else recent
 
 
 @work.command()
@@ -321,7 +336,8 @@ async def _resolve_ids(client: items.Reader, work_ids: tuple[str, ...], group: s
         raise click.UsageError("give either work ids or --group")
     if group is None:
         return [(await items.read(client, work_id))["work_id"] for work_id in work_ids]
-    found = [item["work_id"] async for item in items.paginate(client, {"group": group}, None)]
+    recent = [item async for item in items.paginate(client, {"group": group}, None)]
+    found = [item["work_id"] for item in await _with_archived(client, {"group": group}, recent, None)]
     if not found:
         raise CommandFailed(ExitCode.NOT_FOUND, f"no items in group {group}")
     return found
