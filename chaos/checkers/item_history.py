@@ -187,7 +187,9 @@ class _Splitter:
         key = name.lower()
         if key not in self.item_histories:
             spec = Spec(
-                may_retire=self._last_s >= self._run.retention_s, workers_reregister=self._run.workers_reregister
+                may_retire=self._last_s >= self._run.retention_s,
+                workers_reregister=self._run.workers_reregister,
+                gives_attempts_back=self._run.gives_attempts_back,
             )
             self.item_histories[key] = ItemHistory(key, spec)
         return self.item_histories[key]

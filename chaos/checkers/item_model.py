@@ -30,6 +30,12 @@ class Spec(NamedTuple):
     """Whether the run is longer than the retention of final items."""
     workers_reregister: bool = False
     """Whether workers register again during the run, which frees the leases of their previous incarnation."""
+    gives_attempts_back: bool = False
+    """Whether an attempt may turn out not to count. With ``max_attempts`` 1, it always does."""
+
+    @property
+    def may_get_back(self) -> bool:
+        return self.gives_attempts_back and self.max_attempts > 1
 
 
 class ItemState(NamedTuple):
@@ -101,6 +107,8 @@ def spontaneous_steps(current: ItemState, spec: Spec, may_be_granted: bool) -> I
     """Yield the states reachable through time-outs, dependencies and, if ``may_be_granted``, unobserved claims."""
     if current.is_retired:
         return
+    if spec.may_get_back and current.attempt > 0 and not current.is_final:
+        yield current._replace(attempt=current.attempt - 1)
     if current.state == "PENDING":
         if may_be_granted:
             yield current._replace(
@@ -128,6 +136,8 @@ def _after_lease_end(current: ItemState, spec: Spec) -> Iterator[ItemState]:
         return
     if spec.has_timeout:
         lease_outcomes.append("timeout")
+    if spec.may_get_back:
+        yield from (current._replace(state="PENDING", lease_outcome=one, was_started=False) for one in lease_outcomes)
     yield from (_after_attempt(current, spec, lease_outcome) for lease_outcome in lease_outcomes)
 
 
@@ -275,6 +285,8 @@ def _by_token(current: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
     for same in _same_token(current, event.token):
         if same.token:
             yield _WITH_TOKEN[event.verb](same, event, spec)
+            if spec.may_get_back and event.verb == "fail" and not event.is_last and _may_finish(same):
+                yield _fail(same._replace(attempt=same.attempt - 1), event, spec)
 
 
 def _start(current: ItemState, event: Event, spec: Spec) -> Step:

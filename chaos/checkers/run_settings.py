@@ -18,6 +18,8 @@ class RunSettings:
     """The minimum lifetime of a claim's idempotency key, from its grant."""
     workers_reregister: bool = False
     """Whether workers register again, which frees the leases of their previous incarnation."""
+    gives_attempts_back: bool = False
+    """Whether workers may be taken out of service, or be lost after a checkpoint."""
 
 
 MOST_PERMISSIVE = RunSettings()

@@ -17,6 +17,7 @@ from chaos.sim.clock import NodeClock
 from chaos.sim.context import WorldContext
 from chaos.sim.frontend import NOT_APPLIED, UNKNOWN, Answer, Request
 from chaos.sim.loop import NodeLoop
+from chaos.sim.unreliable_workers import BROKEN_WORKER, has_unreliable_workers
 
 WORK_TYPES = ("selfplay", "training", "evaluation")
 DEADLINE_S = (0.5, 5.0)
@@ -233,7 +234,8 @@ class Worker(Client):
     async def _report(self, lease: dict[str, Any], is_draining: bool) -> None:
         rng = self.rng
         roll = 1.0 if is_draining else rng.random()
-        if roll < 0.06:
+        is_broken = self._name == BROKEN_WORKER and has_unreliable_workers(self.world.plan) and not is_draining
+        if roll < 0.06 or is_broken:
             await self.call("fail", {**lease, "error": "it broke", "retryable": rng.random() < 0.8})
             await self._maybe_complete_anyway(lease)
         elif roll < 0.09:

@@ -12,6 +12,7 @@ from chaos.checkers.report import Report, report
 from chaos.checkers.run_settings import RunSettings
 from chaos.sim.context import WorldContext
 from chaos.sim.plan import Plan
+from chaos.sim.unreliable_workers import has_unreliable_workers
 
 ROUNDING = 1.01
 """A safety factor on clock rates for rounding: leases are whole milliseconds and last at least a few hundred."""
@@ -32,6 +33,7 @@ def check_history(world: WorldContext) -> Report:
     run = RunSettings(
         retention_s=world.limits.retention_ms / 1000 / rate_max,
         key_grace_s=world.limits.key_grace_ms / 1000 / rate_max,
+        gives_attempts_back=has_unreliable_workers(world.plan),
     )
     history = History(world.ops)
     result = report(history.only(VERBS), world.finals(), run, rate_max=rate_max, drained=True)

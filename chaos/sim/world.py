@@ -24,6 +24,7 @@ from chaos.sim.node import Machine, Process, limits
 from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replication_monitor import ReplicationMonitor
 from chaos.sim.stale_leaders import read_from_deposed_leaders
+from chaos.sim.unreliable_workers import has_unreliable_workers, operator_commands
 from chaos.sim.voter_replacement import Replacements
 from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.base import Role
@@ -78,9 +79,9 @@ class Result:
     notes: list[Note] = field(default_factory=list)
 
 
-def _lift_quarantine(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
-    """Lift a quarantine. A failed attempt is repeated at the next step."""
-    return process.replica.submit(Command(quarantine), deadline_s=STEP_S)
+def _submit(op: object, process: Process) -> Awaitable[object]:
+    """Submit an operator's command. A failed attempt is repeated at the next step."""
+    return process.replica.submit(Command(op), deadline_s=STEP_S)
 
 
 def link_conditions(plan: Plan) -> LinkConditions:
@@ -195,21 +196,24 @@ class World:
             if self.monitors.violation is not None:
                 return False
             self._close_killed()
-            self._lift_quarantines()
+            self._act_as_operator()
             self._note_repairs()
             healthy = [process for process in self._processes() if process.is_healthy]
             self._replication_monitor.check(healthy)
             self._election_monitor.check(healthy)
         return True
 
-    def _lift_quarantines(self) -> None:
-        """Act as an operator and lift the quarantines that random worker failures have caused."""
+    def _act_as_operator(self) -> None:
+        """Lift the quarantines that random worker failures have caused, and stand in for unreliable workers."""
         leader = self.leader()
         if leader is None or leader.process is None:
             return
         for fault in leader.process.replica.machine.tables.faults.values():
             if fault.since_wall_ms is not None:
-                send_admin_command(leader, partial(_lift_quarantine, LiftQuarantine(fault.work_type, fault.class_key)))
+                send_admin_command(leader, partial(_submit, LiftQuarantine(fault.work_type, fault.class_key)))
+        if has_unreliable_workers(self.plan) and self.is_submitting:
+            for op in operator_commands(self.plan, leader.process.replica.machine.tables):
+                send_admin_command(leader, partial(_submit, op))
 
     def may_lose_data(self, machine: Machine) -> bool:
         """Return whether ``machine`` may lose data: the nodes that lost data or are being replaced must stay a

@@ -21,7 +21,7 @@ from ringraft.node.network import Network
 from ringraft.node.voter import Voter
 from ringraft.state.decide.promotion import GAMES
 from ringraft.state.records import ACTIVE
-from ringraft.state.scheduling.explain import pending_by_reason
+from ringraft.state.scheduling.explain import out_of_service, pending_by_reason
 from ringraft.state.tables import Tables
 from ringraft.state.view import unpacked
 from ringraft.telemetry.metrics import Snapshot
@@ -125,6 +125,8 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     status, work = node.voter.consensus.status(), replica.machine.work_status()
     waiting = pending_by_reason(replica.machine.tables, health_faults(node.network.membership.members()))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
+    out = {row["node_id"] for row in out_of_service(replica.machine.tables) if not row["is_on_trial"]}
+    gauges["workers_out_of_service"] = float(len(out))
     gauges["locks"] = float(len(replica.machine.tables.locks))
     if node.voter.replicator.leads():
         gauges["data_files_lacking"] = float(node.voter.replicator.last.lacking)

@@ -54,6 +54,7 @@ GAUGE_HELP = {
     "waiting_requests": "Requests that wait for an item or a log entry, such as long polls.",
     "raft_pending_commands": "Proposed commands that have no result yet.",
     "training_unpromoted_seconds": "Longest time for which a campaign has trained without promoting a model.",
+    "workers_out_of_service": "Workers that get no items of some work type, because those fail only there.",
     "locks": "Named locks that are held.",
     "data_store_failing": "1 while the object store fails.",
     "data_files_lacking": "Files with too few copies. Only the leader reports this.",

@@ -45,6 +45,10 @@ export function clusterProblems(health) {
   ];
 }
 
+/** A row of a machine's `out_of_service` as a sentence. */
+export const serviceText = ({ node_id: id, is_on_trial: isOnTrial, reason }) =>
+  `${id} is ${isOnTrial ? "on trial" : "out of service"}: ${reason}`;
+
 function machineProblems(machines) {
   const down = machines.filter((machine) => machine.state === "dead");
   const drained = machines.filter((machine) => machine.drained && isUp(machine));
@@ -60,6 +64,10 @@ function machineProblems(machines) {
       ),
     drained.length &&
       problem("amber", `Drained, so given no work: ${names(drained)}`, href("machines", { q: "drained" })),
+    ...machines
+      .filter(isUp)
+      .flatMap((machine) => machine.out_of_service ?? [])
+      .map((one) => problem(one.is_on_trial ? "amber" : "red", serviceText(one), href("machines", { node: one.node_id }))),
     ...machines
       .filter((machine) => machine.unhealthy && isUp(machine))
       .map(({ node_id: id, unhealthy }) =>

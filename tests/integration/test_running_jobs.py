@@ -364,3 +364,36 @@ def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
     points = queue.metrics(work_id)
     assert [point["step"] for point in points] == list(range(1, 151))
     assert points[-1]["loss"] < points[0]["loss"] / 2
+
+
+def test_items_complete_beside_a_worker_that_fails_every_program(jobs, queue):
+    kind = fresh()
+    broken = jobs.start_worker({kind: {"command": ["sh", "-c", "echo no CUDA device >&2; exit 1"]}}, slots=4)
+    go = jobs.directory / "go"
+    good = jobs.start_worker({kind: {"command": ["sh", "-c", f"until [ -e {go} ]; do sleep 0.1; done"]}}, slots=1)
+    probe = queue.add(kind, not_before="2999-01-01T00:00:00Z").work_id
+    eventually(lambda: len(jobs.get("n1", f"/work/capable/{probe}").ok()["items"]) == 2)
+    added = jobs.post("n1", "/work/add_batch", {"items": [{"work_type": kind}] * 12}).ok()["items"]
+    eventually(lambda: sum(jobs.item(one["work_id"])["attempt"] for one in added) >= 8)
+    go.touch()
+    assert {jobs.final(one["work_id"])["state"] for one in added} == {"COMPLETED"}
+
+    assert f"degraded: {broken.node_id} out of service" in jobs.cli("status").stdout
+    [peer] = [one for one in jobs.get("n1", "/peers").ok() if one.get("out_of_service")]
+    assert (peer["node_id"], "no CUDA device" in peer["out_of_service"][0]["reason"]) == (broken.node_id, True)
+    assert "in a row" in jobs.cli("node", "list").stdout
+    assert b"ringraft_workers_out_of_service 1.0" in jobs.get("n1", "/metrics").raw
+    assert jobs.cli("node", "undrain", broken.node_id).returncode == 0
+    assert jobs.get("n2", "/status").ok()["out_of_service"] == []
+    assert (broken.terminate(), good.terminate()) == (0, 0)
+
+
+def test_a_retired_training_is_retried_from_its_checkpoint(jobs, queue):
+    work_id = queue.add("train", {"save_at": 5}).work_id
+    eventually(lambda: jobs.item(work_id).get("checkpoint"))
+    jobs.post("n1", "/admin/config", {"queue.retention_s": 1}).ok()
+    queue.cancel(work_id)
+    jobs.post("n1", "/admin/config", {"queue.retention_s": 3600}).ok()
+    eventually(lambda: not jobs.get("n1", f"/work/items?prefix={work_id}").ok()["items"])
+    assert jobs.cli("work", "retry", work_id).returncode == 0
+    assert jobs.final(work_id)["result"] == {"resumed_at": 5}

@@ -28,6 +28,7 @@ from ringraft.consensus.base import Role as LogRole
 from ringraft.consensus.base import Status, VoterStatus
 from ringraft.membership.base import Member
 from ringraft.settings.tree import NodeEntry
+from ringraft.state.scheduling.explain import out_of_service
 from ringraft.state.view import rfc3339
 
 SLICE_MS = 4
@@ -203,6 +204,7 @@ def cluster_status(call: Call) -> dict[str, Any]:
         "state_digest": None,
         "work": {"by_state": {}, "by_type": {}},
         "drained": [],
+        "out_of_service": [],
         "leases": 0,
         "background_loops": {},
         "membership": {"mode": str(settings.membership.mode), "members": len(members), "alive": alive},
@@ -239,6 +241,7 @@ def _log_fields(call: Call) -> dict[str, Any]:
             {"node_id": one.node_id, "since": rfc3339(one.since_wall_ms), "by": one.by}
             for one in machine.tables.drained.values()
         ],
+        "out_of_service": out_of_service(machine.tables),
         "leases": sum(work["leases_by_node"].values()),
         "config_version": machine.tables.config_version,
     }
@@ -326,6 +329,8 @@ def _peer(call: Call, member: Member) -> dict[str, Any]:
             view[name] = gossiped[name]
     # A node without a log does not know which nodes are drained.
     view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.has_log else None
+    if call.service.has_log and (faults := out_of_service(call.node.replica.machine.tables, member.node_id)):
+        view["out_of_service"] = faults
     return view
 
 
@@ -424,6 +429,7 @@ STATUS = shape(
         "state_digest": {"anyOf": [shape({"index": COUNT, "sha256": TEXT}), {"type": "null"}]},
         "work": shape({"by_state": responses.COUNTS, "by_type": responses.MAP}),
         "drained": array(shape({"node_id": TEXT, "since": responses.TIME, "by": TEXT})),
+        "out_of_service": {"type": "array"},
         "leases": COUNT,
         "background_loops": responses.ANY,
         "membership": responses.MAP,
@@ -456,6 +462,7 @@ STATUS_EXAMPLE = {
     "state_digest": {"index": 45, "sha256": "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"},
     "work": {"by_state": {"PENDING": 2}, "by_type": {"selfplay": 2}},
     "drained": [],
+    "out_of_service": [],
     "leases": 0,
     "store": None,
     "background_loops": {},

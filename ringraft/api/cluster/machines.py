@@ -29,6 +29,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, Integer
 from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, MEASURES, WORK_IDS_MAX, Machine, figure
+from ringraft.state.scheduling.explain import out_of_service
 from ringraft.state.view import rfc3339
 
 SPAN_S = 86_400
@@ -68,6 +69,7 @@ def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float
         "version": member.version,
         "last_seen_s": member.last_seen_s,
         "drained": call.node.replica.is_drained(member.node_id),
+        "out_of_service": out_of_service(tables, member.node_id),
         "unhealthy": str(member.resources[HEALTH_FAULT_KEY]) if member.resources.get(HEALTH_FAULT_KEY) else None,
         **{name: figure(member.resources.get(name)) for name in LOADS},
         "leases": machine.lease_count,
@@ -120,6 +122,7 @@ MACHINE = shape(
         "node_id": TEXT, "state": enum(*MemberState), "roles": array(TEXT), "version": TEXT, "drained": FLAG,
         "unhealthy": TEXT_OR_NULL, **dict.fromkeys(("last_seen_s", *LOADS, "cost_per_hour"), NUMBER_OR_NULL),
         "leases": COUNT, "work_ids": array(TEXT), "usage": USAGE, "gpus": array(GPU),
+        "out_of_service": {"type": "array"},
     }
 )  # fmt: skip
 TOTALS = shape(
@@ -139,7 +142,7 @@ def routes() -> list[Route]:
     machine = {
         "node_id": "w1", "state": "alive", "roles": ["worker"], "version": "0.1.0", "drained": False,
         "unhealthy": None, "last_seen_s": 0.4, **dict.fromkeys(LOADS, 40), "cost_per_hour": 0.4, "leases": 1,
-        "work_ids": [WORK_ID], "usage": usage, "gpus": [gpu],
+        "work_ids": [WORK_ID], "usage": usage, "gpus": [gpu], "out_of_service": [],
     }  # fmt: skip
     totals = {
         "gpus": 1, "busy_gpus": 1, "gpu_s": 3600, "idle_gpu_s": 900, "games": 2000, "cost_per_hour": 0.4,

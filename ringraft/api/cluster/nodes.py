@@ -212,7 +212,7 @@ def _drain_routes() -> list[Route]:
             "The node gets no new leases until it is undrained, even after a restart. Its current leases continue. "
             "Its claims return at once with the reason `node_draining`. A drained leader transfers leadership to a "
             "voter that is not drained. `/peers` and `/status` report `drained`."),
-        one("undrain", "undrained", "Undrain a node", "Has no effect if the node is not drained."),
+        one("undrain", "undrained", "Undrain a node", "It also puts a worker that is out of service back."),
     ]  # fmt: skip
 
 

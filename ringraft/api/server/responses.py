@@ -119,7 +119,8 @@ WORK_ITEM = shape(
         "artifacts": ANY,
         "history": array(HISTORY_ENTRY),
     },
-    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP, "waiting": TEXT},
+    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP, "waiting": TEXT}
+    | {"attempts_given_back": COUNT},
 )
 PROBLEM = shape(
     {
@@ -149,7 +150,8 @@ PEER = shape(
         "version": TEXT,
         "reachable_via": enum("direct", "relay"),
         "drained": {"type": ["boolean", "null"]},
-    }
+    },
+    optional={"out_of_service": {"type": "array"}},
 )
 EVENT = shape({"seq": COUNT, "index": COUNT, "type": TEXT, "at": TIME, "data": MAP})
 VALUE: Shape = {

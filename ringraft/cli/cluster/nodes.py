@@ -17,10 +17,16 @@ def _gpus(peer: dict[str, Any]) -> str | None:
     return ", ".join(str(gpu["name"]) for gpu in peer["gpus"] or ()) or None
 
 
+def _out_of_service(peer: dict[str, Any]) -> str | None:
+    rows = peer.get("out_of_service") or ()
+    return "; ".join(("on trial: " if row["is_on_trial"] else "") + row["reason"] for row in rows) or None
+
+
 list_nodes = get_command(
     "list", "/peers", "List all known nodes.",
     Rows("", {"NODE": "node_id", "STATE": "state", "ROLES": lambda row: ",".join(row["roles"]),
               "SEEN#": lambda row: format_duration(row["last_seen_s"]), "?VIA": "reachable_via", "DRAINED": "drained",
+              "OUT OF SERVICE~": _out_of_service,
               "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",
               "+ADDRESSES": lambda row: ",".join(row["addresses"])}),
     example="node list",
@@ -58,7 +64,7 @@ async def drain(target: Target, node_id: str) -> int:
 @click.argument("node_id", shell_complete=completion.node_ids)
 @cluster_command
 async def undrain(target: Target, node_id: str) -> int:
-    """Give work to a drained node again.
+    """Give work again to a node that is drained or out of service.
 
     \b
     Examples:

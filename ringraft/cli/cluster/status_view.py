@@ -60,12 +60,21 @@ def health(seen: Answer) -> tuple[str, str]:
         return "degraded", urgent[0]["detail"]
     if work["backpressure"]["active"]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
+    if out := _out_of_service(seen):
+        return "degraded", f"{names(sorted({one['node_id'] for one in out}))} out of service: {out[0]['reason']}"
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
     if failing:
         return "degraded", f"background loop {names(failing)} is failing on {cluster['node_id']}; see its log"
     if cause:
         return "degraded", cause
     return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
+
+
+def _out_of_service(seen: Answer) -> list[Answer]:
+    """The rows of live workers that are out of service. One on trial gets work again."""
+    alive = {peer["node_id"] for peer in seen["peers"] if peer["state"] == "alive"}
+    rows = seen["status"].get("out_of_service", ())
+    return [one for one in rows if one["node_id"] in alive and not one["is_on_trial"]]
 
 
 def view(seen: Answer) -> RenderableType:
@@ -132,10 +141,11 @@ def workers_by_state(seen: Answer) -> Iterator[tuple[Any, ...]]:
     """A row for each worker state that occurs, with its nodes, leases and GPUs."""
     leases = seen["work"]["leases_by_node"]
     of_state: dict[str, list[Answer]] = {}
+    out = {one["node_id"] for one in _out_of_service(seen)}
     for peer in seen["peers"]:
         if "worker" in peer["roles"]:
-            of_state.setdefault(peer["state"], []).append(peer)
-    for state in (name for name in WORKER_STATES if name in of_state):
+            of_state.setdefault("out of service" if peer["node_id"] in out else peer["state"], []).append(peer)
+    for state in (name for name in (*WORKER_STATES, "out of service") if name in of_state):
         peers = of_state[state]
         gpus = Counter(str(gpu["name"]) for peer in peers for gpu in peer.get("gpus") or ())
         models = names([f"{count}×{name}" for name, count in gpus.most_common()], 2) if gpus else None

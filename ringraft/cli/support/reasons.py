@@ -26,6 +26,8 @@ WORKER_STATES = {
     "down": "the worker is down",
     "node_draining": "the worker is drained",
     "unhealthy": "the worker reports that it is unhealthy",
+    "out_of_service": "the worker is out of service for this work type; see ringraft node list",
+    "failed_it": "the item failed on this worker, and waits for another",
     "leases": "the worker holds as many leases as one node may",
     "node_limit": "the worker has reached its limit for this work type",
     "gang": "the worker is reserved for a gang",

@@ -444,8 +444,10 @@ def _listed(names: Sequence[str]) -> str:
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
-def out_of_service(tables: Tables) -> list[dict[str, Any]]:
-    """The workers that are out of service or on trial, once for each work type."""
+def out_of_service(tables: Tables, node_id: str | None = None) -> list[dict[str, Any]]:
+    """The workers that are out of service or on trial, or only ``node_id``, once for each work type."""
+    wanted = None if node_id is None else node_id.lower()
+    keys = sorted(key for key in tables.worker_faults if wanted in (None, key[0]))
     return [
         {
             "node_id": record.node_id,
@@ -455,8 +457,8 @@ def out_of_service(tables: Tables) -> list[dict[str, Any]]:
             "trial_at": rfc3339(record.until_wall_ms),
             "is_on_trial": tables.log_ms >= record.until_log_ms,
         }
-        for _, record in sorted(tables.worker_faults.items())
-        if record.suspensions
+        for key in keys
+        if (record := tables.worker_faults[key]).suspensions
     ]
 
 

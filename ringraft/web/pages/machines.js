@@ -3,6 +3,7 @@
 import { actionButton } from "../actions.js";
 import { href, hrefWith } from "../address.js";
 import { get } from "../api.js";
+import { serviceText } from "../attention.js";
 import { h } from "../dom.js";
 import { count, duration, money, NONE, percent, plural, secondsSince, tenths } from "../format.js";
 import { busyChart, busyPercent, gpuName, isUp } from "../gpus.js";
@@ -168,14 +169,16 @@ function machineCard(machine) {
       load,
       cost,
     ),
+    (machine.out_of_service ?? []).map((one) => h("div.footer", notice("red", serviceText(one)))),
     machine.unhealthy && h("div.footer", notice("red", `It takes no work: ${machine.unhealthy}`)),
     isUp(machine) && machine.gpus.length > 0 && gpuTable(machine),
     machine.gpus.length === 0 && machine.leases > 0 && h("div.stats", itemLinks(machine.work_ids, machine.leases)),
   );
 }
 
-function drainButton({ node_id: id, drained }) {
-  const action = drained
+function drainButton({ node_id: id, drained, out_of_service: faults = [] }) {
+  const isOff = drained || faults.length > 0;
+  const action = isOff
     ? { verb: "Undrain", text: "It is given work again.", done: `${id} takes work again.` }
     : {
         verb: "Drain",
