@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from ringraft.membership.base import Member, MemberState
-from ringraft.state.commands import Tick
+from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
@@ -303,6 +303,27 @@ async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):
         await page.go("#/failures")
         await confirm(page, "[data-verb=retry]", "Retried 1 item.")
         assert node.replica.machine.item("old")["state"] == "PENDING"
+
+
+async def test_a_worker_that_is_out_of_service_shows_why_and_can_be_put_back(page):
+    members = {name: Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.5) for name in ("bad", "good")}
+    async with one_node(secret=None) as node, ApiClient(node, None) as ask:
+        for name in members:
+            node.cluster.append(Command(RegisterNode(name, 1, ("worker",), None, b"", (), "")))
+        await ok(ask.post("/work/add_batch", {"items": [{"work_type": "a"}] * 3}))
+        for name, verb, more in (("bad", "fail", {"error": HOSTILE}), ("good", "complete", {})):
+            node.clock.advance_ms(5000)
+            for item in (await ok(ask.post("/work/claim", {"node_id": name, "max_items": 3})))["items"]:
+                await ok(
+                    ask.post(f"/work/{verb}", {"work_id": item["work_id"], "token": item["lease"]["token"], **more})
+                )
+        node.membership = SimpleNamespace(members=lambda: members)
+        await page.open(node.url + "/")
+        await page.shows("main", "bad is out of service: 3 a attempts in a row failed")
+        await page.go("#/machines")
+        await page.shows("#node-bad", "bad is out of service")
+        await confirm(page, "#node-bad button", "bad takes work again.")
+        assert not node.replica.machine.tables.worker_faults
 
 
 async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):

@@ -20,7 +20,6 @@ import yaml
 
 from chaos.live import object_store
 from chaos.live.object_store import BUCKET, CREDENTIALS, PORT_FLAGS, FaultyProxy, find_weed, seaweedfs
-from ringraft.archive.row import to_row
 from ringraft.base.clock import SystemClock
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
@@ -34,6 +33,7 @@ from ringraft.state.commands import Configure, Tick
 from ringraft.state.model import Command
 from tests import forking
 from tests.api import fake_node
+from tests.api.finishing import archive
 from tests.breadth import sampled
 from tests.integration.cluster import Cluster, call, clean_environment, eventually, fresh, refused_start
 from tests.node.processes import free_ports
@@ -505,11 +505,10 @@ async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkey
     assert [await one.has(sha256) for sha256 in (*saves, other)] == [False, True, True, True]
 
     await one.client.post("/work/fail", {**lease, "error": "at night", "retryable": False})
-    machine = one.node.replica.machine
-    await one.node.archive.store([to_row(item := machine.tables.items["a"], machine.pack(item))], [], machine.index)
+    await archive(one.node)
     one.node.clock.advance_ms(2 * 3_600_000)
     one.cluster.append(Command(Tick()))
-    assert machine.item("a") is None
+    assert one.node.replica.machine.item("a") is None
     for _ in range(3):
         await one.round()
     assert [await one.has(sha256) for sha256 in saves] == [False, True, False], "a retry needs the last one"
