@@ -1,5 +1,6 @@
 """A trainer's copy of the window."""
 
+import asyncio
 import contextlib
 import io
 import tarfile
@@ -14,6 +15,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files import window
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.task import WINDOW_FILE, ArgumentError
+from tests.worker.kit import until
 
 
 class Trainer:
@@ -30,7 +32,7 @@ class Trainer:
         return sha256
 
     async def get(self, path, params):
-        first, end = int(params["first"]), int(params["end"])
+        first, end = int(params["first"]), int(params.get("end", len(self.items)))
         return {"items": self.items[first : min(end, first + 2)], "next": first + 2 if first + 2 < end else None}
 
     async def fetch(self, sha256):
@@ -94,3 +96,42 @@ async def test_an_archive_of_excess_artifacts_is_unpacked_in_order_and_a_lost_fi
         await trainer.stage(1, 2)
     with pytest.raises(ArgumentError, match="had no games"):
         await trainer.stage(2, 2)
+
+
+async def test_a_workers_window_is_links_and_a_file_that_a_program_changed_is_fetched_again(trainer):
+    trainer.files.act_as_cache()
+    store, hashes = trainer.files.store, [trainer.play(b"%d" % number) for number in range(3)]
+    paths = await trainer.stage(0, 3)
+    assert all(path.samefile(store.path(sha256)) for path, sha256 in zip(paths, hashes, strict=True))
+    assert store.use(hashes[0])
+    paths[1].chmod(0o644)
+    paths[1].write_text("9")
+    trainer.fetched.clear()
+    paths = await trainer.stage(0, 3)
+    assert [(path.read_text(), path.stat().st_mtime) for path in paths] == [("0", 1), ("1", 2), ("2", 3)]
+    assert trainer.fetched == [hashes[1]] and store.verify(hashes[1])
+
+
+async def test_the_cache_takes_the_oldest_files_of_a_window_that_no_training_reads(trainer):
+    trainer.files.act_as_cache()
+    hashes = [trainer.play(b"%d" % number) for number in range(4)]
+    paths = await trainer.stage(0, 4)
+    paths[0].chmod(0o644)
+    paths[0].write_text("9")
+    with contextlib.ExitStack() as running:
+        await trainer.stage(2, 4, running)
+        trainer.windows.release(1)
+        assert [path.exists() for path in paths] == [False, True, True, True]
+        trainer.windows.release(100)
+        assert [path.exists() for path in paths] == [False, False, True, True]
+    assert [trainer.files.store.has(sha256) for sha256 in hashes] == [False, True, True, True]
+
+
+async def test_a_trainer_fetches_new_games_before_its_next_training(trainer):
+    trainer.play(b"first")
+    await trainer.stage(0, 1)
+    later = [trainer.play(b"%d" % number) for number in range(5)]
+    prefetching = asyncio.create_task(trainer.windows.prefetch(0.001))
+    await until(lambda: all(map(trainer.files.store.has, later)))
+    prefetching.cancel()
+    assert sorted(trainer.fetched[1:]) == sorted(later)
