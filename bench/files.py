@@ -36,6 +36,7 @@ FOLDERS = [f"{number:02x}" for number in range(256)]
 IDLE_S = 30.0
 """One round of announcements and planning."""
 POLL_S = 0.25
+PEAKS = ("stall_ms", "stall_cpu_ms", "gc_cpu_ms")
 
 ROWS = {
     "ready_s": "start: until the voters serve, s",
@@ -49,7 +50,7 @@ ROWS = {
     "repair_cpu_s": "a plan with every file lacking a copy, s of CPU",
     "stall_cpu_ms": "longest step of a leader's event loop, ms of CPU",
     "stall_ms": "longest stall of a leader's event loop, ms",
-    "gc_ms": "longest pause of Python's garbage collector, ms",
+    "gc_cpu_ms": "longest pause of Python's garbage collector, ms of CPU",
     "elections": "elections besides the failover",
 }
 
@@ -69,7 +70,7 @@ class Bench:
         addresses = {name: f"{LOCALHOST}:{port}" for name, port in zip(NAMES, free_ports(3), strict=True)}
         self.files = files
         self.voters = {name: Voter(directory, name, addresses) for name in NAMES}
-        self.figures: dict[str, Any] = {"files": files, "stall_cpu_ms": 0, "stall_ms": 0, "gc_ms": 0, "longest": []}
+        self.figures: dict[str, Any] = {"files": files, **dict.fromkeys(PEAKS, 0), "longest": []}
         make_files(directory / "files", files)
         for voter in self.voters.values():
             (voter.directory / "files").mkdir(parents=True)
@@ -138,9 +139,8 @@ class Bench:
 
     async def measured(self, name: str) -> dict[str, Any]:
         found, figures = await self.voters[name].measured(), self.figures
-        figures["gc_ms"] = max(figures["gc_ms"], *found["gc_ms"])
         figures["longest"] = sorted([*figures["longest"], *found["longest"]], key=lambda one: -one[0])[:3]
-        for key in ("stall_ms", "stall_cpu_ms"):
+        for key in PEAKS:
             figures[key] = max(figures[key], found[key])
         return found
 

@@ -58,7 +58,7 @@ class Probe:
         self._stacks: list[str] = []
         """The stack samples of the current stall, which another thread appends."""
         self._pauses_s = [0.0, 0.0, 0.0]
-        self._full_s = 0.0
+        self._full_s = self._pause_cpu_s = 0.0
         self._since_s = time.monotonic()
         self._cpu_since_s = time.process_time()
 
@@ -96,6 +96,7 @@ class Probe:
             "stalls_over_50_ms": self._stalls,
             "longest": self._longest,
             "gc_ms": [round(pause_s * 1000, 1) for pause_s in self._pauses_s],
+            "gc_cpu_ms": round(self._pause_cpu_s * 1000, 1),
             "full_gc_ms": round(self._full_s * 1000, 1),
             "rss_bytes": self._process.memory_info().rss,
             "seconds": round(time.monotonic() - self._since_s, 1),
@@ -116,9 +117,10 @@ class Probe:
 
     def _collected(self, phase: str, info: dict[str, int]) -> None:
         if phase == "start":
-            self._collecting_s = time.monotonic()
+            self._collecting_s, self._collecting_cpu_s = time.monotonic(), time.thread_time()
         else:
             generation = info["generation"]
+            self._pause_cpu_s = max(self._pause_cpu_s, time.thread_time() - self._collecting_cpu_s)
             took_s = time.monotonic() - self._collecting_s
             self._pauses_s[generation] = max(self._pauses_s[generation], took_s)
 

@@ -24,8 +24,12 @@ from ringraft.data.transfer import COPY, TransferFailed, Transfers
 log = logging.getLogger(__name__)
 
 PATH: Final = "/data/announce"
-FILES_PER_ANNOUNCEMENT: Final = 2000
-"""Maximum files in one announcement, which is then about 200 KiB of JSON."""
+FILES_PER_ANNOUNCEMENT: Final = 500
+"""The leader needs a few milliseconds to validate and record this many."""
+FILES_ANNOUNCED_MAX: Final = 2000
+"""The most files that the leader accepts in one announcement."""
+LOOK_S: Final = 0.5
+"""How often a node checks whether the leader has changed."""
 FETCHES_AT_ONCE: Final = 2
 FAULTS_ANNOUNCED_MAX: Final = 64
 FAULT_CHARS_MAX: Final = 300
@@ -49,6 +53,7 @@ class Announcer:
         *,
         locate: Callable[[str], Peer | None],
         every_s: float,
+        leader_id: Callable[[], str | None] = lambda: None,
     ) -> None:
         """``locate`` returns the address of a node, or None if it is unknown."""
         self._node_id = node_id
@@ -57,6 +62,7 @@ class Announcer:
         self._leader = leader
         self._locate = locate
         self._every_s = every_s
+        self._leader_id = leader_id
         self._inventory = Inventory(files)
         self._is_listed = False
         self._catalog: str | None = None
@@ -78,16 +84,22 @@ class Announcer:
         """Report this node's files to the leader and carry out its copy and delete orders, until cancelled."""
         try:
             while True:
+                leader_id = self._leader_id()
                 if not await self.announce():
-                    self._changed.clear()
-                    try:
-                        async with asyncio.timeout(self._every_s):
-                            await self._changed.wait()
-                    except TimeoutError:
-                        pass
+                    await self._rest(leader_id)
         finally:
             for task in self._fetching.values():
                 task.cancel()
+
+    async def _rest(self, leader_id: str | None) -> None:
+        """Wait for the next round. A new leader knows no files, so it is told at once."""
+        self._changed.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._every_s):
+                while not self._changed.is_set() and self._leader_id() in (leader_id, None):
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(LOOK_S):
+                            await self._changed.wait()
 
     async def announce(self) -> bool:
         """Report the changes in this node's files to the leader, and accept its orders.

@@ -52,6 +52,7 @@ def build_announcer(
         client,
         locate=lambda name: next(iter(_peers(network, [name])), None),
         every_s=network.settings.data.sync_s,
+        leader_id=lambda: network.leader().node_id,
     )
 
 

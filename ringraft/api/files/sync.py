@@ -11,7 +11,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
-from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_PER_ANNOUNCEMENT
+from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_ANNOUNCED_MAX
 from ringraft.data.plan import Plan
 from ringraft.duties.file_replication import FileReplicator
 
@@ -41,8 +41,8 @@ ANNOUNCEMENT = Object(
         ),
         "is_all": Field(Boolean(), "The node has now announced all its files.", required=True),
         "room_bytes": Field(Integer(0), "The node's free space for files.", required=True),
-        "files": Field(Array(STORED_FILE, FILES_PER_ANNOUNCEMENT), "New files."),
-        "gone": Field(Array(SHA256.type, FILES_PER_ANNOUNCEMENT), "Announced files that the node no longer has."),
+        "files": Field(Array(STORED_FILE, FILES_ANNOUNCED_MAX), "New files."),
+        "gone": Field(Array(SHA256.type, FILES_ANNOUNCED_MAX), "Announced files that the node no longer has."),
         "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Downloads that failed."),
     }
 )
