@@ -25,8 +25,9 @@ logger = logging.getLogger(__name__)
 LOOK_S: Final = 0.5
 SLACK: Final = 0.1
 """An eviction frees this share of the limit or of the headroom on top, so that the files are listed rarely."""
+HEADROOM_BYTES: Final = 2 << 30
 HEADROOM_SHARE_MAX: Final = 0.25
-"""At most this share of the disk is kept free for programs."""
+"""The room that is kept for programs is ``HEADROOM_BYTES``, or this share of a small disk."""
 REPLICAS_SHARE: Final = 0.5
 """The leader may fill this share of the limit with replicas. With more it would replace what the cache evicts."""
 REST_FACTOR: Final = 20
@@ -53,7 +54,8 @@ class Cache:
         self._directories, self._releases = directories, releases
         disk = os.statvfs(self._store.root)
         self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
-        self._headroom_bytes = max(min(spare_bytes, self._share_bytes), free_bytes_min - self._store.free_bytes_min)
+        for_claims = free_bytes_min - self._store.free_bytes_min
+        self._headroom_bytes = max(min(HEADROOM_BYTES, self._share_bytes), for_claims)
         self._began_s = time.time()
         self._lock = threading.Lock()
         self._used_bytes = 0
@@ -83,7 +85,7 @@ class Cache:
         }
 
     def recount(self) -> None:
-        """Note that one of the ``directories`` has changed, or that files have become removable."""
+        """Note that one of the ``directories`` has changed."""
         self._is_stale = self._limit_bytes != math.inf
 
     def note_stored(self, size_bytes: int) -> None:
@@ -98,9 +100,9 @@ class Cache:
         return int(min(room, self._spare_bytes + max(0, REPLICAS_SHARE * self._limit_bytes - self._used_bytes)))
 
     def make_room(self, size_bytes: int, *, is_copy: bool = False) -> None:
-        stored_bytes = 0 if is_copy else size_bytes
-        if self._store.room_bytes() < size_bytes or self._is_over(stored_bytes, size_bytes):
-            self._trim(stored_bytes, size_bytes)
+        stored_bytes, room_bytes = 0 if is_copy else size_bytes, size_bytes + self._headroom_bytes
+        if self._store.room_bytes() < size_bytes or self._is_over(stored_bytes, room_bytes):
+            self._trim(stored_bytes, room_bytes)
 
     def clear(self) -> None:
         with self._lock:
