@@ -265,9 +265,8 @@ class Transfers:
         errors: dict[str, str] = {}
         ends_s, copies = self._clock.monotonic_s() + PATIENCE_S, 0
         if not self.is_durable and (first := await self._upload_to_voters(sha256, 1, errors, ends_s)):
-            wanted = min(self._copies, len(_unique(self._targets(sha256))))
-            copies = 1 if wanted <= 1 else await self._have_replicated(first[0], sha256)
-            if copies >= wanted:
+            copies = 1 if self._copies <= 1 else await self._have_replicated(first[0], sha256)
+            if copies >= min(self._copies, len(_unique(self._targets(sha256)))):
                 self.files.note_elsewhere(sha256)
                 return copies
         if self.is_durable or copies:

@@ -102,7 +102,12 @@ def _build_transfers(
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
         # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
         voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
-        return _peers(network, voters) or ([] if network.consensus is not None else nodes())
+        return accepting(_peers(network, voters)) or ([] if network.consensus is not None else accepting(nodes()))
+
+    def accepting(peers: Sequence[Peer]) -> Sequence[Peer]:
+        """A token is sent only to configured addresses, so the others would refuse an upload."""
+        has_only_token = secret is None and settings.auth.token is not None
+        return [peer for peer in peers if not has_only_token or origin(peer.url) in trusted]
 
     def origin(url: str) -> str:
         return network.channel.url(urlsplit(url).netloc)
