@@ -12,7 +12,7 @@ params:
   size: 5
   network: b2c16
   visits: 16           # for each move of self-play
-  match_visits: 8
+  match_visits: 64     # more than the board has moves; with fewer, a young network just passes
   threads: 1           # games at once in one item
   epoch: 1024          # samples; train waits until the window has this many rows
   samples_per_row: 8   # how often each new row is trained on, on average
