@@ -44,7 +44,14 @@ FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
 NAMED = {"id": Field(ID, "The loop's id.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
-CHANGE = Object({**NAMED, **{name: Field(Anything(), "As in `/loop/start`.", refers=True) for name in CHANGEABLE}})
+AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
+CHANGE = Object(
+    {
+        **NAMED,
+        **dict.fromkeys(CHANGEABLE, AS_AT_START),
+        "window_games": replace(AS_AT_START, always_valid=CHANGEABLE["window_games"].type),
+    }
+)
 CHANGES = Checker(Object(CHANGEABLE))
 WINDOWS = ("window", "window_games")
 MORE_FIELDS = (
