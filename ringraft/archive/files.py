@@ -23,7 +23,7 @@ class CheckpointTable:
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         for row in rows:
             if row.state != "COMPLETED" and row.node_id is not None and (saved := item_of(row.body).checkpoint):
-                connection.executemany("INSERT OR IGNORE INTO checkpoint_file VALUES (?)", zip(saved.files))
+                connection.executemany("INSERT OR IGNORE INTO checkpoint_file VALUES (?)", zip(saved.kept_files))
 
 
 def checkpoint_files(connection: sqlite3.Connection) -> list[str]:

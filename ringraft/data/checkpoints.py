@@ -3,8 +3,8 @@
 Each such file starts with a line that names its item and the save that created it. Its hash therefore never equals that
 of an artifact or an upload with the same content, and deleting it early affects nothing else.
 
-A save refers only to new files and to files of the previous save. So a file is garbage once the item is completed, or
-once the item's checkpoint is at least as new as the file and does not list it. A garbage file never becomes live again,
+A save refers only to new files and to files of a save that the item still lists. So a file is garbage once the item is
+completed, or once the item lists a save that is at least as new and none with the file. It never becomes live again,
 so the rule needs no clock, and a stale read of the item is safe.
 
 The files of a trainer's state follow the same rule, with their dataset in place of the item. They are deleted only
@@ -72,7 +72,14 @@ def is_garbage(sha256: str, origin: Origin, item: Mapping[str, Any]) -> bool:
     if current is None:
         # The token is compared because an earlier item may have had the same id.
         return item["state"] == "COMPLETED" and any(one["token"] >= origin.token for one in item["history"])
-    return sha256 not in current["files"] and (origin.token, origin.serial) <= (current["token"], current["serial"])
+    saves = current.get("saves") or [current]
+    # The members of a gang have consecutive tokens, and each counts its own saves.
+    return all(sha256 not in save["files"] for save in saves) and any(
+        origin.serial <= save["serial"]
+        if origin.token == save["token"]
+        else origin.token < save["token"] - save.get("rank", 0)
+        for save in saves
+    )
 
 
 class Cluster(Protocol):

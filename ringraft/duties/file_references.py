@@ -153,8 +153,10 @@ def _of_item(item: Item) -> Iterator[Reference]:
     if named and end is None:
         yield Reference(INPUT, f"an input of item {work_id}", (*code, *_inputs(item)))
     if item.checkpoint is not None:
-        files = _hex(item.checkpoint.files)
+        files = _hex(item.checkpoint.kept_files)
         yield _possible(files) if end else Reference(CHECKPOINT, f"the checkpoint of item {work_id}", files)
+    if item.partial_artifacts:
+        named += _named_in(item.partial_artifacts)
     if item.progress:
         named += _named_in(item.progress)
     if end is not None:

@@ -63,15 +63,17 @@ class _Saves:
 
     newest_token: int
     recorded: Mapping[int, tuple[int, int]]
-    """By the token of each running attempt: the token and serial of its item's checkpoint."""
+    """By the token of each running attempt: the token and serial of its newest save."""
 
     @classmethod
     def of(cls, tables: Tables, index: int) -> _Saves:
         recorded: dict[int, tuple[int, int]] = {}
         for work_id in chain.from_iterable(tables.indexes.leases.values()):
             if (item := tables.item(work_id)) is not None and item.grant is not None:
-                saved = (0, 0) if item.checkpoint is None else (item.checkpoint.token, item.checkpoint.serial)
-                recorded |= dict.fromkeys((item.grant.token, *(one.token for one in item.members)), saved)
+                recorded |= dict.fromkeys((item.grant.token, *(one.token for one in item.members)), (0, 0))
+                for save in reversed(() if item.checkpoint is None else item.checkpoint.kept):
+                    if save.token in recorded:
+                        recorded[save.token] = (save.token, save.serial)
         return cls((index + 1) * TOKENS_PER_ENTRY - 1, recorded)
 
     def is_over(self, origin: Origin) -> bool:

@@ -152,6 +152,11 @@ class SaveCheckpoint:
     """Do not grant the item for this long, because its stopped program is still saving a checkpoint. 0 ends the delay.
     """
     holder: str | None = None
+    replaces_newest: Annotated[bool, Since(7, is_hint=True)] = False
+    """The attempt resumed from the save before the newest, so that one is kept and the newest is dropped."""
+    written_ms: Annotated[int, Since(7, is_hint=True)] = 0
+    is_last: Annotated[bool, Since(7, is_hint=True)] = False
+    partial_artifacts: Annotated[bytes | None, Since(7)] = None
 
 
 @record

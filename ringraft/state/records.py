@@ -558,6 +558,21 @@ class End(Compact, frozen=True):
     then: str | None = None
 
 
+class Save(NamedTuple):
+    """One stored state of a checkpoint directory. In a gang it has the files that one rank wrote."""
+
+    rank: int
+    token: int
+    serial: int
+    files: tuple[bytes, ...]
+    size_bytes: int
+    wall_ms: int
+    written_ms: int
+    """In a gang: when the program wrote it, by its worker's clock."""
+    is_last: bool
+    """In a gang: whether the program wrote it after SIGTERM."""
+
+
 class Checkpoint(NamedTuple):
     """The newest stored checkpoint of an item. Checkpoints are ordered by ``token`` and ``serial``."""
 
@@ -568,6 +583,17 @@ class Checkpoint(NamedTuple):
     """SHA-256 hashes in the content store. Only workers interpret the files."""
     size_bytes: int
     wall_ms: int
+    saves: Annotated[tuple[Save, ...], Since(7)] = ()
+    """The last two saves of each rank, by rank and newest first. The other fields repeat the first of them."""
+
+    @property
+    def kept(self) -> tuple[Save, ...]:
+        """``saves``, also for a checkpoint from before version 7."""
+        return self.saves or (Save(0, self.token, self.serial, self.files, self.size_bytes, self.wall_ms, 0, False),)
+
+    @property
+    def kept_files(self) -> tuple[bytes, ...]:
+        return tuple(dict.fromkeys(sha256 for save in self.kept for sha256 in save.files))
 
 
 class Item(Compact, frozen=True):
@@ -603,6 +629,9 @@ class Item(Compact, frozen=True):
         """Why the worker that holds the item cannot go on, such as ``waiting to upload …``; empty if it can."""
         wait, grant = self.wait, self.grant
         return wait[1] if wait is not None and grant is not None and grant.token == wait[0] and self.is_leased else ""
+
+    partial_artifacts: Annotated[bytes | None, Since(7)] = None
+    """The packed list of the files that failed attempts have left. It is dropped when the item completes."""
 
     @property
     def has_exited(self) -> bool:

@@ -13,7 +13,7 @@ from ringraft.state.datasets import Totals, key_of
 from ringraft.state.encoding.codec import unpack_untouched
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, Span, WorkState
-from ringraft.state.records import Checkpoint, Item, member_on, needs_code
+from ringraft.state.records import Checkpoint, Item, Save, member_on, needs_code
 from ringraft.state.tables import Tables
 
 PAGE_SCAN_MAX = 10_000
@@ -48,7 +48,9 @@ def unpacked(packed: bytes | None) -> Any:
 
 def requirements_view(packed: bytes) -> dict[str, Any]:
     """Requirements as submitted, without the keys that the API adds to a ``ringraft run`` item."""
-    return {name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets")}
+    return {
+        name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets", "new_worker")
+    }
 
 
 def item(one: Item, token: int | None = None) -> dict[str, Any]:
@@ -107,6 +109,8 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         shown["grace_s"] = seconds(new.grace_ms)
     if (saved := one.checkpoint) is not None:
         shown["checkpoint"] = _checkpoint(saved)
+    if one.partial_artifacts is not None:
+        shown["partial_artifacts"] = unpacked(one.partial_artifacts)
     if one.wait is not None and one.waiting:
         shown["waiting"] = one.waiting
     if spec.retries is not None and spec.retries.given_back:
@@ -119,13 +123,18 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
 
 
 def _checkpoint(saved: Checkpoint) -> dict[str, Any]:
-    return {
-        "token": saved.token,
-        "serial": saved.serial,
-        "bytes": saved.size_bytes,
-        "files": [sha256.hex() for sha256 in saved.files],
-        "saved_at": rfc3339(saved.wall_ms),
-    }
+    shown = _save(saved.kept[0])
+    if len(saved.saves) > 1 or saved.kept[0].rank:
+        shown["saves"] = [
+            _save(save) | {"rank": save.rank, "written_ms": save.written_ms, "is_last": save.is_last}
+            for save in saved.saves
+        ]
+    return shown
+
+
+def _save(save: Save) -> dict[str, Any]:
+    files, saved_at = [sha256.hex() for sha256 in save.files], rfc3339(save.wall_ms)
+    return {"token": save.token, "serial": save.serial, "bytes": save.size_bytes, "files": files, "saved_at": saved_at}
 
 
 def totals_view(totals: Totals) -> dict[str, int]:

@@ -27,6 +27,7 @@ from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.files import trainer_state, window
 from ringraft.worker.files.cache import Cache
+from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
 from ringraft.worker.files.shared_inputs import SharedInputs
@@ -204,6 +205,7 @@ class Worker:
             bundles=bundles,
             failover=SetupFailover(node_id, client),
             processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),
+            item_directories=ItemDirectories(self._runs_dir),
             runs_dir=self._runs_dir,
             output_dir=self._data_dir / OUTPUT_DIRECTORY,
             context=self._context,

@@ -77,6 +77,8 @@ class Task:
     """The path of each input file by SHA-256. The files are read-only and have their original names."""
     run_dir: Path | None = None
     """The directory of the files exchanged with the worker. None means ``directory``."""
+    checkpoint_path: Path | None = None
+    """See ``checkpoint_dir``. None means a directory inside ``run_dir``."""
 
     def file(self, sha256: str) -> Path:
         """The path of the file with this hash. Raises FileMissing."""
@@ -124,7 +126,7 @@ class Task:
     @property
     def checkpoint_dir(self) -> Path:
         """``RINGRAFT_CHECKPOINT_DIR``: the next attempt finds the files that this one leaves here, on any node."""
-        path = (self.run_dir or self.directory) / CHECKPOINT_DIRECTORY
+        path = self.checkpoint_path or (self.run_dir or self.directory) / CHECKPOINT_DIRECTORY
         path.mkdir(exist_ok=True)
         return path
 
@@ -175,6 +177,7 @@ def task_of(item: dict[str, Any], directory: Path) -> Task:
         campaign=item.get("campaign"),
         bundle=Path(item.get("workdir") or item["scratch"]) if "bundle" in item else None,
         inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
+        checkpoint_path=Path(item["checkpoint_dir"]) if "checkpoint_dir" in item else None,
     )
 
 

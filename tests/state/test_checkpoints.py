@@ -86,3 +86,41 @@ def test_a_stored_checkpoint_makes_an_item_preemptible():
     assert queue.claim() == []
     queue.done(save(token, 2, hold_ms=0))
     assert queue.claim(step_ms=1)[0]["checkpoint"]["serial"] == 2
+
+
+def kept(item):
+    return [(one["rank"], one["serial"]) for one in item["checkpoint"]["saves"]]
+
+
+def test_the_save_that_an_attempt_came_from_is_kept_beside_the_newest():
+    queue, token = running()
+    for serial in (1, 2, 3):
+        queue.done(save(token, serial))
+    assert kept(queue.item("a")) == [(0, 3), (0, 2)]
+    queue.done(save(token, 4, replaces_newest=True, partial_artifacts=msgpack.packb([{"name": "model.pt"}])))
+    queue.done(ops.Fail("a", token, "x"))
+    [item] = queue.claim(step_ms=60_000)
+    assert (kept(item), item["checkpoint"]["serial"]) == ([(0, 4), (0, 2)], 4)
+    queue.done(ops.Fail("a", item["lease"]["token"], "x", retryable=False))
+    assert queue.item("a")["partial_artifacts"] == [{"name": "model.pt"}]
+    item = queue.machine.tables.item("a")
+    assert codec.item_from_list(msgpack.unpackb(codec.pack_item(item)), item.spec, "item") == item
+
+
+def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last():
+    queue = Queue(Limits(lease_default_ms=30_000))
+    queue.done(ops.Add(new_item("a", gang_size=2, gang_timeout_ms=60_000)))
+    for node_id in ("n1", "n2"):
+        queue.done(ops.RegisterNode(node_id, 1, ("worker",), None, CPU, (), "1.0"))
+        queue.done(ops.Claim(node_id, None, 1, None, None))
+    first, second = queue.machine.tables.item("a").members
+    assert code(queue.do(save(second.token, holder=first.node_id))) == "forbidden"
+    for token, serial in ((second.token, 1), (first.token, 5), (second.token, 2), (second.token, 3)):
+        queue.done(save(token, serial))
+    assert (kept(queue.item("a")), queue.item("a")["checkpoint"]["serial"]) == ([(0, 5), (1, 3), (1, 2)], 5)
+    queue.done(ops.Release("a", first.token))
+    queue.done(ops.SaveCheckpoint("a", first.token, hold_ms=0))
+    queue.done(ops.Tick(), 10_000)
+    assert not queue.machine.tables.item("a").is_ready, "the other member hears of it at its next renewal"
+    queue.done(save(second.token, 4), SAVE_DELAY_MS)
+    assert queue.machine.tables.item("a").is_ready

@@ -181,7 +181,10 @@ class FakeCluster:
         if body["token"] != item["newest"]:
             raise refusal(409, "stale_token")
         if "checkpoint" in body:
-            item["checkpoint"] = body["checkpoint"] | {"token": body["token"]}
+            new, saves = body["checkpoint"] | {"token": body["token"]}, item.get("checkpoint", {}).get("saves", [])
+            item["checkpoint"] = new | {"saves": [new, *(saves[-1:] if new.get("replaces_newest") else saves[:1])]}
+        if "partial_artifacts" in body:
+            item["partial_artifacts"] = body["partial_artifacts"]
         if "progress" in body:
             self.progress[body["work_id"]] = body["progress"]
         return {"status": "saved"}

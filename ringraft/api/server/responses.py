@@ -120,7 +120,7 @@ WORK_ITEM = shape(
         "history": array(HISTORY_ENTRY),
     },
     optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT, "game_dataset": MAP, "waiting": TEXT}
-    | {"attempts_given_back": COUNT},
+    | {"attempts_given_back": COUNT, "partial_artifacts": ANY},
 )
 PROBLEM = shape(
     {

@@ -195,6 +195,10 @@ class Submission:
             progress=self._payload(progress, "/progress", faults),
             hold_ms=None if hold_s is None else round(hold_s * 1000),
             holder=principal.node_id,
+            replaces_newest=bool(saved.get("replaces_newest")),
+            written_ms=saved.get("written_ms") or 0,
+            is_last=bool(saved.get("is_last")),
+            partial_artifacts=self._payload(body.get("partial_artifacts"), "/partial_artifacts", faults),
         )
         if faults:
             raise problem_from_faults(faults)

@@ -226,6 +226,8 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     for name, value in item.items():
         if name == "checkpoint":
             yield name, f"{value['bytes']:,} bytes, stored {ago(value['saved_at'])}"
+        elif name == "partial_artifacts":
+            yield name, items.artifact_names({"artifacts": value})
         elif name not in omitted:
             yield name, items.artifact_names(item) if name == "artifacts" else value
 

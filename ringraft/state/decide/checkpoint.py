@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.model import Done, Rejected, WorkState
-from ringraft.state.records import Checkpoint, Item
+from ringraft.state.records import Checkpoint, Item, Save
 from ringraft.state.scheduling.policy import backoff_ms
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 CHECKPOINT_FILES_MAX = 256
+SAVES_SINCE = 7
+"""Since this version each member of a gang saves, and the save before the newest is kept."""
+RENEWALS_PER_LEASE = 3
 SAVE_DELAY_MS = 5_000
 """Delay before a stopped item is granted again, in which its worker may ask for more time to save a checkpoint."""
 BACKED_OFF = ("timeout", "retry")
@@ -27,27 +30,59 @@ def save(tables: Tables, op: ops.SaveCheckpoint, at: EntryContext) -> Decision |
     grant = item.grant
     if item.state is WorkState.COMPLETED:
         return Rejected("already_final", f"{op.work_id} is COMPLETED already", members={"state": item.state.value})
-    if grant is None or grant.token != op.token:
+    members = item.members if tables.version >= SAVES_SINCE else ()
+    rank = next((rank for rank, member in enumerate(members) if member.token == op.token), 0)
+    if grant is None or (grant.token != op.token and not rank):
         newest = "none" if grant is None else grant.token
         return Rejected("stale_token", f"the newest token of {op.work_id} is {newest}, not {op.token}")
-    if op.holder is not None and op.holder.lower() != grant.node_id.lower():
-        return Rejected("forbidden", f"the lease of {op.work_id} is held by {grant.node_id}, not by {op.holder}")
-    if len(op.progress or b"") > limits.payload_bytes_max or len(op.files) > CHECKPOINT_FILES_MAX:
+    node_id = members[rank].node_id if rank else grant.node_id
+    if op.holder is not None and op.holder.lower() != node_id.lower():
+        return Rejected("forbidden", f"the lease of {op.work_id} is held by {node_id}, not by {op.holder}")
+    size = max(len(op.progress or b""), len(op.partial_artifacts or b""))
+    if size > limits.payload_bytes_max or len(op.files) > CHECKPOINT_FILES_MAX:
         message = (
             f"a checkpoint may have at most {CHECKPOINT_FILES_MAX} files, "
-            f"and its progress report at most {limits.payload_bytes_max} bytes"
+            f"and a progress report or a list of artifacts at most {limits.payload_bytes_max} bytes"
         )
         return Rejected("too_large", message)
-    if op.files and (item.checkpoint is None or (op.token, op.serial) > item.checkpoint[:2]):
-        item = item._replace(checkpoint=Checkpoint(op.token, op.serial, op.files, op.size_bytes, at.wall_ms))
-    if op.progress is not None:
+    if op.files:
+        new = Save(rank, op.token, op.serial, op.files, op.size_bytes, at.wall_ms, op.written_ms, op.is_last)
+        item = item._replace(checkpoint=_with_save(tables, item.checkpoint, new, op.replaces_newest))
+    if op.partial_artifacts is not None and not rank:
+        item = item._replace(partial_artifacts=op.partial_artifacts)
+    if op.progress is not None and not rank:
         item = item._replace(progress=op.progress)
     if op.hold_ms is not None and op.hold_ms > 0:
         item = delayed(item, at, min(op.hold_ms, limits.lease_max_ms))
-    elif op.hold_ms is not None and item.wake_log_ms is not None:
+    elif op.hold_ms is not None and item.wake_log_ms is not None and not _may_have_savers(tables, item):
         delay_ms = backoff_ms(limits, item.attempt, at.index, item.spec.id) if grant.verdict in BACKED_OFF else 1
         item = delayed(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
     return Decision(Done({"status": "saved"}), {item.spec.id: item})
+
+
+def _with_save(tables: Tables, checkpoint: Checkpoint | None, new: Save, replaces_newest: bool) -> Checkpoint | None:
+    kept = () if checkpoint is None else checkpoint.kept
+    own = [one for one in kept if one.rank == new.rank]
+    if own and (new.token, new.serial) <= (own[0].token, own[0].serial):
+        return checkpoint
+    previous = own[-1:] if replaces_newest else own[:1]
+    saves = sorted((new, *previous, *(one for one in kept if one.rank != new.rank)), key=lambda one: one.rank)
+    first, listed = saves[0], tuple(saves) if tables.version >= SAVES_SINCE else ()
+    return Checkpoint(first.token, first.serial, first.files, first.size_bytes, first.wall_ms, listed)
+
+
+def _may_have_savers(tables: Tables, item: Item) -> bool:
+    """Whether the item is a gang whose other members may still be saving when one has finished."""
+    if not item.members or tables.version < SAVES_SINCE:
+        return False
+    return bool(item.spec.new.grace_ms or (item.checkpoint is not None and item.checkpoint.kept[-1].rank))
+
+
+def with_gang_delay(tables: Tables, item: Item, at: EntryContext) -> Item:
+    """Delay the next grant of a gang that one member has ended, until the others have heard of it and can save."""
+    if not _may_have_savers(tables, item):
+        return item
+    return delayed(item, at, max(member.lease_ms for member in item.members) // RENEWALS_PER_LEASE + SAVE_DELAY_MS)
 
 
 def delayed(item: Item, at: EntryContext, delay_ms: int) -> Item:

@@ -7,6 +7,7 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide import gang, preempt
+from ringraft.state.decide.checkpoint import with_gang_delay
 from ringraft.state.decide.item import check_token, item_event_data, lease_event_data, requeued, wrong_state
 from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
@@ -166,6 +167,7 @@ def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, 
         item.checkpoint,
         item.exited_token if item.exited_token == grant.token else None,
         item.wait if item.wait is not None and item.wait[0] == grant.token else None,
+        partial_artifacts=item.partial_artifacts,
     )
 
 
@@ -353,7 +355,7 @@ def release(tables: Tables, op: ops.Release, at: EntryContext) -> Decision | Rej
         return Decision(Done({"status": "released"}))
     if not item.is_leased:
         return wrong_state(item, "only an active lease can be released")
-    back = requeued(item, at, tables.limits, "released")
+    back = with_gang_delay(tables, requeued(item, at, tables.limits, "released"), at)
     return Decision(
         Done({"status": "released"}),
         {item.spec.id: back},

@@ -12,6 +12,7 @@ from ringraft.state import commands as ops
 from ringraft.state import loops
 from ringraft.state.datasets import DATASETS_SINCE
 from ringraft.state.decide.add import Fault, NewItems, refusal
+from ringraft.state.decide.checkpoint import with_gang_delay
 from ringraft.state.decide.dataset import with_played, with_trainer_state
 from ringraft.state.decide.failing_workers import Effects
 from ringraft.state.decide.file import TRAINING, model_of, with_directory_model, with_model
@@ -236,6 +237,7 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     error = _error_text(item, op)[: limits.error_chars_max]
     effects, node_id = Effects(tables, at), (member_with(item, op.token) or grant).node_id
     after = effects.fail(item, node_id, "failed", error, is_last=not op.retryable, verb="fail")
+    after = with_gang_delay(tables, after, at)
     data = lease_event_data(item.spec, grant)
     data["attempt"] = after.attempt
     faults, events = after_failure(tables, item, error, at)

@@ -90,6 +90,7 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
         item.set_priority,
         item.members,
         checkpoint=item.checkpoint,
+        partial_artifacts=item.partial_artifacts,
     )
     return done, ("WORK_CANCELLED", data)
 
@@ -162,6 +163,7 @@ def after_failed_attempt(
             item.set_priority,
             item.members,
             checkpoint=item.checkpoint,
+            partial_artifacts=item.partial_artifacts,
         )
     if not is_delayed:
         back = item._replace(attempt=attempt, grant=grant._replace(verdict=outcome), history=history, error=reason)
@@ -182,6 +184,7 @@ def after_failed_attempt(
         item.set_priority,
         item.members,
         checkpoint=item.checkpoint,
+        partial_artifacts=item.partial_artifacts,
     )
 
 

@@ -95,7 +95,8 @@ def after_lost_machine(tables: Tables, item: Item, at: EntryContext, outcome: st
     """End a started attempt whose worker vanished or restarted. It is not counted if it saved a checkpoint."""
     grant, saved = item.grant, item.checkpoint
     assert grant is not None
-    has_progress = saved is not None and (saved.token == grant.token or member_with(item, saved.token) is not None)
+    saves = () if saved is None else saved.kept
+    has_progress = any(save.token == grant.token or member_with(item, save.token) is not None for save in saves)
     if tables.version < RETRIES_SINCE or not has_progress or not may_get_back(item):
         return after_failed_attempt(item, at, tables.limits, outcome, reason=reason)
     known = item.spec.retries or Retries()

@@ -217,6 +217,7 @@ ITEM_PARTS_MIN = 9
 """Number of ``Item`` fields that are always written. Later fields are omitted while they have their defaults."""
 UNTOUCHED = [WorkState.PENDING.value, 0, None, None, None, None, None, [], None]
 """The decoded fields of an item that has not changed since it was added."""
+_CHECKPOINT = RecordCodec(Checkpoint)
 _HISTORY, _GRANT, _END, _MEMBER = RecordCodec(HistoryEntry), RecordCodec(Grant), RecordCodec(End), RecordCodec(Member)
 
 
@@ -240,11 +241,14 @@ def pack_item(item: Item) -> bytes:
         item.progress, item.error, item.history, item.end,
     )  # fmt: skip
     # The trailing fields are written only when set.
-    if item.exited_token is not None or item.wait is not None:
-        later = (item.set_priority, item.members, item.shared_gpus, item.checkpoint, item.exited_token)
-        return _pack((*parts, *later) if item.wait is None else (*parts, *later, item.wait))
-    if item.checkpoint is not None:
-        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
+    saved = None if item.checkpoint is None else _CHECKPOINT.to_list(item.checkpoint)
+    if item.exited_token is not None or item.wait is not None or item.partial_artifacts is not None:
+        later = [item.exited_token, item.wait, item.partial_artifacts]
+        while later[-1] is None:
+            later.pop()
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, saved, *later))
+    if saved is not None:
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, saved))
     if item.shared_gpus:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus))
     if item.members:
@@ -339,7 +343,7 @@ def _item_parts() -> list[Reader]:
     hints = get_type_hints(Item)
     listed = {"grant": optional(_listed(_GRANT)), "end": optional(_listed(_END))}
     listed["history"] = sequence(_listed(_HISTORY))
-    listed["checkpoint"] = optional(_listed(RecordCodec(Checkpoint)))
+    listed["checkpoint"] = optional(_listed(_CHECKPOINT))
     listed["members"] = sequence(_listed(_MEMBER))
     defaults = dict(fields_of(Item)[1:])
     codings = {name: listed.get(name) or codec_for(hints[name]) for name in defaults}

@@ -90,6 +90,7 @@ export function view(data, { path: [, id], params }) {
         "div.stack",
         detailsCard(item, attempts),
         Array.isArray(item.artifacts) && item.artifacts.length > 0 && artifactsCard(item),
+        Array.isArray(item.partial_artifacts) && artifactsCard({ ...item, artifacts: item.partial_artifacts }, "Files of failed attempts"),
         dependencies.length > 0 && dependenciesCard(item, dependencies),
         [
           ["Result", item.result],
@@ -242,15 +243,15 @@ function detailsCard(item, attempts) {
 }
 
 /** Programs list their own artifacts, so an entry may have any form. */
-function artifactsCard({ artifacts, work_id: id }) {
+function artifactsCard({ artifacts, work_id: id }, title = "Artifacts") {
   const nameOf = (one) =>
     [one?.name, one?.path, one?.sha256].find((name) => typeof name === "string") ?? JSON.stringify(one);
   const isStored = (one) => /^[0-9a-f]{64}$/.test(one?.sha256);
   return card(
-    "Artifacts",
+    title,
     { id: "artifacts", flush: true },
     table(
-      "Artifacts",
+      title,
       [
         ["Name", (one) => h("span", { title: nameOf(one) }, nameOf(one)), "grow"],
         ["Size", (one) => bytes(one?.bytes), "number"],

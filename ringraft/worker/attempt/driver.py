@@ -43,6 +43,8 @@ from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoints import Checkpoints
+from ringraft.worker.files.item_directories import ItemDirectories
+from ringraft.worker.files.partial_artifacts import keep_partial
 from ringraft.worker.files.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
@@ -105,6 +107,7 @@ class Services:
     bundles: Bundles
     failover: SetupFailover
     processes: WarmPool
+    item_directories: ItemDirectories
     runs_dir: Path
     output_dir: Path
     context: Callable[[str, Path | None], RunContext]
@@ -216,6 +219,7 @@ class Attempt:
                 await bundles.evict()
         finally:
             self._close()
+            self._services.item_directories.release(self.work_id, self.token)
             verb, stop = self.state.outcome.verb if self.state.phase is Phase.DONE else None, self.state.stop
             span.end({"ringraft.outcome": verb or (stop.reason if stop else "lost")}, has_failed=verb == "fail")
 
@@ -361,9 +365,9 @@ class Attempt:
         item, executor, services, note = self._item, self._executor, self._services, self._log.note
         if (timeout_s := item.get("timeout_s")) is not None:
             self._closers.append(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
-        self._checkpoints = Checkpoints(
-            item, self.directory, self._context.user, services.staging, services.cluster, note
-        )
+        directory = await services.item_directories.take(self.work_id, self.token)
+        self._context = replace(self._context, checkpoint=directory)
+        self._checkpoints = Checkpoints(item, directory, self._context.user, services.staging, services.cluster, note)
         self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
         if executor.resolve is not None:
@@ -502,7 +506,7 @@ class Attempt:
             await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(body)))
             stored = await staging.keep(body.get("artifacts"), sources, self._log.note)
         except (StoreError, OSError) as error:
-            return Outcome("fail", storage_failure(error))
+            return await self._fail_to_store(error)
         self._completion, self._files = body | {"artifacts": stored.artifacts}, (*stored.files, *state_files)
         self._until_report().enter_context(staging.holding(self._files))
         staging.release_fetched()
@@ -515,7 +519,7 @@ class Attempt:
                 await self._services.staging.send(self._files)
                 return Outcome("complete", self._completion)
             except StoreError as error:
-                return Outcome("fail", storage_failure(error))
+                return await self._fail_to_store(error)
             except TransferFailed as error:
                 if retries % RETRIES_PER_NOTE == 0:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
@@ -528,7 +532,24 @@ class Attempt:
     async def _save(self) -> None:
         fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self._code)
         progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
-        await self._checkpoints.finish(progress, fatal)
+        await self._checkpoints.save_last(fatal)
+        stop, is_first = self.state.stop, not (self._item.get("gang") or {}).get("rank")
+        # An item that only moves to another worker will write its files there, and games are simply played again.
+        is_moving = self.state.is_draining or (stop is not None and (stop.release or "preempted" in stop.reason))
+        if is_first and not is_moving and not (self.is_selfplay and stop is not None):
+            await self._keep_partial()
+        await self._checkpoints.finish(progress)
+
+    async def _fail_to_store(self, error: Exception) -> Outcome:
+        await self._save()
+        return Outcome("fail", storage_failure(error))
+
+    async def _keep_partial(self) -> None:
+        assert self._process is not None
+        services, sources = self._services, self._process.context.sources
+        listed = self._redactor.value(self.state.outcome.body.get("artifacts"))
+        if listed or (sources.collect and has_entries(sources.output)):
+            await keep_partial(self._item, listed, sources, services.staging, services.cluster, self._log.note)
 
     async def _report(self) -> None:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
@@ -552,6 +573,7 @@ class Attempt:
         # Remove the directory last: it holds the only copy of the result until the report is spooled.
         if not is_reused and not (is_batched and remove_if_small(self.directory)):
             await services.reports.on_disk(remove_tree, self.directory)
+        await services.item_directories.remove(self.work_id, self.token)
 
 
 STEPS: Final[dict[Phase, Callable[[Attempt], Awaitable[Outcome | None]]]] = {

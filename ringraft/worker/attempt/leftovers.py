@@ -11,6 +11,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.attempt.driver import Services
+from ringraft.worker.files.item_directories import checkpoint_path
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.staging import storage_failure
 from ringraft.worker.process.run_files import Leftover, clear_leftovers
@@ -33,12 +34,14 @@ async def end_leftovers(services: Services, retry_s: float) -> None:
             body = replace(leftover.finished, artifacts=artifacts).body()
             await reports.put("complete", leftover.work_id, leftover.token, body)
         await reports.on_disk(remove_tree, leftover.directory)
+        await reports.on_disk(remove_tree, checkpoint_path(services.runs_dir, leftover.work_id).parent)
     services.staging.release_fetched()
 
 
 async def _store_artifacts(leftover: Leftover, services: Services, retry_s: float) -> Any:
     """Store and replicate the artifacts. Raises StoreError, or TransferFailed once the lease is lost."""
     context = services.context(leftover.directory.name, None)
+    context = replace(context, checkpoint=checkpoint_path(services.runs_dir, leftover.work_id))
     if not context.output.is_dir():
         context = replace(context, output=services.output_dir)
     kept = await services.staging.keep(leftover.finished.artifacts, context.sources, logger.info)

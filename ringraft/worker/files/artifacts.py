@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import secrets
@@ -40,6 +41,7 @@ class Sources:
     collect: bool
     uid: int | None = None
     """The program's user, when that is not the worker's. Files of other users are refused."""
+    checkpoint: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,22 +61,37 @@ class Found:
     artifacts: list[Artifact] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     """Messages for the item's log."""
+    is_partial: bool = False
+
+    @contextlib.contextmanager
+    def excusing(self) -> Iterator[None]:
+        """In a partial list, turn a fault into a note."""
+        try:
+            yield
+        except (StoreError, OSError) as error:
+            if not self.is_partial:
+                raise
+            self.notes.append(f"not stored: {error}")
 
 
-def find_artifacts(listed: list[Any], sources: Sources) -> Found:
+def find_artifacts(listed: list[Any], sources: Sources, *, is_partial: bool = False) -> Found:
     """Find the artifacts that the result lists, and the files collected from the output directory.
 
-    Blocks on the disk. Raises StoreError.
+    If the list ``is_partial``, a file that cannot be stored is left out. Blocks on the disk. Raises StoreError.
     """
-    found = Found()
+    found = Found(is_partial=is_partial)
     try:
         for entry in listed:
-            found.artifacts += _listed(entry, sources, found.notes)
+            with found.excusing():
+                found.artifacts += _listed(entry, sources, found)
+        if is_partial:
+            found.artifacts = [replace(one, is_listed=False) for one in found.artifacts if one.path]
         if sources.collect:
             named = {one.entry["name"] for one in found.artifacts if one.path and "path" not in one.entry}
-            collected = _walk(sources.output, "", sources, found.notes)
-            found.artifacts += [one for one in collected if one.entry["name"] not in named]
-        if sources.collect and os.path.lexists(sources.run / DATA_FILE):
+            with found.excusing():
+                for one in _walk(sources.output, "", sources, found):
+                    found.artifacts += [] if one.entry["name"] in named else [one]
+        if sources.collect and not is_partial and os.path.lexists(sources.run / DATA_FILE):
             found.artifacts = _with_data_marked(found.artifacts, sources)
         if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
@@ -101,7 +118,7 @@ def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artif
     ]
 
 
-def _listed(entry: Any, sources: Sources, notes: list[str]) -> list[Artifact]:
+def _listed(entry: Any, sources: Sources, found: Found) -> list[Artifact]:
     """Resolve one listed entry. An entry that names no file, such as a URL, is returned unchanged."""
     if isinstance(entry, str) and entry and os.path.exists(sources.workdir / entry):
         entry = {"path": entry}
@@ -122,36 +139,42 @@ def _listed(entry: Any, sources: Sources, notes: list[str]) -> list[Artifact]:
         name = entry["name"]
     target = _target(path, name, sources)
     if target.is_dir():
-        return [] if is_collected else list(_walk(target, f"{name}/".removeprefix("./"), sources, notes))
+        return [] if is_collected else list(_walk(target, f"{name}/".removeprefix("./"), sources, found))
     kept = {key: value for key, value in entry.items() if key != "path" or not is_collected}
     return [Artifact(kept | {"name": name}, target, target.stat().st_size)]
 
 
-def _walk(top: Path, top_name: str, sources: Sources, notes: list[str]) -> Iterator[Artifact]:
+def _walk(top: Path, top_name: str, sources: Sources, found: Found) -> Iterator[Artifact]:
     pending, count = [(_target(top, top_name or "the output directory", sources), top_name)], 0
     while pending:
         directory, prefix = pending.pop()
-        for path in sorted(directory.iterdir()):
+        paths = []
+        with found.excusing():
+            paths = sorted(directory.iterdir())
+        for path in paths:
             name = prefix + safe_name(path.name)
             if (count := count + 1) > FILES_MAX:
                 raise BadArtifacts(
                     f"{top_name or 'the output'} has more than {FILES_MAX} files; pack them into one tar or zip file"
                 )
-            if not os.path.exists(path):
-                notes.append(f"{name} is not stored: it is a broken symbolic link")
-                continue
-            target = _target(path, name, sources)
-            found = target.stat()
-            if stat.S_ISREG(found.st_mode):
-                yield Artifact({"name": name}, target, found.st_size, is_listed=False)
-            elif not stat.S_ISDIR(found.st_mode):
-                notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
-            elif not path.is_symlink():
-                pending.append((path, f"{name}/"))
-            elif target.is_relative_to(os.path.realpath(top)):
-                notes.append(f"{name} is not stored: it is a symbolic link to a directory that is already stored")
-            else:
-                raise BadArtifacts(f"{name} is a symbolic link to a directory; copy the directory instead")
+            with found.excusing():
+                if not os.path.exists(path):
+                    found.notes.append(f"{name} is not stored: it is a broken symbolic link")
+                    continue
+                target = _target(path, name, sources)
+                status = target.stat()
+                if stat.S_ISREG(status.st_mode):
+                    yield Artifact({"name": name}, target, status.st_size, is_listed=False)
+                elif not stat.S_ISDIR(status.st_mode):
+                    found.notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
+                elif not path.is_symlink():
+                    pending.append((path, f"{name}/"))
+                elif target.is_relative_to(os.path.realpath(top)):
+                    found.notes.append(
+                        f"{name} is not stored: it is a symbolic link to a directory that is already stored"
+                    )
+                else:
+                    raise BadArtifacts(f"{name} is a symbolic link to a directory; copy the directory instead")
 
 
 def _target(path: Path, name: str, sources: Sources) -> Path:
@@ -160,7 +183,10 @@ def _target(path: Path, name: str, sources: Sources) -> Path:
         return path
     target = Path(os.path.realpath(path))
     output = Path(os.path.realpath(sources.output.parent), sources.output.name)
-    if not (target.is_relative_to(os.path.realpath(sources.run)) or target.is_relative_to(output)):
+    own = [os.path.realpath(sources.run), str(output)]
+    if sources.checkpoint is not None:
+        own.append(os.path.realpath(sources.checkpoint.parent))
+    if not any(map(target.is_relative_to, own)):
         raise BadArtifacts(f"{name} is a symbolic link to {target}, outside the item's directories; copy the file")
     return target
 

@@ -15,8 +15,8 @@ import shutil
 import stat
 import tarfile
 import threading
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
@@ -32,6 +32,7 @@ TEMPORARY_SUFFIXES: Final = (".tmp", ".part")
 """Files and directories with these endings are being written, to be renamed later, and are not stored."""
 STORED_KEY: Final = "ringraft.stored"
 CONTENT_KEY: Final = "ringraft.content"
+PLACE_KEY: Final = "ringraft.directory"
 
 
 class Kind(NamedTuple):
@@ -88,6 +89,10 @@ class Packed:
     tree: Tree
     archive: str
     separate: Mapping[str, Separate]
+    borrowed: Tree = field(default_factory=dict)
+    """The files of the other ranks of a gang, as they were unpacked. They are not in ``tree``."""
+    place: str | None = None
+    """The real path at which an unpacked checkpoint was written, if it is known."""
 
     @property
     def files(self) -> list[str]:
@@ -99,8 +104,11 @@ class Packed:
         return sum(entry.size for entry in self.tree.values())
 
 
-def scan(directory: Path, kind: Kind = CHECKPOINT) -> dict[str, Entry]:
-    """The files, directories and symbolic links below ``directory``. Raises BadCheckpoint, OSError."""
+def scan(directory: Path, kind: Kind = CHECKPOINT, borrowed: Tree | None = None) -> dict[str, Entry]:
+    """The files, directories and symbolic links below ``directory``. Raises BadCheckpoint, OSError.
+
+    Files that are ``borrowed`` and unchanged are left out.
+    """
     tree: dict[str, Entry] = {}
     pending = [""]
     if directory.is_symlink():
@@ -122,7 +130,7 @@ def scan(directory: Path, kind: Kind = CHECKPOINT) -> dict[str, Entry]:
                     raise BadCheckpoint(
                         f"{kind.name} has more than {ENTRIES_MAX} files; write fewer, or pack them into one"
                     )
-    return tree
+    return {name: entry for name, entry in tree.items() if borrowed.get(name) != entry} if borrowed else tree
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +144,7 @@ class Packer:
     """The program's user, if that is not the worker's. Files of other users are refused."""
     cancelled: threading.Event
     kind: Kind = CHECKPOINT
+    borrowed: Tree | None = None
 
     def pack(self, tree: Tree, before: Packed | None) -> Packed:
         """Store the directory as ``tree`` lists it. Raises Changed, BadCheckpoint, StoreError, OSError."""
@@ -190,11 +199,13 @@ class Packer:
 
     def _archive(self, tree: Tree, separate: Mapping[str, Separate]) -> Iterator[bytes]:
         yield self.origin.header()
+        place = {PLACE_KEY: os.path.realpath(self.directory)} if self.kind is CHECKPOINT else {}
         for name, entry in sorted(tree.items()):
             member = tarfile.TarInfo(name)
             member.mode = entry.mode & 0o777
             # Preserve the mtime, because programs use it to find their newest checkpoint.
-            member.pax_headers = {"mtime": f"{Decimal(entry.modified_ns).scaleb(-9):f}"}
+            member.pax_headers = {"mtime": f"{Decimal(entry.modified_ns).scaleb(-9):f}", **place}
+            place = {}
             if stat.S_ISDIR(entry.mode):
                 member.type = tarfile.DIRTYPE
             elif stat.S_ISLNK(entry.mode):
@@ -209,13 +220,13 @@ class Packer:
                 yield from self._chunks(name, entry)
                 yield bytes(-member.size % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
-        if scan(self.directory, self.kind) != tree:
+        if scan(self.directory, self.kind, self.borrowed) != tree:
             raise Changed
 
     def _link_target(self, name: str) -> str:
         """Return a symbolic link's target, made relative if it is inside the checkpoint directory.
 
-        An absolute target would break, because the next attempt restores the directory at another path.
+        An absolute target would break, on a worker with another data directory.
         """
         link = self.directory / name
         target = os.readlink(link)
@@ -224,40 +235,60 @@ class Packer:
         return target
 
 
-def unpack(store: Store, archive: str, directory: Path, user: User | None) -> Packed:
-    """Fill an empty directory from stored files. Raises BadCheckpoint, StoreError, OSError."""
-    stored: dict[str, Mapping[str, str]] = {}
-    directories, links = {""}, []
+def unpack(store: Store, archive: str, directory: Path, user: User | None, others: Sequence[str] = ()) -> Packed:
+    """Fill an empty directory from stored files. Raises BadCheckpoint, StoreError, OSError.
+
+    ``others`` are the archives of the other ranks of a gang, which add the paths that are still free. A rank that has
+    saved nothing has an empty ``archive``.
+    """
     try:
-        with _content(store, archive) as file, tarfile.open(fileobj=file, mode="r|", encoding="utf-8") as tar:
-            for count, member in enumerate(tar):
-                parent, _, last = member.name.rpartition("/")
-                if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
-                    raise BadCheckpoint(f"the checkpoint has the path {member.name!r}, which is outside its directory")
-                path = directory / member.name
-                if member.isdir():
-                    path.mkdir(mode=0o700 | member.mode & 0o777)
-                    directories.add(member.name)
-                elif member.issym():
-                    links.append(member)  # Links are created last, so that no file is written through one.
-                elif STORED_KEY in member.pax_headers:
-                    stored[member.name] = member.pax_headers
-                    store.check_room(store.size(member.pax_headers[STORED_KEY]), member.name)
-                    with _content(store, member.pax_headers[STORED_KEY]) as content:
-                        _write(content, path, member)
-                elif member.isreg():
-                    _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
-        for member in links:
-            if member.name in directories:
-                raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
-            (directory / member.name).symlink_to(member.linkname)
+        own = _extract(store, archive, directory) if archive else {}
+        for other in others:
+            _extract(store, other, directory)
         if user is not None:
             _chown(directory, scan(directory, STATE), user)
-        tree = scan(directory, STATE)
-        separate = {name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY]) for name, one in stored.items()}
+        found = scan(directory, STATE)
+        tree = {name: entry for name, entry in found.items() if name in own or stat.S_ISDIR(entry.mode)}
+        separate = {
+            name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY])
+            for name, one in own.items()
+            if STORED_KEY in one
+        }
     except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
         raise BadCheckpoint(f"the checkpoint's archive is not valid: {error!r}") from error
-    return Packed(tree, archive, separate)
+    borrowed = {name: entry for name, entry in found.items() if name not in tree}
+    return Packed(tree, archive, separate, borrowed, next(iter(own.values()), {}).get(PLACE_KEY))
+
+
+def _extract(store: Store, archive: str, directory: Path) -> dict[str, Mapping[str, str]]:
+    """Add an archive's members to the directory, and return their pax headers by name."""
+    taken, headers = scan(directory, STATE), {}
+    directories, links = {""}, []
+    with _content(store, archive) as file, tarfile.open(fileobj=file, mode="r|", encoding="utf-8") as tar:
+        for count, member in enumerate(tar):
+            parent, _, last = member.name.rpartition("/")
+            if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
+                raise BadCheckpoint(f"the checkpoint has the path {member.name!r}, which is outside its directory")
+            path, headers[member.name] = directory / member.name, member.pax_headers
+            if member.isdir():
+                if member.name not in taken or not stat.S_ISDIR(taken[member.name].mode):
+                    path.mkdir(mode=0o700 | member.mode & 0o777)
+                directories.add(member.name)
+            elif member.name in taken:
+                continue
+            elif member.issym():
+                links.append(member)  # Links are created last, so that no file is written through one.
+            elif STORED_KEY in member.pax_headers:
+                store.check_room(store.size(member.pax_headers[STORED_KEY]), member.name)
+                with _content(store, member.pax_headers[STORED_KEY]) as content:
+                    _write(content, path, member)
+            elif member.isreg():
+                _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
+    for member in links:
+        if member.name in directories:
+            raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
+        (directory / member.name).symlink_to(member.linkname)
+    return headers
 
 
 @contextlib.contextmanager

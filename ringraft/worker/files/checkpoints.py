@@ -5,16 +5,20 @@ the item's newest fencing token. So an interrupted save, or one from a replaced 
 
 A program may also be interrupted while it writes. A running program's directory is stored only when no file in it is
 open for writing and nothing has changed for ``QUIET_S``. After the program has ended, the directory is stored unless a
-signal may have interrupted a write.
+signal may have interrupted a write. For a save that was cut off between two files, see ``checkpoint_choice.py``.
+
+Each member of a gang stores the files that it wrote itself, and restores those of all members.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import heapq
 import logging
 import os
 import signal
+import stat
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -27,6 +31,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
+from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbered, state_files
 from ringraft.worker.files.checkpoint_files import (
     TEMPORARY_SUFFIXES,
     BadCheckpoint,
@@ -37,10 +42,10 @@ from ringraft.worker.files.checkpoint_files import (
     scan,
     unpack,
 )
+from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging, named_files
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
-from ringraft.worker.task import CHECKPOINT_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
@@ -54,8 +59,12 @@ HOLD_S: Final = 15.0
 
 That is the delay if its worker dies while saving.
 """
+STARTING_S: Final = 600.0
+"""For this long after a restore, a change to logs alone is no progress, so it does not replace the checkpoint."""
 FINAL_TRIES: Final = 3
 RETRY_S: Final = 1.0
+SEARCHED_FILES_MAX: Final = 8
+SEARCHED_BYTES_MAX: Final = 4 << 20
 
 
 class Checkpoints:
@@ -67,7 +76,7 @@ class Checkpoints:
     def __init__(
         self,
         item: Mapping[str, Any],
-        run_dir: Path,
+        directory: Path,
         user: User | None,
         staging: Staging,
         cluster: Cluster,
@@ -75,13 +84,17 @@ class Checkpoints:
     ) -> None:
         self._item = item
         self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
-        self._directory = run_dir / CHECKPOINT_DIRECTORY
+        self._directory = directory
         self._user = user
         self._staging = staging
         self._cluster = cluster
         self._note = note
-        self._may_save = not (item.get("gang") or {}).get("rank")
-        """In a gang, every member restores and only rank 0 saves."""
+        self._rank: int = (item.get("gang") or {}).get("rank") or 0
+        self._borrowed: Tree = {}
+        self._restored_state: Tree = {}
+        """The restored files that are not logs, until the first save."""
+        self._restored_s = 0.0
+        self._has_skipped_newest = False
         self._serial = 0
         self._packed: Packed | None = None
         """The newest save, whether or not the log has recorded it.
@@ -105,23 +118,58 @@ class Checkpoints:
         If the checkpoint cannot be fetched, the attempt fails, because starting over would overwrite it. Only the
         item's last attempt starts without it.
         """
-        if (saved := self._item.get("checkpoint")) is None:
+        if self._item.get("checkpoint") is None:
             return
-        missing = await self._staging.fetch(saved["files"], self._note)
+        choice = choose(self._item)
+        files = [name for save in choice.saves.values() for name in save["files"]]
+        missing = await self._staging.fetch(files, self._note)
         if missing and self._item["attempt"] + 1 < self._item.get("max_attempts", 1):
             raise TransferFailed(f"the checkpoint cannot be fetched: {next(iter(missing.values()))}")
         if missing:
             self._note(f"ringraft: starting without the checkpoint: {next(iter(missing.values()))}")
             return
-        self._directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._directory.mkdir(exist_ok=True)
         try:
-            store = self._staging.files.store
-            self._packed = await asyncio.to_thread(unpack, store, saved["files"][0], self._directory, self._user)
+            await in_thread(self._unpack, choice, notes := list[str]())
         except BadCheckpoint as error:
             raise StoreError(f"the checkpoint cannot be restored: {error}") from error
-        self._recorded, self._delivered = self._packed.tree, set(saved["files"])
+        for line in notes:
+            self._note(f"ringraft: {line}")
+        self._restored_s = time.monotonic()
         logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item["work_id"])
+
+    def _unpack(self, choice: Choice, notes: list[str]) -> None:
+        directory, own = self._directory, choice.saves.get(self._rank, {"files": [""]})["files"]
+        others = [save["files"][0] for rank, save in sorted(choice.saves.items()) if rank != self._rank]
+        self._packed = packed = unpack(self._staging.files.store, own[0], directory, self._user, others)
+        self._borrowed, self._delivered = packed.borrowed, set(own)
+        self._has_skipped_newest = self._rank in choice.skipped
+        why = "because an attempt has failed on the newest checkpoint without saving"
+        if choice.skipped:
+            why = why if choice.failures else "because not every rank has stored the newest"
+            notes.append(f"resuming from the previous checkpoint, {why}")
+        elif choice.is_trimmed and (name := last_numbered(scan(directory), may_be_file=not others)):
+            notes.append(f"resuming without {name}, {why}")
+            remove_tree(directory / name)
+            self._has_skipped_newest = True
+        elif choice.may_start_over:
+            notes.append(f"starting over in this last attempt, {why}, and there is no earlier one")
+            for path in directory.iterdir():
+                remove_tree(path)
+        if packed.place not in (None, os.path.realpath(directory)) and _names_path(directory, packed):
+            notes.append(
+                f"warning: the checkpoint names its former path {packed.place}, so a trainer may lose track of its "
+                "best model; give all workers the same data directory"
+            )
+        self._recorded = self._scan()
+        self._restored_state = state_files(self._recorded)
+
+    def _scan(self) -> Tree:
+        return scan(self._directory, borrowed=self._borrowed)
+
+    def _has_only_started(self, tree: Tree) -> bool:
+        """Whether the program has written nothing but logs since it has resumed."""
+        is_early = time.monotonic() - self._restored_s < STARTING_S
+        return is_early and bool(self._restored_state) and state_files(tree) == self._restored_state
 
     def start(self, pid: Callable[[], int | None], every_s: float) -> None:
         """Save the checkpoint directory every ``every_s`` while the program runs.
@@ -129,8 +177,11 @@ class Checkpoints:
         ``pid`` returns None until the program has started.
         """
         self._pid = pid
-        if self._may_save:
-            self._timer = asyncio.get_running_loop().call_later(every_s, self._begin_saving, every_s)
+        self._timer = asyncio.get_running_loop().call_later(self._pause_s(every_s), self._begin_saving, every_s)
+
+    def _pause_s(self, every_s: float) -> float:
+        """The members of a gang look at their directories at the same times, so that they store the same step."""
+        return every_s - time.time() % every_s if self._item.get("gang") else every_s
 
     def _begin_saving(self, every_s: float) -> None:
         self._saving = asyncio.create_task(self._save_periodically(every_s))
@@ -138,20 +189,20 @@ class Checkpoints:
     async def _save_periodically(self, every_s: float) -> None:
         while True:
             try:
-                if (tree := await self._settled_tree()) is not None:
+                if (tree := await self._settled_tree()) is not None and not self._has_only_started(tree):
                     await self._save(tree)
             except Changed:
                 continue
             except (BadCheckpoint, StoreError, TransferFailed, ClientError, OSError) as error:
                 self._warn(str(error))
-            await asyncio.sleep(every_s)
+            await asyncio.sleep(self._pause_s(every_s))
 
     async def _settled_tree(self) -> Tree | None:
         """Wait until the checkpoint directory has stopped changing, and return its listing.
 
         None if there is nothing new.
         """
-        before: Tree = await asyncio.to_thread(scan, self._directory)
+        before = await asyncio.to_thread(self._scan)
         replaced_before, rounds = None, 0
         while before and before != self._recorded:
             await asyncio.sleep(QUIET_S)
@@ -170,7 +221,7 @@ class Checkpoints:
 
     def _inspect(self) -> tuple[Tree, list[str]]:
         writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
-        return scan(self._directory), writing
+        return self._scan(), writing
 
     def has_files(self) -> bool:
         """Whether the checkpoint directory has any entry."""
@@ -184,7 +235,7 @@ class Checkpoints:
         """Stop the periodic saves, and record the checkpoint directory's files to detect an interrupted write later."""
         self.cancel_periodic()
         self._at_sigterm = {}, []
-        if self._may_save and self.has_files():
+        if self.has_files():
             with contextlib.suppress(BadCheckpoint, OSError):
                 self._at_sigterm = self._inspect()
 
@@ -198,7 +249,7 @@ class Checkpoints:
 
         Call this method when the lease has ended.
         """
-        if self._holding is None and self._may_save:
+        if self._holding is None and (not self._rank or self._item.get("grace_s") or self.has_files()):
             self._holding = asyncio.create_task(self._hold())
 
     async def _hold(self) -> None:
@@ -215,21 +266,22 @@ class Checkpoints:
         if self._holding is not None:
             self._holding.cancel()
 
-    async def finish(self, progress: Any, fatal_signal: int | None) -> None:
-        """Store the checkpoint directory of a stopped or failed program, and its last progress unless that is None."""
-        if not self._may_save:
-            return
+    async def save_last(self, fatal_signal: int | None) -> None:
+        """Store the checkpoint directory of a stopped or failed program."""
         self.cancel_periodic()
         if self._saving is not None:
             await asyncio.wait({self._saving})
         if self.has_files():
             await self._save_last(fatal_signal)
+
+    async def finish(self, progress: Any) -> None:
+        """Store the last progress unless that is None, and let the item be granted again."""
         body: dict[str, Any] = {}
         if self._holding is not None:
             self._holding.cancel()
             body["hold_s"] = 0
         with contextlib.suppress(TransferFailed, StoreError):
-            if progress is not None:
+            if progress is not None and not self._rank:
                 await self._staging.send(named_files(progress))
                 body["progress"] = progress
         try:
@@ -257,8 +309,8 @@ class Checkpoints:
         ended_ns = time.time_ns()
         for tries_left in reversed(range(FINAL_TRIES)):
             try:
-                tree = await asyncio.to_thread(scan, self._directory)
-                if not tree or tree == self._recorded:
+                tree = await asyncio.to_thread(self._scan)
+                if not tree or tree == self._recorded or (self._at_sigterm is None and self._has_only_started(tree)):
                     return
                 if (reason := self._why_torn(tree, fatal_signal, ended_ns)) is not None:
                     raise BadCheckpoint(f"it may be incomplete, because {reason}")
@@ -292,7 +344,7 @@ class Checkpoints:
             self._serial += 1
             origin, cancelled = Origin(self._item["work_id"], self._lease["token"], self._serial), threading.Event()
             uid = None if self._user is None else self._user.uid
-            packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled)
+            packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled, borrowed=self._borrowed)
             try:
                 self._packed = await asyncio.to_thread(packer.pack, tree, self._packed)
             finally:
@@ -303,9 +355,25 @@ class Checkpoints:
         await self._staging.send([name for name in files if name not in self._delivered])
         self._delivered.update(files)
         size = self._packed.size_bytes
-        await self._post({"checkpoint": {"serial": self._packed_serial, "files": files, "bytes": size}})
+        saved = {"serial": self._packed_serial, "files": files, "bytes": size}
+        try:
+            await self._post({"checkpoint": saved | self._circumstances(tree)})
+        except ApiError as error:
+            if error.code != "unknown_field":
+                raise
+            await self._post({"checkpoint": saved})  # To a voter of the previous release.
         self._recorded, self._noted = tree, None
+        self._restored_state, self._has_skipped_newest = {}, False
         logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
+
+    def _circumstances(self, tree: Tree) -> dict[str, Any]:
+        """What a later attempt needs to know in order to choose among the saves."""
+        found: dict[str, Any] = {"replaces_newest": True} if self._has_skipped_newest else {}
+        if self._item.get("gang"):
+            written_ns = max((entry.modified_ns for entry in state_files(tree).values()), default=0)
+            found["written_ms"] = max(0, written_ns // 1_000_000)
+            found["is_last"] = self._at_sigterm is not None and tree != self._at_sigterm[0]
+        return found
 
     async def _post(self, body: Mapping[str, Any]) -> None:
         # The request is idempotent. With an idempotency key, the client retries after a lost response.
@@ -318,6 +386,16 @@ class Checkpoints:
         if reason != self._noted:
             self._noted = reason
             self._note(f"ringraft: warning: the checkpoint was not stored: {reason}")
+
+
+def _names_path(directory: Path, packed: Packed) -> bool:
+    """Whether the start of one of the newest files has the path at which the checkpoint was written."""
+    files = [name for name, entry in packed.tree.items() if stat.S_ISREG(entry.mode)]
+    for name in heapq.nlargest(SEARCHED_FILES_MAX, files, key=lambda name: packed.tree[name].modified_ns):
+        with contextlib.suppress(OSError), (directory / name).open("rb") as file:
+            if os.fsencode(packed.place or "") in file.read(SEARCHED_BYTES_MAX):
+                return True
+    return False
 
 
 def open_for_writing(pid: int, directory: Path) -> list[str]:

@@ -17,7 +17,7 @@ from ringraft.worker.machine.user import User
 from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PROGRESS_FILE
+from ringraft.worker.task import METRICS_FILE, PROGRESS_FILE
 
 REPLACEABLE: Final = frozenset(
     {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
@@ -75,7 +75,7 @@ def file_variables(context: RunContext) -> dict[str, str]:
         "RINGRAFT_ERROR_FILE": f"{run}/{ERROR_FILE}",
         "RINGRAFT_PROGRESS_FILE": f"{run}/{PROGRESS_FILE}",
         "RINGRAFT_METRICS_FILE": f"{run}/{METRICS_FILE}",
-        "RINGRAFT_CHECKPOINT_DIR": f"{run}/{CHECKPOINT_DIRECTORY}",
+        "RINGRAFT_CHECKPOINT_DIR": str(context.checkpoint_dir),
         "RINGRAFT_OUTPUT_DIR": str(context.output),
     }
 

@@ -14,6 +14,7 @@ from ringraft.worker.files.workdir import Prepared
 from ringraft.worker.machine.user import User
 from ringraft.worker.process.cgroups import Groups
 from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.task import CHECKPOINT_DIRECTORY
 
 SCRATCH_DIRECTORY: Final = "work"
 COLLECTED_DIRECTORY: Final = "out"
@@ -48,11 +49,17 @@ class RunContext:
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The attempt's own variables: those of its gang, and its secrets."""
     launcher: Launcher = field(default_factory=Launcher)
+    checkpoint: Path | None = None
+    """The item's checkpoint directory, which exists. None means one inside ``run``."""
+
+    @property
+    def checkpoint_dir(self) -> Path:
+        return self.checkpoint or self.run / CHECKPOINT_DIRECTORY
 
     @property
     def sources(self) -> Sources:
         """The directories that may contain the program's artifacts."""
-        return Sources(self.run, self.scratch, self.output, self.collects, self.uid)
+        return Sources(self.run, self.scratch, self.output, self.collects, self.uid, self.checkpoint)
 
     @property
     def collects(self) -> bool:

@@ -26,6 +26,7 @@ from ringraft.base.payload import NotStorable, check_size, storable, storable_pr
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
 from ringraft.worker.executors import Executor
+from ringraft.worker.files.item_directories import SUFFIX, checkpoint_path
 from ringraft.worker.files.scratch import remove_short_links, remove_tree
 from ringraft.worker.files.staging import named_files
 from ringraft.worker.machine.user import owner
@@ -39,7 +40,7 @@ from ringraft.worker.process.run_context import (
     writable_home,
 )
 from ringraft.worker.reporting.logs import printable
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 
 logger = logging.getLogger(__name__)
 
@@ -95,7 +96,8 @@ def make_directories(context: RunContext) -> None:
     """Create the attempt's directory, with its scratch and checkpoint directories."""
     context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
     context.scratch.mkdir(exist_ok=True)
-    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
+    if context.checkpoint is None:
+        context.checkpoint_dir.mkdir(exist_ok=True)
 
 
 async def prepare_item(
@@ -115,6 +117,8 @@ async def prepare_item(
         # In this order: once the user owns the run directory, it could replace the output directory by a link.
         os.chown(context.output, context.user.uid, context.user.gid)
         context.user.chown_entries(context.run)
+        if context.checkpoint is not None:
+            context.user.chown_entries(context.checkpoint.parent)
 
 
 def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None:
@@ -134,13 +138,14 @@ def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -
         "entry_point": executor.entry_point,
         "scratch": str(context.scratch),
         "output_dir": str(context.output),
+        "checkpoint_dir": str(context.checkpoint_dir),
         "files": str(context.files),
         "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
         "reported": item.get("progress"),
         "campaign": item.get("campaign"),
     }
     if context.bundle is not None:
-        description["bundle"] = {"directory": str(context.bundle.directory), "shared": context.bundle.shared}
+        description["bundle"] = {"directory": str(context.bundle.directory), "shared": sorted(context.bundle.shared)}
     gang = item.get("gang")
     if gang is not None:
         description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
@@ -289,11 +294,14 @@ def noted_finish(directory: Path) -> Finished | None:
 def clear_leftovers(runs: Path) -> list[Leftover]:
     """Kill the processes left by the previous worker, remove their directories, and return the complete results.
 
-    The caller removes the directory of each returned result after spooling it.
+    The caller removes the directories of each returned result after spooling it.
     """
     found: list[Leftover] = []
     remove_short_links(runs)
-    for directory in sorted(runs.glob("*.*")):
+    # The checkpoint directories come last: a process may still write there, and an artifact may be a link into one.
+    for directory in sorted(runs.glob("*.*"), key=lambda path: (path.suffix == SUFFIX, path)):
+        if any(directory == checkpoint_path(runs, one.work_id).parent for one in found):
+            continue
         end_leftover(directory)
         item = read_json(directory / ITEM_FILE)
         work_id, _, token = directory.name.rpartition(".")

@@ -28,13 +28,12 @@ from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, SCRATCH_DIR
 from ringraft.worker.process.run_files import make_directories, prepare_process
 from ringraft.worker.process.session import Session, Variables
 from ringraft.worker.reporting.logs import ItemLog
-from ringraft.worker.task import CHECKPOINT_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
 IDLE_PER_SLOT: Final = 2
 """The limit on idle processes, for each slot. A training loop alternates between two or three kinds of item."""
-REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY, CHECKPOINT_DIRECTORY})
+REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY})
 
 
 @dataclass(slots=True, eq=False)
@@ -128,7 +127,7 @@ class WarmPool:
         await self._free_gpus(gpus, key)
         if (process := self._take(key)) is None:
             directory = context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
-            process = Warm(self, key, executor, replace(context, run=directory), gpus, share)
+            process = Warm(self, key, executor, replace(context, run=directory, checkpoint=None), gpus, share)
         try:
             if not _reuse_directory(process, context):
                 make_directories(context)

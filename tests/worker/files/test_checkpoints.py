@@ -171,3 +171,22 @@ async def test_an_entry_point_has_metrics_and_a_checkpoint_directory(make, clust
     assert "metrics.model cannot be stored" in output(worker)
     points = [one["points"] for path, body in cluster.calls if path == "/work/output" for one in body["updates"]]
     assert '0 0 0 {"step":1,"loss":"NaN"}' in points
+
+
+async def test_every_attempt_has_the_same_real_path_and_waits_for_the_one_before(make, cluster, tmp_path):
+    script = f"echo $(cd $d; pwd -P) $(ls $d) >>{tmp_path}/seen; touch $d/unsaved; wait_here"
+    await started(make, cluster, shell(script))
+    cluster.expire("a")
+    await until(lambda: len((tmp_path / "seen").read_text().splitlines()) == 2)
+    first, second = (line.split() for line in (tmp_path / "seen").read_text().splitlines())
+    assert first[0] == second[0]
+
+
+async def test_an_attempt_that_only_writes_a_log_does_not_replace_the_checkpoint(make, cluster, tmp_path):
+    script = "echo ready; [ -e $d/step ] || echo 1 >$d/step; date +%N >>$d/train.log; exit 1"
+    await started(make, cluster, shell(script))
+    await until(lambda: cluster.reports["fail"])
+    saved = cluster.items["a"]["checkpoint"]
+    cluster.add("a", "job", checkpoint=saved)
+    await until(lambda: len(cluster.reports["fail"]) == 2)
+    assert cluster.items["a"]["checkpoint"] == saved
