@@ -27,12 +27,21 @@ VARIABLE: Final = String(
     "a variable name of letters, digits and _ that does not start with RINGRAFT_",
 )
 FILE_NAME: Final = String(255, 1, r"^(?!\.\.?$)[^/\x00]+$", "a file name without a directory")
+SETUP_FILES: Final = Array(
+    String(4096, 1, r"^(?!/)(?!(.*/)?\.\.(/|$))[^\x00]+$", "a relative path inside the uploaded directory"),
+    MEMBERS_MAX,
+    1,
+)
+NEW_FIELDS: Final = ("setup_files", "directories")
+"""Workers of release 0.2 refuse these fields."""
 CONFIG: Final = Object(
     {
         "command": Field(Array(TEXT, ARGUMENTS_MAX, 1), "The program and its arguments.", required=True),
         "bundle": Field(SHA256, "The bundle (packed code) to unpack into the working directory."),
         "setup": Field(TEXT, "A shell command that runs once per worker in the bundle's directory."),
+        "setup_files": Field(SETUP_FILES, "The setup runs again only when one of these files or directories changes."),
         "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "The SHA-256 of each input file, by its file name."),
+        "directories": Field(Array(FILE_NAME, MEMBERS_MAX), "The names of the inputs that are packed directories."),
         "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The names of the input files that are made executable."),
         "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
         "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Environment variables to set from `worker.secrets`."),

@@ -65,10 +65,13 @@ class Artifact:
     """
 
 
-def completed(item: Item) -> Item:
-    """Return ``item``. Raises TransferError unless it is completed."""
-    if item["state"] != "COMPLETED":
-        raise TransferError(f"item {item['work_id']} is {item['state']}; only a completed item has artifacts")
+def downloadable(item: Item) -> Item:
+    """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
+    if item["state"] != "COMPLETED" and not item.get("partial_artifacts"):
+        raise TransferError(
+            f"item {item['work_id']} is {item['state']}; only a completed item has artifacts, "
+            "and no failed attempt has left a file"
+        )
     return item
 
 
@@ -95,7 +98,8 @@ def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
     wanted = []
     for item in items:
         paths = _Paths(to / (safe_name(item["work_id"]) or "item") if by_item else to)
-        for entry in item["artifacts"] if isinstance(item.get("artifacts"), list) else ():
+        listed = item.get("artifacts") or item.get("partial_artifacts")
+        for entry in listed if isinstance(listed, list) else ():
             sha256 = entry.get("sha256") if isinstance(entry, dict) else None
             if isinstance(sha256, str) and SHA256.match(sha256):
                 name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])

@@ -54,7 +54,7 @@ class Queue:
         inputs: Iterable[str | Path] = (), env: Mapping[str, Any] | None = None, secrets: Iterable[str] = (),
         array: str | Iterable[int] | None = None, each: runs.Each | None = None, commas: Commas | None = None,
         gpus: float | None = None, cpus: float | None = None, memory_gb: float | None = None, nodes: int = 1,
-        progress: runs.StepProgress | None = None, **fields: Unpack[ItemFields],
+        setup_files: Iterable[str | Path] = (), progress: runs.StepProgress | None = None, **fields: Unpack[ItemFields],
     ) -> Job:  # fmt: skip
         """Run a command on the workers, as ``ringraft run`` does with the options of the same names.
 
@@ -62,7 +62,7 @@ class Queue:
         rows as mappings. A wrong argument raises ValueError before any item is added.
         """
         submission = await asyncio.to_thread(
-            runs.Submission.of, command, workdir, setup, inputs, env or {}, secrets, array, each, commas
+            runs.Submission.of, command, workdir, setup, inputs, env or {}, secrets, array, each, commas, setup_files
         )
         scheduling = runs.with_resources(_item("", None, fields), gpus, cpus, memory_gb, nodes)
         return await runs.submit(self.client, submission, scheduling, progress)
@@ -170,12 +170,13 @@ class Queue:
     ) -> list[Path]:
         """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``. Returns the files' paths.
 
-        Only the completed items of a group have artifacts. Also raises TransferError and OSError.
+        An item that has not completed gives the files that its failed attempts left.
+        Also raises TransferError and OSError.
         """
         if (work_id is None) == (group is None):
             raise ValueError("give either work_id or group")
         if group is None:
-            items = [artifacts.completed(await self.client.get(f"/work/item/{work_id}"))]
+            items = [artifacts.downloadable(await self.client.get(f"/work/item/{work_id}"))]
         else:
             items = await artifacts.group_items(self.client, group)
         wanted = artifacts.plan(items, Path(to), by_item=group is not None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import re
 import secrets
 import stat
@@ -17,8 +18,9 @@ from typing import Any, Final
 
 import msgpack
 
-from ringraft.base import approval, run_config
+from ringraft.base import approval, packed_directory, run_config
 from ringraft.base.bundle import BundleError, pack
+from ringraft.base.filenames import safe_name
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
 from ringraft.client.batches import add_items
@@ -26,12 +28,13 @@ from ringraft.client.cluster import Client
 from ringraft.client.dev_cluster import approval_directory
 from ringraft.client.errors import ApiError
 from ringraft.client.records import Job
-from ringraft.client.transfer import put_file
+from ringraft.client.transfer import Progress, put_file
 
 ARRAY_ITEMS_MAX: Final = 10_000
 """The most items in a job array. It equals the default of ``queue.group_items_max``, the size limit of a group."""
 CONFIG_BYTES_MAX: Final = 65_536
 LARGE_INPUT_BYTES: Final = 8 << 20
+LARGE_INPUT_FILES: Final = 1000
 CODE_SINCE: Final = 6
 """The version of the Raft log's command format that added users' games and ``ringraft run`` items."""
 SUBMIT_STEP: Final = "items"
@@ -56,17 +59,25 @@ class Submission:
     def of(
         cls, command: Sequence[str], workdir: str | Path | None, setup: str | None, inputs: Iterable[str | Path],
         env: Mapping[str, Any], secret_names: Iterable[str], array: str | Iterable[int] | None, each: Each | None,
-        commas: Commas | None = None,
+        commas: Commas | None = None, setup_files: Iterable[str | Path] = (),
     ) -> Submission:  # fmt: skip
         """Validate the arguments and read the rows of ``each``. Raises ValueError. Does blocking file I/O."""
-        if isinstance(command, str) or isinstance(inputs, str | Path) or isinstance(secret_names, str):
-            raise ValueError("command, inputs and secrets are lists; for a shell command write ['sh', '-c', TEXT]")
+        if isinstance(command, str) or any(isinstance(one, str | Path) for one in (inputs, secret_names, setup_files)):
+            raise ValueError(
+                "setup_files, command, inputs and secrets are lists; for a shell command write ['sh', '-c', TEXT]"
+            )
         if array is not None and each is not None:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
         common = _common_config(command, setup, env, secret_names)
         found = cls([common], None if workdir is None else Path(workdir), _inputs_by_name(inputs))
-        if executable := [name for name, path in found.inputs.items() if path.stat().st_mode & stat.S_IXUSR]:
-            common["executable"] = executable
+        files = {name: path for name, path in found.inputs.items() if path.is_file()}
+        listed = {
+            "executable": [name for name, path in files.items() if path.stat().st_mode & stat.S_IXUSR],
+            "directories": [name for name in found.inputs if name not in files],
+            "setup_files": _setup_files(setup_files, setup, found.workdir),
+        }
+        common |= {name: names for name, names in listed.items() if names}
+        _check(common, found.inputs)
         if found.workdir is not None and not found.workdir.is_dir():
             raise ValueError(f"--workdir {workdir} is not a directory")
         used = {
@@ -91,7 +102,7 @@ class Submission:
             for argument in command
             if not argument.startswith("/")
             and _is_file(Path(argument))
-            and argument.removeprefix("./") not in self.inputs
+            and argument.removeprefix("./").partition("/")[0] not in self.inputs
             and not (self.workdir is not None and _is_file(self.workdir / argument))
         ]
 
@@ -142,13 +153,27 @@ def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
 def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
     by_name: dict[str, Path] = {}
     for path in map(Path, inputs):
-        if not path.is_file():
-            why = "is a directory; use --workdir, or pack it with tar" if path.is_dir() else "is not a file"
-            raise ValueError(f"--input {path} {why}")
-        if not by_name.setdefault(path.name, path).samefile(path):
-            raise ValueError(f"--input {by_name[path.name]} and {path} have the same name; rename one")
+        if not (path.is_file() or path.is_dir()):
+            raise ValueError(f"--input {path} is not a file or a directory")
+        name = os.path.basename(os.path.abspath(path))
+        if not by_name.setdefault(name, path).samefile(path):
+            raise ValueError(f"--input {by_name[name]} and {path} have the same name; rename one")
     _check({"command": [""]}, by_name)
     return by_name
+
+
+def _setup_files(given: Iterable[str | Path], setup: str | None, workdir: Path | None) -> list[str]:
+    """The paths relative to ``workdir``. Each may be given in that form, or as a path from the current directory."""
+    names = set()
+    for path in map(Path, given):
+        if not setup or workdir is None:
+            raise ValueError(f"--setup-file {path} needs --setup and --workdir")
+        found = workdir / path if os.path.lexists(workdir / path) else path
+        name = os.path.relpath(Path(os.path.realpath(found.parent), found.name), os.path.realpath(workdir))
+        if not os.path.lexists(found) or name.partition("/")[0] in (".", ".."):
+            raise ValueError(f"--setup-file {path} is not a file or a directory inside --workdir {workdir}")
+        names.add(name)
+    return sorted(names)
 
 
 def _indexes(array: str | Iterable[int]) -> list[int]:
@@ -310,15 +335,37 @@ async def _upload(client: Client, submission: Submission, report: StepProgress) 
             archive = Path(scratch) / "bundle.tar"
             # A large input inside the working directory is left out of the archive, so that it is uploaded only once. A
             # small one is included, because the setup command may read it.
-            large = [name for name, path in submission.inputs.items() if path.stat().st_size > LARGE_INPUT_BYTES]
+            large = [name for name, path in submission.inputs.items() if await asyncio.to_thread(_is_large, path)]
+            needed = submission.configs[0].get("setup_files", ())
             try:
-                await asyncio.to_thread(pack, submission.workdir or Path(scratch), archive, left_out=large)
+                directory = submission.workdir or Path(scratch)
+                bundle = await asyncio.to_thread(pack, directory, archive, left_out=large, setup_files=needed)
             except BundleError as error:
                 raise ValueError(str(error)) from None
+            submission.warnings += bundle.warnings
             files["bundle"] = await put_file(client, archive, partial(report, "bundle"))
     for name, path in submission.inputs.items():
-        files.setdefault("inputs", {})[name] = await put_file(client, path, partial(report, f"input {name}"))
+        files.setdefault("inputs", {})[name] = await _upload_input(client, name, path, partial(report, f"input {name}"))
     return files
+
+
+async def _upload_input(client: Client, name: str, path: Path, progress: Progress) -> str:
+    if await asyncio.to_thread(path.is_file):
+        return await put_file(client, path, progress)
+    with tempfile.TemporaryDirectory(prefix="ringraft-input-") as scratch:
+        archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
+        try:
+            await asyncio.to_thread(packed_directory.pack, path, name, archive)
+        except packed_directory.BadDirectory as error:
+            raise ValueError(f"--input {path}: {error}") from None
+        return await put_file(client, archive, progress)
+
+
+def _is_large(path: Path) -> bool:
+    files = [path] if path.is_file() else list(islice(path.rglob("*"), LARGE_INPUT_FILES + 1))
+    return (
+        len(files) > LARGE_INPUT_FILES or sum(one.stat().st_size for one in files if one.is_file()) > LARGE_INPUT_BYTES
+    )
 
 
 def _approve(client: Client, items: list[dict[str, Any]]) -> None:

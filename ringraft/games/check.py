@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 
 from ringraft.base import bundle
 from ringraft.base.endings import AttemptFailure
+from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import manifest, stage
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
@@ -32,6 +33,7 @@ from ringraft.worker.process.run_files import Finished
 from ringraft.worker.process.supervisor import Program
 from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.logs import ItemLog
+from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.task import artifact
 
 GAMES: Final = 4
@@ -105,7 +107,7 @@ def check(source: Path, options: Options) -> Report:
             report.game = game.name
             gate = "" if game.gate else "; no gate"
             report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}{gate}"))
-            packed = bundle.pack(source, root / "bundle.tar")
+            packed = bundle.pack(source, root / "bundle.tar", setup_files=game.setup_files)
             bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
             bundle.unpack(root / "bundle.tar", root / "bundle")
         except ManifestError as error:
@@ -115,7 +117,7 @@ def check(source: Path, options: Options) -> Report:
             report.steps.append(Step("bundle", "failed", str(error)))
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
-        report.warnings += (*_unused_placeholders(game), *_gate_warnings(game))
+        report.warnings += (*packed.warnings, *_unused_placeholders(game), *_gate_warnings(game))
         trial = _Trial(source, root, game, options, report)
         if trial.setup():
             for players in game.players:
@@ -181,6 +183,12 @@ class _Trial:
         setup = stage.setup_of(self._bundle)
         if setup is None:
             return True
+        own = inherited_environment()
+        setup = replace(setup, secret_values={name: own[name] for name in setup.secrets if name in own})
+        for name in (name for name in setup.secrets if name not in own):
+            self._report.warnings.append(
+                f"the setup runs without its secret {name}; set the variable {name} to give it"
+            )
         unpacked = set(workdir.list_tree(self._bundle))
         self._options.on_step("setup")
         started = time.monotonic()
@@ -188,7 +196,7 @@ class _Trial:
             step = Step("setup", "failed", self._explained(f"setup failed: {fault}", setup.command))
         else:
             step = Step("setup", "ok", " ".join(setup.command))
-            self._prepared = workdir.choose_shared(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS)
+            self._prepared = workdir.survey(self._bundle, unpacked)
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
 
@@ -376,6 +384,7 @@ class _Trial:
         """Run the setup. Returns its error, or None."""
         context = replace(self._context(), workdir=self._bundle, bundle=None)
         with self._log() as log:
+            log.redactor = Redactor(setup.secret_values.values())
             try:
                 fault = await run_setup(setup, context, log, None)
             finally:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_S, REQUIREMENTS, TIMEOUT_S
+from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
 from ringraft.base.schema import (
     Anything,
     Array,
@@ -104,6 +105,8 @@ _GAME: Final = Object(
             Array(Integer(PLAYERS_MIN, PLAYERS_MAX), VALUES_MAX, 1), fix="write 2, or a list such as [2, 3, 4]"
         ),
         "setup": Field(Anything()),
+        "setup_files": Field(SETUP_FILES, fix="write a list of paths such as [pyproject.toml, uv.lock]"),
+        "setup_secrets": Field(Array(VARIABLE, SECRETS_MAX), fix="write a list of names in worker.secrets"),
         "env": _ENV,
         "params": Field(Map(Anything(), VALUES_MAX, _PARAMETER), fix="write a map of name: default"),
         "agents": Field(
@@ -174,6 +177,9 @@ class Manifest:
     stages: Mapping[str, Stage]
     gate: bool = True
     """Whether a new model must beat the best one to replace it."""
+    setup_files: tuple[str, ...] = ()
+    """The files and directories that the setup depends on. Empty means the whole bundle."""
+    setup_secrets: tuple[str, ...] = ()
     has_new_fields: bool = False
     """Whether it has a field or placeholder that workers of release 0.2 refuse."""
 
@@ -219,6 +225,8 @@ def parse(data: bytes) -> Manifest:
         agents=tuple(fields.get("agents", ["random"])),
         stages={name: _stage(name, fields[name], players) for name in PLACEHOLDERS if name in fields},
         gate=fields.get("gate", True),
+        setup_files=tuple(fields.get("setup_files", ())),
+        setup_secrets=tuple(fields.get("setup_secrets", ())),
         has_new_fields=_has_new_fields(fields),
     )
 
@@ -227,7 +235,9 @@ def _has_new_fields(game: Mapping[str, Any]) -> bool:
     train = _command(game["train"]["command"]) if "train" in game else ()
     names = {name for argument in train for name in commands.placeholders(argument)}
     return (
-        "gate" in game or "data" in _map_at(game, "selfplay") or not names.isdisjoint(("state", "files_list", *TOTALS))
+        not game.keys().isdisjoint(("gate", "setup_files", "setup_secrets"))
+        or "data" in _map_at(game, "selfplay")
+        or not names.isdisjoint(("state", "files_list", *TOTALS))
     )
 
 
@@ -287,6 +297,9 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         _command(game.get("setup", "true"))
     except ValueError as error:
         yield "setup", str(error)
+    for name in ("setup_files", "setup_secrets"):
+        if name in game and "setup" not in game:
+            yield name, "has no effect without a setup; add a line such as 'setup: [uv, sync]'"
     if not PLACEHOLDERS.keys() & game.keys():
         yield "stages", f"no stage is defined; add one of {', '.join(PLACEHOLDERS)} with a command under it"
     patterns = _map_at(game, "selfplay").get("data")

@@ -16,11 +16,12 @@ from typing import Any, Final, cast
 
 import msgpack
 
+from ringraft.base import packed_directory
 from ringraft.base.filenames import safe_name
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
-from ringraft.games import model_directory, repeats
+from ringraft.games import repeats
 from ringraft.worker.files.artifacts import data_matcher
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
@@ -115,12 +116,12 @@ class Run:
         out, packing = self.out.resolve(), self.result_file.with_name("model-directory.tar")
         name = "model" if directory == out else safe_name(directory.name)
         try:
-            files = model_directory.pack(directory, name, packing)
-        except (model_directory.BadModel, StoreError) as error:
+            files = packed_directory.pack(directory, name, packing, open_own)
+        except (packed_directory.BadDirectory, StoreError) as error:
             raise WrongResult(f"{self.stage} named the directory {shown(name)} as its model, but {error}") from None
         for path in list(out.iterdir()) if directory == out else [directory]:
             remove_tree(path)
-        archive = out / safe_name(name + model_directory.SUFFIX)
+        archive = out / safe_name(name + packed_directory.SUFFIX)
         while os.path.lexists(archive):
             archive = out / f"_{archive.name}"
         packing.rename(archive)

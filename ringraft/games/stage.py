@@ -16,10 +16,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base import schema
+from ringraft.base import packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import command, manifest, model_directory
+from ringraft.games import command, manifest
 from ringraft.games.manifest import FILE_NAME, TOTALS, Manifest, ManifestError, Stage
 from ringraft.games.results import COUNTS, Run, stored, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
@@ -71,7 +71,7 @@ def is_warm(work_type: str, directory: Path) -> bool:
 def setup_of(directory: Path) -> Setup | None:
     """The setup command of the game that is unpacked in ``directory``. Raises ManifestError."""
     game = manifest.load(directory)
-    return None if game.setup is None else Setup(game.setup, game.env)
+    return None if game.setup is None else Setup(game.setup, game.env, game.setup_files, game.setup_secrets)
 
 
 def with_stage(executor: Executor) -> Executor:
@@ -142,12 +142,12 @@ class _Item:
         """The path of a model's file or directory. Raises FileMissing, ArgumentError."""
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
-        if not self.stage.warm and not model_directory.is_packed(path):
+        if not self.stage.warm and not packed_directory.is_packed(path):
             return str(path)
         models = (self.task.directory.parent if self.stage.warm else self.run_dir) / "models"
         try:
             return str(_kept(path, models / sha256.lower()))
-        except model_directory.BadModel as error:
+        except packed_directory.BadDirectory as error:
             raise ArgumentError(f"the model {sha256} cannot be unpacked: {error}") from None
 
     def model(self) -> str:
@@ -327,11 +327,11 @@ def _kept(staged: Path, directory: Path) -> Path:
 
     For a warm command it outlasts the item, so that the command can cache it by path.
     """
-    if model_directory.is_packed(staged):
+    if packed_directory.is_packed(staged):
         if not directory.is_dir() or not any(directory.iterdir()):
             shutil.rmtree(partial := directory.with_suffix(".part"), ignore_errors=True)
             partial.mkdir(parents=True)
-            model_directory.unpack(staged, partial, is_read_only=True)
+            packed_directory.unpack(staged, partial, is_read_only=True)
             partial.rename(directory)
         path = min(directory.iterdir(), key=lambda each: not each.is_dir())
     elif not (path := directory / staged.name).exists():

@@ -32,12 +32,25 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
         isolates_gpus=True,
         refusal=None if approved_dir is None else partial(_unapproved, approved_dir),
         secrets=partial(_read_secrets, files),
-        bind=_with_bundle,
+        bind=partial(_with_bundle, files),
     )
-    return replace(executors, bundled={**executors.bundled, RUN_TYPE: executor}, secrets=tuple(sorted(files)))
+    games = {name: _with_setup_secrets(each, files) for name, each in executors.bundled.items()}
+    return replace(executors, bundled={**games, RUN_TYPE: executor}, secrets=tuple(sorted(files)))
 
 
-def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
+def _with_setup_secrets(executor: Executor, files: Mapping[str, Path]) -> Executor:
+    """Return the executor with a ``setup`` that also reads the setup's secrets, and so may raise SecretMissing."""
+    if (read := executor.setup) is None:
+        return executor
+
+    def with_secrets(directory: Path) -> Setup | None:
+        setup = read(directory)
+        return setup and replace(setup, secret_values=_read_secrets(files, {"secrets": setup.secrets}))
+
+    return replace(executor, setup=with_secrets)
+
+
+def _with_bundle(files: Mapping[str, Path], executor: Executor, config: Mapping[str, Any]) -> Executor:
     """Return the executor for one item, with the item's bundle (its uploaded working directory) and setup command.
 
     The worker caches a bundle after its setup, so each combination of bundle and setup gets its own cache key.
@@ -51,10 +64,13 @@ def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
     shared = {
         name: text for name, text in config.get("env", {}).items() if varying.isdisjoint(run_config.placeholders(text))
     }
-    setup = Setup(("sh", "-c", config["setup"]), shared)
-    variant = hashlib.sha256(json.dumps([config["setup"], shared], sort_keys=True).encode()).hexdigest()
+    depends_on, names = tuple(config.get("setup_files", ())), tuple(config.get("secrets", ()))
+    setup = Setup(("sh", "-c", config["setup"]), shared, depends_on, names)
+    described = [config["setup"], shared, depends_on, sorted(names)]
+    variant = hashlib.sha256(json.dumps(described, sort_keys=True).encode()).hexdigest()
     # Keep the key short. It is part of the paths in a virtual environment's #! lines, whose length is limited.
-    return replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
+    bound = replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
+    return _with_setup_secrets(bound, files)
 
 
 def _read_secrets(files: Mapping[str, Path], config: Mapping[str, Any]) -> dict[str, str]:

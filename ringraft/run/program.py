@@ -4,22 +4,33 @@ from __future__ import annotations
 
 import os
 import shutil
+import tempfile
 from pathlib import Path
 from typing import Any
 
-from ringraft.base import run_config
+from ringraft.base import packed_directory, run_config
 from ringraft.games.results import Run, stored
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.plan import Command, Note, Steps
 from ringraft.worker.process.fork_server import RESULT_FILE
-from ringraft.worker.task import Task
+from ringraft.worker.task import ArgumentError, Task
 
 
 def plan(task: Task, note: Note) -> Steps[dict[str, Any]]:
-    """Run the item's command and return its result. Raises FileMissing or WrongResult."""
+    """Run the item's command and return its result. Raises FileMissing or WrongResult.
+
+    An input replaces a file of the bundle with the same name.
+    """
     config, out = task.config, task.output_dir.absolute()
     for name, sha256 in config.get("inputs", {}).items():
-        _place(task.file(sha256), task.directory / name, is_executable=name in config.get("executable", ()))
+        target = task.directory / name
+        if target.is_dir() and not target.is_symlink():
+            shutil.rmtree(target)
+        target.unlink(missing_ok=True)
+        if name in config.get("directories", ()):
+            _unpack(task.file(sha256), target)
+        else:
+            _place(task.file(sha256), target, is_executable=name in config.get("executable", ()))
     values = run_config.values_of(config, str(out))
     variables = {name: run_config.fill(text, values) for name, text in config.get("env", {}).items()}
     variables["RINGRAFT_WORK_ID"] = task.work_id
@@ -31,11 +42,16 @@ def plan(task: Task, note: Note) -> Steps[dict[str, Any]]:
     return stored(Run("the command", task.directory, out, result_file, output).optional(), note)
 
 
+def _unpack(archive: Path, target: Path) -> None:
+    parent = Path(tempfile.mkdtemp(dir=target.parent))
+    try:
+        packed_directory.unpack(archive, parent, is_read_only=True).rename(target)
+    except packed_directory.BadDirectory as error:
+        raise ArgumentError(f"the input {target.name} is not a packed directory: {error}") from None
+    parent.rmdir()
+
+
 def _place(staged: Path, target: Path, *, is_executable: bool) -> None:
-    """Put an input into the working directory. It replaces a file of the bundle with the same name."""
-    if target.is_dir() and not target.is_symlink():
-        shutil.rmtree(target)
-    target.unlink(missing_ok=True)
     try:
         if is_executable:
             staged.chmod(0o555)  # This changes only the attempt's own copy.

@@ -87,6 +87,11 @@ class Setup:
 
     command: tuple[str, ...]
     environment: Mapping[str, str] = field(default_factory=dict)
+    files: tuple[str, ...] = ()
+    """The files and directories of the bundle that it depends on. Empty means all."""
+    secrets: tuple[str, ...] = ()
+    """The names of the secrets that it gets."""
+    secret_values: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

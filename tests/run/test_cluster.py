@@ -419,3 +419,100 @@ def test_a_wrong_config_is_refused_with_its_field(queue):
         queue.add(RUN_TYPE, {"command": "echo hello"})
     with pytest.raises(ApiError, match=r"/config/inputs/\.\."):
         queue.add(RUN_TYPE, {"command": ["true"], "inputs": {"..": "0" * 64}})
+
+
+def write(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    return root
+
+
+def ran(queue, command, **options):
+    [item] = queue.wait_all(queue.run(command, **options), wait_s=END_S)
+    return item
+
+
+INSTALL = """
+echo ran >> $COUNT; echo "key $API_KEY"; [ -n "$API_KEY" ]
+$PYTHON -m venv --without-pip .venv; site=$(echo .venv/lib/*/site-packages)
+echo $PWD/src > $site/project.pth
+printf '#!%s\nimport project\n' $PWD/.venv/bin/python > .venv/bin/train; chmod +x .venv/bin/train
+mkdir $site/large; cd $site/large; seq 1001 | xargs touch; echo installed > data
+"""
+"""Leaves what an installer does for an editable project with one script and one large dependency."""
+
+
+def test_an_edit_reuses_the_setup_and_each_item_has_its_own_environment(queue, tmp_path):
+    project = write(tmp_path / "project", {"install.sh": INSTALL, "lock": "1"})
+
+    def run(version, script=".venv/bin/train"):
+        write(project, {"src/project.py": f"print('{{\"version\": {version}}}')"})
+        item = ran(
+            queue, ["sh", "-ec", script], workdir=project, setup="sh -e install.sh", secrets=["API_KEY"],
+            setup_files=["install.sh", project / "lock"], env={"COUNT": tmp_path / "count", "PYTHON": sys.executable},
+        )  # fmt: skip
+        assert item.result == {"version": version}, item.error
+        return len((tmp_path / "count").read_text().split()), queue.logs(item.work_id)
+
+    site = "$(echo .venv/lib/*/site-packages)"
+    count, output = run(1, f".venv/bin/train; echo /nowhere > {site}/project.pth; rm {site}/large/data")
+    assert count == 1 and "key ***" in output
+    assert run(1, f"grep -q installed {site}/large/data; .venv/bin/train")[0] == 1
+    assert run(2, f"chmod u+w {site}/large/data; echo damaged > {site}/large/data; .venv/bin/train")[0] == 1
+    count, output = run(3, f"grep -q installed {site}/large/data; .venv/bin/train")
+    assert count == 2 and "an earlier item wrote into its file" in output
+    write(project, {"lock": "2"})
+    assert run(3)[0] == 3
+
+
+def test_a_setup_that_changes_other_files_is_not_reused(queue, tmp_path):
+    options = {"workdir": tmp_path, "setup": "sed -i s/x/1/ result", "setup_files": ["lock"], "target_node": "code"}
+    for name in "ab":
+        write(tmp_path, {"lock": "", "result": f'{{"{name}": x}}'})
+        item = ran(queue, ["cat", "result"], **options)
+        assert item.result == {name: 1}
+    assert "because it changed result, which is not a setup file" in queue.logs(item.work_id)
+    with pytest.raises(ValueError, match="--setup-file other is not a file"):
+        queue.run(["true"], **options | {"setup_files": ["other"]})
+    write(tmp_path, {".gitignore": "lock"})
+    with pytest.raises(ValueError, match="the setup file lock is not in the bundle"):
+        queue.run(["true"], **options)
+
+
+def test_an_input_may_be_a_directory(queue, tmp_path):
+    data = write(tmp_path / "données 1", {".gitignore": "*", "a/b.json": '{"found": true}'})
+    assert ran(queue, ["cat", "données 1/a/b.json"], inputs=[f"{data}/"]).result == {"found": True}
+
+
+@pytest.mark.parametrize("fault", ["exit 1", "ln -s /etc/passwd $1/link", "echo '[' > $RINGRAFT_RESULT_FILE"])
+def test_the_model_of_a_failed_item_can_be_downloaded(cluster, queue, tmp_path, fault):
+    script = f"echo weights > $1/model.pt; {fault}"
+    item = ran(queue, ["sh", "-c", script, "sh", "{out}"], max_attempts=1)
+    assert (item.raw["state"], item.raw["artifacts"]) == ("FAILED", None)
+    assert "did not complete" in cluster.cli("work", "download", item.work_id, "--to", tmp_path).stderr
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"model.pt": "weights\n"}
+
+
+def test_a_save_that_was_cut_off_between_two_files_is_passed_over(queue):
+    script = """
+        cd $RINGRAFT_CHECKPOINT_DIR
+        save() { mkdir checkpoint-$1; echo $1 > checkpoint-$1/model; [ $2 ] || echo $1 > checkpoint-$1/state; }
+        [ -e checkpoint-100 ] || { save 100; save 200 half; exit 1; }
+        step=$(cat $(ls | tail -1)/state) && echo "{\\"resumed\\": $step}"
+    """
+    item = ran(queue, ["sh", "-c", script])
+    assert item.result == {"resumed": 100}
+    assert "resuming without checkpoint-200" in queue.logs(item.work_id)
+
+
+def test_every_rank_finds_the_shards_of_all_and_its_own_first(queue, tmp_path):
+    script = f"""
+        cd $RINGRAFT_CHECKPOINT_DIR
+        if [ ! -e own ]; then echo $RANK | tee own > shard-$RANK; touch {tmp_path}/$RANK
+            until [ -e {tmp_path}/0 -a -e {tmp_path}/1 ]; do sleep 0.05; done; exit 1; fi
+        echo $(cat own shard-*) > {tmp_path}/new.$RANK; mv {tmp_path}/new.$RANK {tmp_path}/seen.$RANK
+        until [ -e {tmp_path}/seen.1 ]; do sleep 0.05; done
+    """
+    ran(queue, ["sh", "-c", "trap '' TERM;" + script], nodes=2)
+    assert [(tmp_path / f"seen.{rank}").read_text() for rank in (0, 1)] == ["0 0 1\n", "1 0 1\n"]

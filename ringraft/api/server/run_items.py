@@ -10,7 +10,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
 from ringraft.state.encoding.versions import RUN_SINCE
-from ringraft.state.scheduling.run_items import run_requirements
+from ringraft.state.scheduling.run_items import NEW_WORKER_SINCE, run_requirements
 from ringraft.state.tables import Tables
 
 
@@ -47,4 +47,7 @@ def admit(
     if tables is not None and tables.version < RUN_SINCE:
         # Refused here and not only at the leader, since a leader of the previous release would accept it unmarked.
         raise Problem("upgrading", "`ringraft run` works once every voter is upgraded; see `ringraft node members`")
-    return run_requirements(requirements, config.get("secrets", ()))
+    new = [name for name in run_config.NEW_FIELDS if name in config]
+    if new and tables is not None and tables.version < NEW_WORKER_SINCE:
+        raise Problem("upgrading", f"{new[0]} works once every voter is upgraded; see `ringraft node members`")
+    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=bool(new))

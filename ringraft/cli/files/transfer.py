@@ -89,14 +89,15 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 
 @click.command()
 @click.argument("work_id", required=False, shell_complete=completion.work_ids)
-@click.option("--group", help="All completed items of this group, each into DIR/WORK_ID.")
+@click.option("--group", help="All items of this group, each into DIR/WORK_ID.")
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", metavar="DIR",
               help="The directory to write into. Default: the current one.")  # fmt: skip
 @cluster_command
 async def download(target: Target, work_id: str | None, group: str | None, to: Path) -> int:
     """Download the artifacts of an item or a group.
 
-    Run the command again to resume an interrupted download.
+    An item that has not completed gives the files that its failed attempts left. Run the command again to resume an
+    interrupted download.
 
     \b
     Examples:
@@ -109,12 +110,15 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
         raise click.UsageError("give either one work id or --group")
     async with target.client() as client:
         if work_id is not None:
-            found = [artifacts.completed(await items.read(client, work_id))]
+            found = [artifacts.downloadable(await items.read(client, work_id))]
         else:
             found = await artifacts.group_items(client, str(group))
         with local_files(), transfer_bar(work_id or str(group)) as progress:
             saved = await artifacts.download(client, artifacts.plan(found, to, by_item=work_id is None), to, progress)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
+    if partial := sorted({one.work_id for one in saved}.intersection(incomplete)):
+        names = ", ".join(partial[:5]) + (f" and {len(partial) - 5} more" if len(partial) > 5 else "")
+        echo_err(f"warning: the files of {names} are from attempts that did not complete, and may be unfinished")
     if target.as_json:
         rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
         print_json({"items": rows, "not_completed": incomplete})

@@ -62,6 +62,8 @@ async def add(target: Target, directory: Path) -> int:
     with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
         archive = Path(scratch) / "bundle.tar"
         game, bundle = await asyncio.to_thread(_pack, directory, archive)
+        for warning in bundle.warnings:
+            echo_err(f"warning: {warning}")
         async with target.client() as client:
             await check_may_upload_code(client, "adding a game")
             approved = await asyncio.to_thread(approval_directory, target.addresses)
@@ -90,7 +92,7 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
 
     try:
         game = manifest.load(directory)
-        bundle = pack(directory, archive)
+        bundle = pack(directory, archive, setup_files=game.setup_files)
         read_member(archive, manifest.FILE_NAME, manifest.BYTES_MAX)
     except (manifest.ManifestError, BundleError) as error:
         raise CommandFailed(ExitCode.USAGE, str(error)) from None

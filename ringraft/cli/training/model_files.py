@@ -7,12 +7,12 @@ import os
 import tempfile
 from pathlib import Path
 
+from ringraft.base import packed_directory
 from ringraft.base.filenames import safe_name
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client import Client
 from ringraft.client.transfer import get_file, put_file
 from ringraft.data.store import StoreError
-from ringraft.games import model_directory
 
 
 async def put_model(client: Client, path: Path) -> str:
@@ -21,10 +21,10 @@ async def put_model(client: Client, path: Path) -> str:
         return await put_file(client, path)
     with tempfile.TemporaryDirectory(prefix="ringraft-model-") as scratch:
         name = safe_name((await asyncio.to_thread(path.resolve)).name) or "model"
-        archive = Path(scratch, safe_name(name + model_directory.SUFFIX))
+        archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
         try:
-            await asyncio.to_thread(model_directory.pack, path, name, archive)
-        except (model_directory.BadModel, StoreError) as error:
+            await asyncio.to_thread(packed_directory.pack, path, name, archive)
+        except (packed_directory.BadDirectory, StoreError) as error:
             raise CommandFailed(ExitCode.USAGE, f"the directory {path} cannot be a model: {error}") from None
         return await put_file(client, archive)
 
@@ -37,10 +37,10 @@ async def get_model(client: Client, sha256: str, to: Path) -> Path:
 
 
 def _place(path: Path, to: Path) -> Path:
-    if model_directory.is_packed(path):
+    if packed_directory.is_packed(path):
         try:
-            path = model_directory.unpack(path, Path(tempfile.mkdtemp(dir=path.parent)))
-        except model_directory.BadModel as error:
+            path = packed_directory.unpack(path, Path(tempfile.mkdtemp(dir=path.parent)))
+        except packed_directory.BadDirectory as error:
             raise CommandFailed(ExitCode.ERROR, f"the model cannot be unpacked: {error}") from None
     if os.path.lexists(to / path.name):
         raise CommandFailed(ExitCode.USAGE, f"{to / path.name} exists; remove it, or name another directory with --to")

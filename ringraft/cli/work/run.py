@@ -49,11 +49,13 @@ LINE_CHARS_MAX = 65_536
 @click.argument("command", nargs=-1, metavar="-- COMMAND…")
 @click.option("--workdir", type=click.Path(path_type=Path), metavar="DIR", help="Upload DIR and start in a copy of it.")
 @click.option("--setup", metavar="'COMMAND'", help="Shell command to run once per worker, such as a pip install.")
+@click.option("--setup-file", "setup_files", multiple=True, metavar="FILE",
+              help="Run the setup again only when this file or directory changes. Repeatable.")  # fmt: skip
 @click.option("--input", "inputs", multiple=True, type=click.Path(path_type=Path), metavar="FILE",
-              help="Put FILE into the working directory. Repeatable.")  # fmt: skip
+              help="Put a file or a directory into the working directory. Repeatable.")  # fmt: skip
 @click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable.")
 @click.option("--secret", "secrets", multiple=True, metavar="NAME",
-              help="Set the variable NAME from the worker's worker.secrets. Repeatable.")  # fmt: skip
+              help="Set the variable NAME from worker.secrets, also for the setup. Repeatable.")  # fmt: skip
 @click.option(
     "--array",
     metavar="1-100",

@@ -288,7 +288,10 @@ def _worker_reasons(
         yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
     elif TOO_OLD in codes and not codes & TEMPORARY:
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
-        yield "NoMatchingWorker", f"its game needs release 0.3 or later: upgrade {_listed(older)}"
+        yield (
+            "NoMatchingWorker",
+            f"{'its game' if new.game else 'it'} needs release 0.3 or later: upgrade {_listed(older)}",
+        )
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"

@@ -37,7 +37,7 @@ from ringraft.state.scheduling.games import (
     state_holder,
     states_needed,
 )
-from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_no_worker
+from ringraft.state.scheduling.run_items import is_run_shape, needs_newer_release, run_refusal, why_no_worker
 from ringraft.state.scheduling.suspension import suspended_limit, suspension_of
 from ringraft.state.tables import Tables
 
@@ -82,6 +82,8 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
     if is_run_shape(shape):
         if (why := run_refusal(shape[2], games)) is not None:
             return why
+        if needs_newer_release(tables, shape, node_id):
+            return TOO_OLD
     elif games and (why := game_refusal(tables, shape, games)) is not None:
         return why
     elif tables.games and is_too_old(tables, shape, node_id):

@@ -15,22 +15,33 @@ import msgpack
 from ringraft.state.matching import unpack_map
 from ringraft.state.model import RUN_TYPE
 from ringraft.state.records import ShapeKey, needs_code
-from ringraft.state.scheduling.games import NO_CODE, offer_of
+from ringraft.state.scheduling.games import NO_CODE, UNNAMED_GAMES_RELEASES, offer_of
+from ringraft.state.tables import Tables
 
 NO_SECRET = "secret"
 """The reason given for a worker that lacks one of the item's secrets."""
+NEW_WORKER = "new_worker"
+"""Marks an item that workers of release 0.2 would refuse."""
+NEW_WORKER_SINCE = 7
 
 
-def run_requirements(requirements: bytes, secrets: Iterable[str]) -> bytes:
+def run_requirements(requirements: bytes, secrets: Iterable[str], *, needs_new_worker: bool = False) -> bytes:
     """Add ``code`` and ``secrets`` to packed requirements, which marks a ``run`` item as authorised."""
     names = sorted(set(secrets))
     marked = unpack_map(requirements) | {"code": True} | ({"secrets": names} if names else {})
+    marked |= {NEW_WORKER: True} if needs_new_worker else {}
     packed: bytes = msgpack.packb(dict(sorted(marked.items())))
     return packed
 
 
 def is_run_shape(shape: ShapeKey) -> bool:
     return shape[0] == RUN_TYPE and needs_code(shape[2])
+
+
+def needs_newer_release(tables: Tables, shape: ShapeKey, node_id: str) -> bool:
+    """Whether a node (lower-case id) runs a release that would refuse a ``run`` item's config."""
+    node = tables.nodes.get(node_id)
+    return node is not None and node.version.startswith(UNNAMED_GAMES_RELEASES) and NEW_WORKER in unpack_map(shape[2])
 
 
 def secrets_of(shape: ShapeKey) -> list[str]:

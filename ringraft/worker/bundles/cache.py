@@ -2,6 +2,9 @@
 
 ``bundles/<sha256>/code`` is the bundle's directory. It is never moved, because a virtual environment contains its own
 path. ``ready.json`` is written last, so a directory without that file is an interrupted setup.
+
+If a setup names the files that it depends on, a new version of the bundle gets a copy of what an earlier version's
+setup made. That version is its *origin*, and stays as long as the copy does, because binaries may contain its path.
 """
 
 from __future__ import annotations
@@ -16,22 +19,25 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
-from ringraft.base.bundle import ENVIRONMENT_MARKERS, unpack
+from ringraft.base.bundle import unpack
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
-from ringraft.worker.executors import Executor, Setup
+from ringraft.worker.bundles import setup_reuse
+from ringraft.worker.executors import Executor, SecretMissing, Setup
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
-from ringraft.worker.files.workdir import Prepared, choose_shared, list_tree
+from ringraft.worker.files.workdir import Prepared, changed_file, list_tree, populate, survey
 from ringraft.worker.inherited import find_program, for_installers
+from ringraft.worker.machine.user import acting_as
 from ringraft.worker.process.run_context import RunContext
-from ringraft.worker.process.run_files import boot_id, read_json
+from ringraft.worker.process.run_files import boot_id
 from ringraft.worker.process.supervisor import Program
 from ringraft.worker.reporting.logs import ItemLog, printable
+from ringraft.worker.reporting.redaction import Redactor
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +56,10 @@ OUTPUT_SHOWN_CHARS: Final = 1500
 """The length of the tail of a setup's output that appears in an item's error."""
 SETUP_FAILED: Final = "the bundle's setup failed"
 """The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
+IN_PROJECT: Final = {"POETRY_VIRTUALENVS_IN_PROJECT": "true", "PIPENV_VENV_IN_PROJECT": "1"}
+"""Otherwise these tools name an environment after the project's path, and no attempt would find it."""
 
+T = TypeVar("T")
 ReadSetup = Callable[[Path], Setup | None]
 
 
@@ -67,10 +76,30 @@ class _Output(ItemLog):
         self._kept = kept
 
     def write(self, data: bytes) -> None:
+        self._pass_on(self.redactor.feed(data))
+
+    def flush(self) -> None:
+        self._pass_on(self.redactor.flush())
+
+    def _pass_on(self, data: bytes) -> None:
         self._kept += data
         del self._kept[:-OUTPUT_KEPT_BYTES]
         for log in self._followers:
             log.write(data)
+
+
+@dataclass(frozen=True, slots=True)
+class _Ready:
+    """A bundle in the cache."""
+
+    prepared: Prepared
+    setup_key: str | None = None
+    """Set if its setup ran here and serves every version with this key."""
+    changed: tuple[str, ...] = ()
+    """The setup files that the setup changed, such as a lock file."""
+    origin: str | None = None
+    is_discarded: bool = False
+    """It only waits to be built again or evicted."""
 
 
 @dataclass(slots=True)
@@ -103,20 +132,28 @@ class Bundles:
         self._context = context
         self._bytes_max = bytes_max
         self._setup_timeout_s = setup_timeout_s
-        self._ready: dict[str, Prepared] = {}
+        self._ready: dict[str, _Ready] = {}
         """Ordered from least to most recently used."""
         self._users: Counter[str] = Counter()
         self._building: dict[str, _Build] = {}
         self._failed: dict[str, _Build] = {}
+        self._running: dict[str, asyncio.Event] = {}
+        """By setup key, the end of the setup that is running."""
 
     def load(self) -> None:
         """Adopt the bundles prepared before a restart, and remove everything else. Blocks on the disk."""
         for entry in sorted(self._root.glob("*"), key=lambda path: path.lstat().st_mtime):
-            record = read_json(entry / READY_FILE) if (entry / READY_FILE).is_file() else None
-            if isinstance(record, dict) and record.get("valid_for") == self._valid_for(entry):
-                shared, is_small = tuple(record["shared"]), record.get("is_small", False)
-                self._ready[entry.name] = Prepared(entry / CODE, shared, record["size_bytes"], is_small)
-            else:
+            try:
+                record = json.loads((entry / READY_FILE).read_bytes())
+                if record.pop("valid_for") == self._valid_for(entry):
+                    paths = {name: set(part) for name, part in record["prepared"].items() if isinstance(part, list)}
+                    prepared = Prepared(**record["prepared"] | paths | {"directory": entry / CODE})
+                    self._ready[entry.name] = _Ready(**record | {"prepared": prepared})
+            except (OSError, ValueError, KeyError, TypeError):
+                logger.debug("a bundle has no finished setup action=bundle_unfinished bundle=%s", entry.name)
+        self._ready = {name: one for name, one in self._ready.items() if one.origin in (None, *self._ready)}
+        for entry in list(self._root.glob("*")):
+            if entry.name not in self._ready:
                 remove_tree(entry)
 
     def _valid_for(self, entry: Path) -> list[str]:
@@ -147,13 +184,14 @@ class Bundles:
         Concurrent items share one setup, which is cancelled when no item waits for it. They also share its failure, but
         a new attempt of the same item runs the setup again.
         """
+        await self._discard_if_changed(sha256, log.note)
         while (build := self._building.get(sha256)) is not None and build.task.cancelling():
             await asyncio.wait({build.task})
-        prepared = self._ready.pop(sha256, None)
-        if prepared is not None and prepared.directory.is_dir():
-            self._ready[sha256] = prepared
-            os.utime(prepared.directory.parent)
-            return prepared
+        ready = self._ready.pop(sha256, None)
+        if ready is not None and not ready.is_discarded and ready.prepared.directory.is_dir():
+            self._ready[sha256] = ready
+            os.utime(ready.prepared.directory.parent)
+            return ready.prepared
         if build is None and self.has_failed(sha256) and work_id not in self._failed[sha256].seen_by:
             build = self._failed[sha256]
         if build is None:
@@ -172,6 +210,17 @@ class Bundles:
                 await asyncio.wait({build.task})
         return build.task.result()
 
+    async def _discard_if_changed(self, sha256: str, note: Callable[[str], None]) -> None:
+        """Forget a setup if a program has written into one of its shared files."""
+        if (ready := self._ready.get(sha256)) is None or ready.is_discarded or not ready.prepared.shared:
+            return
+        if (name := await asyncio.to_thread(changed_file, ready.prepared)) and self._ready.get(sha256) is ready:
+            note(f"ringraft: the setup runs again, because an earlier item wrote into its file {name}")
+            origin = ready.origin or sha256
+            for key in [key for key, one in self._ready.items() if origin in (key, one.origin)]:
+                self._ready[key] = _Ready(self._ready[key].prepared, is_discarded=True)
+                (self._root / key / READY_FILE).unlink(missing_ok=True)
+
     async def _build(self, sha256: str, read_setup: ReadSetup, build: _Build) -> Prepared:
         def note(text: str) -> None:
             for log in build.followers:
@@ -182,8 +231,8 @@ class Bundles:
         entry = self._root / sha256
         try:
             try:
-                self._ready[sha256] = await self._set_up(entry, read_setup, build)
-            except (OSError, StoreError) as error:
+                ready = await self._set_up(entry, read_setup, build, note)
+            except (OSError, StoreError, SecretMissing) as error:
                 raise SetupFailed(f"{SETUP_FAILED}: {error}") from error
         except BaseException as error:
             await in_thread(remove_tree, entry)
@@ -193,12 +242,37 @@ class Bundles:
                 self._failed = dict([*self._failed.items(), (sha256, build)][-BUNDLES_MAX:])
             raise
         logger.info("bundle is ready action=bundle_ready bundle=%s", sha256)
-        return self._ready[sha256]
+        return ready.prepared
 
-    async def _set_up(self, entry: Path, read_setup: ReadSetup, build: _Build) -> Prepared:
+    async def _set_up(self, entry: Path, read_setup: ReadSetup, build: _Build, note: Callable[[str], None]) -> _Ready:
         setup, unpacked = await in_thread(self._unpack, entry, read_setup)
+        key = None if setup is None else await in_thread(setup_reuse.key_of, setup, entry / CODE, unpacked)
+        if setup is None or key is None:
+            return await self._record(entry, await self._run(entry, setup, unpacked, build))
+        while key in self._running:
+            note("waiting for the same setup of another version of the bundle")
+            await self._running[key].wait()
+        self._running[key] = asyncio.Event()
+        try:
+            for origin in [name for name, one in self._ready.items() if one.setup_key == key]:
+                with self.in_use(origin):
+                    await self._discard_if_changed(origin, note)
+                    if (found := self._ready.get(origin)) and found.setup_key and found.prepared.directory.is_dir():
+                        prepared = await self._as_user(_with_copy, entry / CODE, found)
+                        return await self._record(entry, _Ready(prepared, origin=origin))
+            ready = await self._run(entry, setup, unpacked, build)
+            changed = await in_thread(setup_reuse.changed_files, entry / CODE, unpacked)
+            if why := await self._as_user(setup_reuse.why_tied, setup, ready.prepared, changed):
+                note(f"ringraft: warning: the setup will run again after every change to the code, because {why}")
+            return await self._record(entry, ready if why else replace(ready, setup_key=key, changed=tuple(changed)))
+        finally:
+            self._running.pop(key).set()
+
+    async def _run(self, entry: Path, setup: Setup | None, unpacked: setup_reuse.Listing, build: _Build) -> _Ready:
         if setup is not None:
+            logger.info("running a setup action=setup_ran bundle=%s", entry.name)
             with _Output(entry / SETUP_LOG, build.followers, build.output) as output:
+                output.redactor = Redactor(setup.secret_values.values())
                 output.note(f"setup: {shlex.join(setup.command)}")
                 begun = len(build.output)
                 context = replace(self._context(f"setup-{secrets.token_hex(8)}.0"), workdir=entry / CODE)
@@ -208,9 +282,16 @@ class Bundles:
             if fault is not None:
                 command = printable(shlex.join(setup.command), 200)
                 raise SetupFailed(f"{SETUP_FAILED} ({command}): {fault}{_shown(printed)}")
-        return await in_thread(self._finish, entry, unpacked)
+        return _Ready(await self._as_user(survey, entry / CODE, unpacked))
 
-    def _unpack(self, entry: Path, read_setup: ReadSetup) -> tuple[Setup | None, set[str]]:
+    async def _as_user(self, function: Callable[..., T], *arguments: object) -> T:
+        def call() -> T:
+            with acting_as(self._context("").user):
+                return function(*arguments)
+
+        return await in_thread(call)
+
+    def _unpack(self, entry: Path, read_setup: ReadSetup) -> tuple[Setup | None, setup_reuse.Listing]:
         """Unpack the bundle. Returns its setup command and the paths that it contains."""
         remove_tree(entry)
         entry.mkdir(parents=True)
@@ -220,22 +301,27 @@ class Bundles:
         store.check_room(store.size(sha256), "the bundle")
         unpack(store.path(sha256), code)
         setup = read_setup(code)
-        unpacked = set(list_tree(code))
+        unpacked = list_tree(code)
         if (user := self._context("").user) is not None:
             for name in (*unpacked, ""):
                 os.chown(code / name, user.uid, user.gid, follow_symlinks=False)
         return setup, unpacked
 
-    def _finish(self, entry: Path, unpacked: set[str]) -> Prepared:
-        prepared = choose_shared(entry / CODE, unpacked, ENVIRONMENT_MARKERS)
-        record = {"valid_for": self._valid_for(entry), "shared": prepared.shared, "size_bytes": prepared.size_bytes}
-        (entry / READY_FILE).write_text(json.dumps(record | {"is_small": prepared.is_small}))
-        return prepared
+    async def _record(self, entry: Path, ready: _Ready) -> _Ready:
+        record = asdict(ready) | {"valid_for": self._valid_for(entry)}
+        del record["prepared"]["directory"]
+        await in_thread((entry / READY_FILE).write_text, json.dumps(record, default=sorted))
+        self._ready[entry.name] = ready
+        return ready
 
     async def evict(self) -> None:
-        """Remove the least recently used bundles until the cache fits. The newest and those in use always stay."""
-        while len(self._ready) > BUNDLES_MAX or sum(one.size_bytes for one in self._ready.values()) > self._bytes_max:
-            sha256 = next((name for name in list(self._ready)[:-1] if name not in self._users), None)
+        """Remove the least recently used bundles until the cache fits.
+
+        The newest, those in use and the origins of others always stay.
+        """
+        while len(self._ready) > BUNDLES_MAX or self._size_bytes() > self._bytes_max:
+            needed = {*self._users, *(one.origin for one in self._ready.values())}
+            sha256 = next((name for name in list(self._ready)[:-1] if name not in needed), None)
             if sha256 is None:
                 return
             del self._ready[sha256]
@@ -246,6 +332,18 @@ class Bundles:
                 (self._root / sha256).rename(evicted)
             await asyncio.to_thread(remove_tree, evicted)
 
+    def _size_bytes(self) -> int:
+        return sum(one.prepared.size_bytes for one in self._ready.values())
+
+
+def _with_copy(code: Path, origin: _Ready) -> Prepared:
+    """Add what the setup of ``origin`` made to an unpacked bundle. The files that they share count only there."""
+    for name in origin.changed:
+        (code / name).unlink(missing_ok=True)
+    populate(code, origin.prepared, [*origin.prepared.made, *origin.changed])
+    own_bytes = sum(found.st_size for found in list_tree(code).values() if found.st_nlink == 1)
+    return replace(origin.prepared, directory=code, size_bytes=own_bytes, is_small=False)
+
 
 async def run_setup(setup: Setup, context: RunContext, output: ItemLog, timeout_s: float | None) -> str | None:
     """Run a setup like an item's program, in ``context.scratch``. Returns the error, or None on success."""
@@ -255,7 +353,8 @@ async def run_setup(setup: Setup, context: RunContext, output: ItemLog, timeout_
         return f"there is no program {name!r} in the bundle or on the worker's PATH"
     if not os.access(path, os.X_OK):
         return f"{name} is not executable; run chmod +x on it, or name its interpreter first"
-    executor = Executor("setup", command=(path, *arguments), environment={**for_installers(), **setup.environment})
+    variables = {**IN_PROJECT, **for_installers(), **setup.environment, **setup.secret_values}
+    executor = Executor("setup", command=(path, *arguments), environment=variables)
     item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
     try:
         program = await Program(executor, item, context, output).start()

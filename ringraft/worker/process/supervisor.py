@@ -295,7 +295,7 @@ class Program:
     def _begin(self, *, is_empty: bool) -> Command | None:
         """Fill the working directory, and return the plan's first command. Blocks on the disk."""
         if is_empty and (bundle := self.context.bundle) is not None:
-            populate(self.context.scratch, bundle.directory, set(bundle.shared))
+            populate(self.context.scratch, bundle)
         if self._executor.plan is None:
             return None
         task = task_of(self._description | {"scratch": self.context.scratch}, self.context.run)

@@ -97,7 +97,7 @@ async def test_items_share_one_setup_and_not_their_scratch_files(start, bundle, 
 async def test_a_virtual_environment_made_by_the_setup_works(start, bundle, cluster):
     module = "echo 'print(42)' > $(echo env/lib/python*/site-packages)/mine.py"
     game = bundle(setup=f"python3 -m venv --without-pip env && {module}")
-    cluster.add("a", "stage", {"script": "test -L env; env/bin/python -m mine"}, game=game)
+    cluster.add("a", "stage", {"script": "env/bin/python -m mine"}, game=game)
     await start()
     assert await printed(cluster, "a") == ["42"]
 
@@ -105,14 +105,18 @@ async def test_a_virtual_environment_made_by_the_setup_works(start, bundle, clus
 def test_only_large_products_of_a_setup_are_shared(tmp_path, monkeypatch):
     monkeypatch.setattr(workdir, "COPIED_BYTES_MAX", 10)
     monkeypatch.setattr(workdir, "COPIED_ENTRIES_MAX", 3)
-    for name in ("own", "build/small", "build/large", "deps/1", "deps/2", "deps/3"):
+    monkeypatch.setattr(workdir, "LINKED_ENTRIES_MAX", 4)
+    for name in ("own", "build/small", "build/large", "deps/1", "deps/2", "deps/3", *(f"data/{n}" for n in range(5))):
         (tmp_path / "code" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "code" / name).write_text("x" * (20 if name in ("own", "build/large") else 1))
-    prepared = workdir.choose_shared(tmp_path / "code", {"own"}, ())
+    prepared = workdir.survey(tmp_path / "code", {"own"})
     (tmp_path / "work").mkdir()
-    workdir.populate(tmp_path / "work", prepared.directory, prepared.shared)
-    assert {path.name for path in (tmp_path / "work").rglob("*") if path.is_symlink()} == {"large", "deps"}
-    assert (tmp_path / "work/build/large").stat().st_mode & 0o222 == 0
+    workdir.populate(tmp_path / "work", prepared)
+    found = workdir.list_tree(tmp_path / "work")
+    assert {name for name in found if (tmp_path / "work" / name).is_symlink()} == {"data"}
+    shared = {name for name in found if (tmp_path / "work" / name).is_file() and found[name].st_nlink > 1}
+    assert shared == {"build/large", "deps/1", "deps/2", "deps/3"}
+    assert found["build/large"].st_mode & 0o222 == 0
 
 
 async def test_interrupted_setup_is_redone_in_a_clean_directory(start, bundle, cluster, tmp_path):

@@ -1,4 +1,4 @@
-"""Models that are directories. Each is stored as one tar archive, so that it has one SHA-256 like any other model.
+"""Models and inputs that are directories. Each is stored as one tar archive, so that it has one SHA-256 like a file.
 
 A global pax header tells such an archive from a model that a program has packed itself. The archive has no times or
 owners, so equal directories have equal hashes. All calls block on the disk.
@@ -9,11 +9,9 @@ from __future__ import annotations
 import os
 import shutil
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
-
-from ringraft.worker.machine.user import open_own
+from typing import BinaryIO, Final
 
 SUFFIX: Final = ".tar"
 ENTRIES_MAX: Final = 100_000
@@ -22,32 +20,36 @@ _MARK: Final = {"ringraft.model": "directory"}
 _START: Final = tarfile.TarInfo.create_pax_global_header(_MARK)
 
 
-class BadModel(Exception):
-    """A directory cannot be packed as a model, or an archive cannot be unpacked."""
+class BadDirectory(Exception):
+    """A directory cannot be packed, or an archive cannot be unpacked."""
 
 
-def pack(directory: Path, name: str, target: Path) -> int:
+def pack(
+    directory: Path, name: str, target: Path, opened: Callable[[Path], BinaryIO] = lambda path: path.open("rb")
+) -> int:
     """Write ``directory`` to the new archive ``target`` as ``name``, and return its number of files.
 
-    A symbolic link is stored as the file that it leads to. Raises BadModel, StoreError, OSError.
+    A symbolic link is stored as the file that it leads to. Raises BadDirectory, OSError, and what ``opened`` raises.
     """
     files = 0
     with tarfile.open(target, "x", format=tarfile.PAX_FORMAT, pax_headers=_MARK, encoding="utf-8") as tar:
         for count, (inside, path) in enumerate(_walk(directory, name)):
             if count > ENTRIES_MAX or inside.count("/") > DEPTH_MAX:
-                raise BadModel(f"it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels; pack them into one file")
+                raise BadDirectory(
+                    f"it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels; pack them into one file"
+                )
             member = tarfile.TarInfo(inside)
             if path.is_dir():
                 member.type, member.mode = tarfile.DIRTYPE, 0o755
                 tar.addfile(member)
                 continue
-            with open_own(path) as file:
+            with opened(path) as file:
                 found = os.fstat(file.fileno())
                 member.size, member.mode = found.st_size, 0o755 if found.st_mode & 0o100 else 0o644
                 tar.addfile(member, file)
             files += 1
     if not files:
-        raise BadModel("it holds no file; write the model's files into it")
+        raise BadDirectory("it holds no file; write the files into it")
     return files
 
 
@@ -59,7 +61,9 @@ def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
         elif path.is_file():
             yield f"{name}/{path.name}", path
         else:
-            raise BadModel(f"{name}/{path.name} is neither a file, a link to one, nor a directory; copy or remove it")
+            raise BadDirectory(
+                f"{name}/{path.name} is neither a file, a link to one, nor a directory; copy or remove it"
+            )
 
 
 def is_packed(path: Path) -> bool:
@@ -69,7 +73,7 @@ def is_packed(path: Path) -> bool:
 
 
 def unpack(archive: Path, parent: Path, *, is_read_only: bool = False) -> Path:
-    """Unpack a model into the empty directory ``parent``, and return its path there. Raises BadModel, OSError."""
+    """Unpack an archive into the empty directory ``parent``, and return its path. Raises BadDirectory, OSError."""
     directories: dict[str, None] = {}
     try:
         with tarfile.open(archive, "r:", encoding="utf-8") as tar:
@@ -77,7 +81,7 @@ def unpack(archive: Path, parent: Path, *, is_read_only: bool = False) -> Path:
                 above, slash, last = member.name.rpartition("/")
                 is_placed = above in directories if count else member.isdir() and not slash
                 if not is_placed or last in ("", ".", "..") or count > ENTRIES_MAX:
-                    raise BadModel(f"its archive has the path {member.name!r}, which is outside its directory")
+                    raise BadDirectory(f"its archive has the path {member.name!r}, which is outside its directory")
                 if member.isdir():
                     (parent / member.name).mkdir()
                     directories[member.name] = None
@@ -86,9 +90,9 @@ def unpack(archive: Path, parent: Path, *, is_read_only: bool = False) -> Path:
                         shutil.copyfileobj(content, file)
                     (parent / member.name).chmod(member.mode & (0o555 if is_read_only else 0o755))
                 else:
-                    raise BadModel(f"its archive has {member.name!r}, which is neither a file nor a directory")
+                    raise BadDirectory(f"its archive has {member.name!r}, which is neither a file nor a directory")
     except (tarfile.TarError, FileExistsError, ValueError) as error:
-        raise BadModel(f"its archive is not valid: {error}") from None
+        raise BadDirectory(f"its archive is not valid: {error}") from None
     if not directories:
-        raise BadModel("its archive is empty")
+        raise BadDirectory("its archive is empty")
     return parent / next(iter(directories))

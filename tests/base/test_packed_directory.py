@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from ringraft.games import model_directory
+from ringraft.base import packed_directory
 
 
 def test_equal_directories_have_equal_archives_that_unpack_whole(tmp_path):
@@ -14,10 +14,10 @@ def test_equal_directories_have_equal_archives_that_unpack_whole(tmp_path):
         (tmp_path / name / "ä b" / "w.tmp").write_text("weights")
         os.utime(tmp_path / name / "ä b" / "w.tmp", (number, number))
         (tmp_path / name / "link").symlink_to("ä b/w.tmp")
-        assert model_directory.pack(tmp_path / name, "net", tmp_path / f"{name}.tar") == 2
+        assert packed_directory.pack(tmp_path / name, "net", tmp_path / f"{name}.tar") == 2
     assert (tmp_path / "a.tar").read_bytes() == (tmp_path / "b.tar").read_bytes()
-    assert model_directory.is_packed(tmp_path / "a.tar")
-    model = model_directory.unpack(tmp_path / "a.tar", tmp_path)
+    assert packed_directory.is_packed(tmp_path / "a.tar")
+    model = packed_directory.unpack(tmp_path / "a.tar", tmp_path)
     assert sorted(str(path.relative_to(tmp_path)) for path in model.rglob("*")) == [
         "net/link", "net/ä b", "net/ä b/empty", "net/ä b/w.tmp",
     ]  # fmt: skip
@@ -30,6 +30,6 @@ def test_a_program_s_own_archive_is_a_file_and_one_with_wrong_paths_is_refused(t
         for member in map(tarfile.TarInfo, names):
             member.type = tarfile.DIRTYPE
             tar.addfile(member)
-    assert not model_directory.is_packed(tmp_path / "own.tar")
-    with pytest.raises(model_directory.BadModel):
-        model_directory.unpack(tmp_path / "own.tar", tmp_path)
+    assert not packed_directory.is_packed(tmp_path / "own.tar")
+    with pytest.raises(packed_directory.BadDirectory):
+        packed_directory.unpack(tmp_path / "own.tar", tmp_path)
