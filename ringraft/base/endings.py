@@ -15,6 +15,8 @@ from ringraft.base.payload import NotStorable, storable
 
 BAD_ARGUMENTS: Final = 64
 """The exit code (EX_USAGE) of a program whose arguments are invalid. The item is not retried."""
+SETUP_FAILED: Final = "the bundle's setup failed"
+"""The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
 ERROR_CHARS_MAX: Final = 2000
 
 

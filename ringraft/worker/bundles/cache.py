@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from ringraft.base.bundle import unpack
+from ringraft.base.endings import SETUP_FAILED
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.bundles import setup_reuse
@@ -54,8 +55,6 @@ OUTPUT_KEPT_BYTES: Final = 64 << 10
 """The size of the tail of a setup's output that is kept for the logs of later items."""
 OUTPUT_SHOWN_CHARS: Final = 1500
 """The length of the tail of a setup's output that appears in an item's error."""
-SETUP_FAILED: Final = "the bundle's setup failed"
-"""The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
 IN_PROJECT: Final = {"POETRY_VIRTUALENVS_IN_PROJECT": "true", "PIPENV_VENV_IN_PROJECT": "1"}
 """Otherwise these tools name an environment after the project's path, and no attempt would find it."""
 

@@ -11,8 +11,8 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.base.endings import SETUP_FAILED
 from ringraft.client import ApiError, ClientError
-from ringraft.worker.bundles.cache import SETUP_FAILED
 from ringraft.worker.process.run_files import attempt_of
 from ringraft.worker.reporting.reports import Cluster
 

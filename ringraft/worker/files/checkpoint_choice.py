@@ -12,7 +12,7 @@ import stat
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from ringraft.worker.bundles.cache import SETUP_FAILED
+from ringraft.base.endings import SETUP_FAILED
 from ringraft.worker.files.checkpoint_files import Tree
 
 Save = Mapping[str, Any]

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from ringraft.base.bundle import pack
+from ringraft.base.endings import SETUP_FAILED
 from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.worker.bundles import setup_failover
-from ringraft.worker.bundles.cache import SETUP_FAILED
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.staging import Staging

@@ -4,7 +4,7 @@ import stat
 
 import pytest
 
-from ringraft.worker.bundles.cache import SETUP_FAILED
+from ringraft.base.endings import SETUP_FAILED
 from ringraft.worker.files.checkpoint_choice import choose, last_numbered
 from ringraft.worker.files.checkpoint_files import Entry
 
