@@ -10,7 +10,7 @@ pins, windows and models. The leader confirms its leadership with a read barrier
 deposed leader deletes nothing.
 
 A file is fully replicated when ``data.copies`` nodes hold it, three by default. At least two of them must be voters,
-because a rented worker can disappear. Before an item completes, its worker uploads all these copies (``transfer``). It
-settles for fewer if nodes are missing, full or unresponsive, since one such node would otherwise block every item, but
-never for none on a voter. The leader orders the missing copies later.
+because a rented worker can disappear. Before an item completes, its worker uploads each file to one voter, which copies
+it to the others (``transfer``). It settles for fewer copies if voters are missing, full or unresponsive, since one such
+node would otherwise block every item, but never for none. The leader orders the missing copies later.
 """
