@@ -86,5 +86,5 @@ def test_the_cost_comes_from_the_nodes_entry_in_the_host_list():
     assert cost("cost_per_hour: 0.35") == 0.35
     assert cost("cost_per_hr: 9") is None, "a user's own field stays valid"
     for wrong in ("-1", "$0.35"):
-        with pytest.raises(ConfigError, match=r"entry a: cost_per_hour is .*, expected a number"):
+        with pytest.raises(ConfigError, match=r"entry a: cost_per_hour (is -1, expected|must be) a number"):
             cost(f"cost_per_hour: {wrong}")
