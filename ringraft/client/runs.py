@@ -7,6 +7,7 @@ import math
 import os
 import re
 import secrets
+import shutil
 import stat
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -355,17 +356,34 @@ async def _upload_input(client: Client, name: str, path: Path, progress: Progres
     with tempfile.TemporaryDirectory(prefix="ringraft-input-") as scratch:
         archive = Path(scratch, safe_name(name + packed_directory.SUFFIX))
         try:
+            await asyncio.to_thread(_check_room, path, Path(scratch))
             await asyncio.to_thread(packed_directory.pack, path, name, archive)
         except packed_directory.BadDirectory as error:
             raise ValueError(f"--input {path}: {error}") from None
         return await put_file(client, archive, progress)
 
 
+def _check_room(directory: Path, scratch: Path) -> None:
+    """Raise ValueError before a directory that cannot be packed has filled the disk."""
+    entries, size = _measure(directory, packed_directory.ENTRIES_MAX)
+    if entries > packed_directory.ENTRIES_MAX:
+        raise ValueError(f"--input {directory} has more than {packed_directory.ENTRIES_MAX} files; pack it with tar")
+    if size > (free := shutil.disk_usage(scratch).free):
+        raise ValueError(
+            f"--input {directory} has {size} bytes, and {scratch.parent} has room for {free} to pack it; "
+            "set TMPDIR to a larger disk"
+        )
+
+
 def _is_large(path: Path) -> bool:
-    files = [path] if path.is_file() else list(islice(path.rglob("*"), LARGE_INPUT_FILES + 1))
-    return (
-        len(files) > LARGE_INPUT_FILES or sum(one.stat().st_size for one in files if one.is_file()) > LARGE_INPUT_BYTES
-    )
+    entries, size = _measure(path, LARGE_INPUT_FILES)
+    return entries > LARGE_INPUT_FILES or size > LARGE_INPUT_BYTES
+
+
+def _measure(path: Path, entries_max: int) -> tuple[int, int]:
+    """The entries and bytes of a file or a directory, counted up to one more than ``entries_max``."""
+    entries = [path] if path.is_file() else list(islice(path.rglob("*"), entries_max + 1))
+    return len(entries), sum(one.stat().st_size for one in entries if one.is_file())
 
 
 def _approve(client: Client, items: list[dict[str, Any]]) -> None:

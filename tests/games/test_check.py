@@ -199,3 +199,15 @@ def test_the_check_carries_the_state_on_and_plays_more_games_until_there_is_a_mo
     assert report["ok"] == ("truncate" not in script) and "no gate" in report["steps"][0]["detail"]
     expected = ["add a match stage", *filter(None, [warning])]
     assert all(words in text for words, text in zip(expected, report["warnings"], strict=True))
+
+
+def test_the_setup_gets_its_secrets_and_its_files_must_be_in_the_bundle(cli, tmp_path, monkeypatch):
+    game = "name: g\nmatch: {command: [x]}\nsetup_files: lock\nsetup_secrets: [KEY]\n"
+    (tmp_path / "game.yaml").write_text(game)
+    assert "setup_files: has no effect without a setup" in "".join(cli("check", tmp_path)[1:])
+    (tmp_path / "game.yaml").write_text(game + "setup: [sh, -c, 'echo got $KEY; exit 1']")
+    assert manifest.load(tmp_path).has_new_fields
+    assert "the setup file lock is not in the bundle" in cli("check", tmp_path, "--json")[1]
+    (tmp_path / "lock").touch()
+    monkeypatch.setenv("KEY", "5e1f0c9b77d2")
+    assert "got ***" in cli("check", tmp_path, "--json")[1]

@@ -267,8 +267,9 @@ def test_a_large_checkpoint_is_sent_once_in_constant_memory_and_old_ones_are_del
     for step in range(3):
         saves.append(eventually(next_save, 600))
         if step == 2:
+            kept = {*saves[-1]["files"], *saves[-2]["files"]}
             for name in VOTERS:
-                eventually(lambda name=name: jobs.checkpoint_files(name, work_id) == set(saves[-1]["files"]))
+                eventually(lambda name=name, kept=kept: jobs.checkpoint_files(name, work_id) == kept)
         (tmp_path / str(step)).touch()
     assert len({save["files"][0] for save in saves[1:]}) == 3
     assert len({save["files"][1] for save in saves[1:]}) == 1, "the model has not changed"

@@ -10,6 +10,7 @@ import yaml
 from ringraft.client import SyncQueue
 from tests import forking
 from tests.integration.cluster import Cluster, eventually
+from tests.node.processes import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1500)]
 END_S = 400
@@ -128,3 +129,38 @@ def test_a_lightning_training_that_is_moved_twice_ends_like_an_undisturbed_one(c
     outcomes = [(one["node_id"], one["outcome"]) for one in moved.raw["history"]]
     assert ("bad", "failed") in outcomes
     assert [one for one in outcomes if one[0] != "bad"] == [("w1", "released"), ("w2", "expired"), ("w3", "completed")]
+
+
+RANK = """
+import os, signal, sys, time, torch
+stops = []
+signal.signal(signal.SIGTERM, lambda *_: stops.append(1))
+torch.distributed.init_process_group("gloo")
+loader = torch.utils.data.DataLoader(range(64), num_workers=1, persistent_workers=True)
+sum(loader), torch.distributed.barrier(), print("ready")
+while not stops:
+    time.sleep(0.05)
+time.sleep(1)
+torch.save(sum(loader), f"{os.environ['RINGRAFT_CHECKPOINT_DIR']}/{os.environ['RANK']}")
+print("saved"), torch.distributed.barrier(), sys.exit(143)
+"""
+
+
+def test_the_ranks_of_torchrun_keep_their_loaders_while_they_save(cluster, queue, options, tmp_path):
+    (tmp_path / "project/rank.py").write_text(RANK)
+    worker = start_worker(cluster, "w1", tmp_path / "w1")
+    torchrun = [
+        ".venv/bin/python",
+        "-m",
+        "torch.distributed.run",
+        "--nproc-per-node",
+        "2",
+        "--master-addr",
+        "127.0.0.1",
+    ]
+    command = [*torchrun, "--master-port", str(free_ports(1)[0]), "rank.py"]
+    [work_id] = queue.run(command, grace_s=300, **options).work_ids
+    eventually(lambda: cluster.get("n1", f"/work/item/{work_id}/output").ok()["text"].count("ready") == 2, END_S)
+    worker.signal(15)
+    assert worker.wait(END_S) == 0
+    assert queue.logs(work_id).count("saved") == 2 and cluster.item(work_id)["checkpoint"]["bytes"]

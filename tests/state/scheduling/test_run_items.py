@@ -68,3 +68,14 @@ def test_an_item_that_an_older_voter_accepted_without_authorisation_is_never_run
 def test_a_command_is_refused_until_every_voter_knows_it(op):
     refused = fit_to_version(Command(op), VoterTable({"n2": row("n2", 5)}, "", 0, 5))
     assert refused.code == "upgrading" and "ringraft run" in refused.detail and "upgrade n2" in refused.detail
+
+
+def test_a_worker_of_an_earlier_release_gets_no_command_whose_config_it_would_refuse():
+    queue, offer = Queue(), msgpack.packb({"code": True, "types": {RUN_TYPE: []}})
+    new = NewItem(RUN_TYPE, CONFIG, "new", requirements=run_requirements(b"", (), needs_new_worker=True))
+    queue.done(ops.AddBatch((new, command("plain"))))
+    queue.done(ops.RegisterNode("old", 1, ("worker",), (RUN_TYPE,), b"", (), "0.2.0", offer))
+    assert granted(queue, "old") == ["plain"]
+    assert "upgrade old" in queue.machine.why("new")["reasons"][0]["detail"]
+    queue.done(ops.RegisterNode("old", 2, ("worker",), (RUN_TYPE,), b"", (), "0.3.0", offer))
+    assert "new" in granted(queue, "old") and queue.item("new")["requirements"] == {}
