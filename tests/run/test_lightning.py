@@ -65,7 +65,9 @@ def start_worker(cluster, name, data_dir, environment=None, **settings):
     worker = {"allow_code": True, "slots": 1, "lease_s": 8, "checkpoint_s": 1, "memory_percent_max": None, **settings}
     auth = {"secret_file": str(cluster.directory / "secret")}
     (config := cluster.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": worker, "auth": auth}))
-    return cluster.worker(name, "--config", str(config), "--data-dir", str(data_dir), environment=environment)
+    started = cluster.worker(name, "--config", str(config), "--data-dir", str(data_dir), environment=environment)
+    eventually(lambda: "action=registered" in started.errors(), END_S)
+    return started
 
 
 def test_uv_runs_each_items_own_code_after_one_setup(cluster, queue, options, tmp_path):
