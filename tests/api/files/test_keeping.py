@@ -208,6 +208,7 @@ async def test_a_checkpoint_that_is_replaced_during_the_check_is_not_missing(clu
 
     async def ask(node_id, files):
         save(2)
+        save(3)  # An item keeps its last two saves.
         return files
 
     save(1)
