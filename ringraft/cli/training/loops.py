@@ -110,7 +110,7 @@ loop = plans.group_of(KIND)
 ID_ARGUMENT = plans.id_argument(KIND)
 
 loop.add_command(post_command(
-    "pause", "/loop/pause", "Start no more items of a loop. Those that run go on.", "{id} is paused",
+    "pause", "/loop/pause", "Let the running items finish, and start no more.", "{id} is paused",
     example=f"loop pause {EXAMPLE_ID}", options=(ID_ARGUMENT,),
 ))  # fmt: skip
 loop.add_command(post_command(
