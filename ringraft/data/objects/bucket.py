@@ -103,7 +103,8 @@ class Bucket:
         if status is None:
             where = self.access.endpoint or f"AWS in {self.access.region}"
             causes = re.findall(r'(?:message|error): "([^"]+)"', error)
-            cause = "timed out" if "TimedOut" in error else causes[-1] if causes else error.partition("\n")[0]
+            summary = error.partition("\n")[0].rpartition(" - ")[2]  # What precedes it describes the request.
+            cause = "timed out" if "TimedOut" in error else causes[-1] if causes else summary
             return f"cannot be reached at {where}: {cause[-REASON_CHARS_MAX:]}"
         code, message = (re.search(f"<{tag}>([^<]*)<", error) for tag in ("Code", "Message"))
         said = ": ".join(one[1][:REASON_CHARS_MAX].rstrip(".") for one in (code, message) if one)
