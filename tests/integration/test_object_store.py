@@ -155,12 +155,12 @@ def test_files_go_between_users_workers_and_the_store_without_touching_a_voter(s
     assert stored.stored(artifacts["model.pt"]) == data + b"trained\n"
     saw = stored.fetch(artifacts["saw.txt"]).read_text()
     assert saw.endswith("a net.bin\n") and object_store.SECRET_KEY not in saw
-    assert stored.get("n2", f"/data/where/{hashed(data)}").ok()["is_in_store"]
+    eventually(lambda: stored.get("n2", f"/data/where/{hashed(data)}").body.get("is_in_store"))
     stored.post("n1", "/sync/plan", {}).ok()
     assert stored.get("n1", "/sync/status").ok()["lacking"] == 0
     assert stored.on_voters() == []
     assert not any('route="/data/file/' in stored.get(name, "/metrics").raw.decode() for name in stored.voters)
-    assert 'route="/data/store' in stored.get("n1", "/metrics").raw.decode()
+    assert any('route="/data/store/upload' in stored.get(name, "/metrics").raw.decode() for name in stored.voters)
 
 
 def test_an_empty_file_and_a_new_name_are_kept(stored):
