@@ -318,8 +318,13 @@ async def test_run_is_stopped_after_orphan_s_and_released_when_the_cluster_is_ba
     cluster.add("w", "wait", {"until": str(tmp_path / "never")})
     pid = (await until(lambda: cluster.progress.get("w")))["pid"]
     cluster.is_unreachable = True
-    clock.advance_ms(3_601_000)
-    await until(lambda: not worker.status()["running"])
+
+    def is_stopped_an_hour_later() -> bool:
+        # A request that was in flight may still be answered, which starts the silence anew.
+        clock.advance_ms(3_601_000)
+        return not worker.status()["running"]
+
+    await until(is_stopped_an_hour_later)
     assert not alive(pid)
     cluster.items["other"] = {**cluster.items["w"], "work_id": "other", "state": "COMPLETED"}
     cluster.is_unreachable = False

@@ -114,7 +114,7 @@ loop.add_command(post_command(
     example=f"loop pause {EXAMPLE_ID}", options=(ID_ARGUMENT,),
 ))  # fmt: skip
 loop.add_command(post_command(
-    "resume", "/loop/resume", "Continue a paused or failed loop, with the newest version of its game.",
+    "resume", "/loop/resume", "Continue a paused or failed loop, with its newest code.",
     "{id} is running", example=f"loop resume {EXAMPLE_ID}", options=(ID_ARGUMENT,),
 ))  # fmt: skip
 
