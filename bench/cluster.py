@@ -162,3 +162,9 @@ def _certify(directory: Path, voters: int) -> Path:
         write(directory / f"n{number}.pem", signed.certificate, is_secret=False)
         write(directory / f"n{number}.key", signed.key, is_secret=True)
     return directory / "ca.pem"
+
+
+def quantile(values: list[float], share: float) -> float:
+    """Return the nearest-rank quantile."""
+    ordered = sorted(values)
+    return ordered[min(len(ordered) - 1, round(share * (len(ordered) - 1)))]

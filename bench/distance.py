@@ -30,9 +30,9 @@ import aiohttp
 from rich.console import Console
 from rich.progress import track
 
+from bench.cluster import quantile
 from bench.failover import REQUEST_TIMEOUT_S, Contender, Writer, add, unknown
 from bench.hosts import Hosts
-from bench.membership import quantile
 from chaos.live.environment import Unsupported
 from chaos.live.switch import LinkConditions
 from chaos.machine import machine_line

@@ -41,9 +41,8 @@ from typing import Protocol
 import aiohttp
 
 from bench import etcd
-from bench.cluster import FAULTS, POLL_S, Cluster
+from bench.cluster import FAULTS, POLL_S, Cluster, quantile
 from bench.hosts import HOST_FAULTS, Hosts
-from bench.membership import quantile
 from chaos.machine import commit, machine_line
 
 WRITES_PER_S = 50

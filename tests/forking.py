@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import IO
 
 ROOT = Path(__file__).parents[1]
-MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "bench.member")
+MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "tests.membership.conformance.member")
 """The modules that can be started by forking."""
 IMPORTED = ("ringraft.cli.main", "ringraft.cli.cluster.node", "ringraft.node.run")
 MAY_DIFFER = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")

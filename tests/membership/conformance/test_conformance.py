@@ -30,7 +30,7 @@ ALIVE = {"alive"}
 
 
 class Member:
-    """One ``bench.member`` process."""
+    """One ``tests.membership.conformance.member`` process."""
 
     def __init__(self, fields: dict[str, Any], prefix: tuple[str, ...] = ()) -> None:
         self.fields = fields
@@ -39,7 +39,7 @@ class Member:
 
     def start(self, **changes: Any) -> None:
         self.fields |= changes
-        command = ["bench.member", json.dumps(self.fields)]
+        command = ["tests.membership.conformance.member", json.dumps(self.fields)]
         if self.prefix:
             self.process = subprocess.Popen(
                 [*self.prefix, sys.executable, "-m", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True

@@ -1,8 +1,7 @@
 """Runs a node's real membership and SWIM code without the rest of the node.
 
-Start it as ``python -m bench.member '{"node_id": "n1", …}'`` with the fields of ``Options``. It prints ``ready``, then
-one JSON line per membership change, stamped with the machine's monotonic clock. It serves POST /nodes/heartbeat and GET
-/state. Twenty of these fit on a machine that is too small for twenty full nodes.
+Its argument is a JSON object with the fields of ``Options``. It prints ``ready``, then one JSON line per membership
+change, stamped with the machine's monotonic clock. It serves POST /nodes/heartbeat and GET /state.
 """
 
 from __future__ import annotations
