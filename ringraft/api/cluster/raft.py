@@ -144,7 +144,7 @@ def command_view(command: Command) -> dict[str, Any]:
     several = getattr(op, "items", None) or getattr(op, "leases", None)
     if several is not None:
         view["count"] = len(several)
-        view["work_ids"] = [one.work_id for one in several[:COMMANDS_SHOWN]]
+        view["work_ids"] = [one.work_id for one in several[:COMMANDS_SHOWN] if hasattr(one, "work_id")]
     if command.key is not None:
         view["key"] = command.key.key
     return view

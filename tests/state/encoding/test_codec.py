@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from dataclasses import astuple, fields, is_dataclass, replace
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringraft.api.cluster.raft import command_view
 from ringraft.state import commands as ops
 from ringraft.state.decide import preempt
 from ringraft.state.encoding.codec import (
@@ -166,11 +168,12 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
     return path.read_bytes()
 
 
-def test_every_command_has_an_encoding() -> None:
+def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
     every += EVERY_OP_SINCE_7
     assert {type(op) for op in every} == set(OPS.values()) == set(ops.Op.__args__)
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
+    assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)
 
 
 def test_entry_is_as_it_was_written_by_version_1(request: pytest.FixtureRequest) -> None:
