@@ -494,6 +494,12 @@ def test_the_model_of_a_failed_item_can_be_downloaded(cluster, queue, tmp_path, 
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"model.pt": "weights\n"}
 
 
+def test_run_warns_of_the_files_of_a_failed_program(cluster, tmp_path):
+    command = ("sh", "-c", "echo weights > $1/model.pt; exit 1", "sh", "{out}")
+    done = cluster.cli("run", "--max-attempts", "1", "--download", tmp_path, "--", *command, code=3)
+    assert "may be unfinished" in done.stderr and (tmp_path / "model.pt").exists()
+
+
 def test_a_save_that_was_cut_off_between_two_files_is_passed_over(queue):
     script = """
         cd $RINGRAFT_CHECKPOINT_DIR

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -23,6 +24,13 @@ def local_files() -> Iterator[None]:
     except OSError as error:
         where = error.filename2 or error.filename
         raise CommandFailed(ExitCode.ERROR, f"{where}: {error.strerror}" if where else str(error)) from None
+
+
+def warn_of_unfinished(found: Iterable[Mapping[str, Any]], downloaded: Iterable[str]) -> None:
+    """Warn of the items among the ids in ``downloaded`` that did not complete."""
+    if partial := sorted({item["work_id"] for item in found if item["state"] != "COMPLETED"}.intersection(downloaded)):
+        names = ", ".join(partial[:5]) + (f" and {len(partial) - 5} more" if len(partial) > 5 else "")
+        echo_err(f"warning: the files of {names} are from attempts that did not complete, and may be unfinished")
 
 
 @click.command()
@@ -116,9 +124,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
         with local_files(), transfer_bar(work_id or str(group)) as progress:
             saved = await artifacts.download(client, artifacts.plan(found, to, by_item=work_id is None), to, progress)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
-    if partial := sorted({one.work_id for one in saved}.intersection(incomplete)):
-        names = ", ".join(partial[:5]) + (f" and {len(partial) - 5} more" if len(partial) > 5 else "")
-        echo_err(f"warning: the files of {names} are from attempts that did not complete, and may be unfinished")
+    warn_of_unfinished(found, (one.work_id for one in saved))
     if target.as_json:
         rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
         print_json({"items": rows, "not_completed": incomplete})

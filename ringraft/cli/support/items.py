@@ -44,6 +44,8 @@ POLL_S = 0.5
 """The polling interval of ``work watch``. A long poll returns only when an item finishes."""
 EXPLAIN_AFTER_S = 10.0
 """The delay after which a waiting command prints why its item has not started."""
+EXPLAINED_MAX = 10
+"""The most items that one search for such a reason asks about."""
 
 
 class Reader(Protocol):
@@ -134,21 +136,35 @@ async def within(seconds: float | None) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def explaining_delay(client: Reader, work_ids: Sequence[str]) -> AsyncIterator[None]:
-    """Print why the first item has not started, if the ``with`` block takes longer than ``EXPLAIN_AFTER_S``.
+async def explaining_delay(client: Reader, work_ids: Sequence[str], group: str | None = None) -> AsyncIterator[None]:
+    """Print once why one of the items waits, if the ``with`` block takes longer than ``EXPLAIN_AFTER_S``.
 
-    Without this message, a long wait would look like a hang.
+    Without this message, a long wait would look like a hang. With the items' ``group``, one is found among any number.
     """
     import asyncio
 
+    async def candidates() -> Sequence[str]:
+        wanted = set(work_ids)
+        for state in ("PENDING", "BLOCKED") if group is not None else ():
+            waiting = [
+                one["work_id"] async for one in paginate(client, {"group": group, "state": state}, EXPLAINED_MAX)
+            ]
+            if own := [work_id for work_id in waiting if work_id in wanted]:
+                return own
+        return work_ids[:EXPLAINED_MAX]
+
     async def explain() -> None:
-        await asyncio.sleep(EXPLAIN_AFTER_S)
-        with suppress(ClientError):  # The wait itself reports a cluster that cannot be reached.
-            for work_id in work_ids[:1]:
-                answer = await client.get(f"/work/why/{work_id}")
-                if answer["state"] not in FINAL and answer["reasons"]:
-                    reason = readable(answer["reasons"][0]["detail"])
-                    echo_err(f"{work_id} is {answer['state']}: {reason}; see ringraft work why {work_id}")
+        while True:
+            await asyncio.sleep(EXPLAIN_AFTER_S)
+            with suppress(ClientError):  # The wait itself reports a cluster that cannot be reached.
+                for work_id in await candidates():
+                    answer: Item = {"state": "COMPLETED"}
+                    with suppress(ApiError):  # An archived item has no reasons.
+                        answer = await client.get(f"/work/why/{work_id}")
+                    if answer["state"] not in FINAL and answer["reasons"]:
+                        reason = readable(answer["reasons"][0]["detail"])
+                        echo_err(f"{work_id} is {answer['state']}: {reason}; see ringraft work why {work_id}")
+                        return
 
     task = asyncio.create_task(explain())
     try:

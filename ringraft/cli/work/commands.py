@@ -285,7 +285,7 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
 
     async with target.client() as client, items.within(wait_s):
         full_ids = await _resolve_ids(client, work_ids, group)
-        async with items.explaining_delay(client, full_ids):
+        async with items.explaining_delay(client, full_ids, group):
             if group is not None and len(full_ids) > SINGLE_READS_MAX:
                 with count_bar("finished") as progress:
                     found = await wait_all(client, group, full_ids, progress)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.cli.files.transfer import warn_of_unfinished
 from ringraft.cli.support import items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -104,7 +105,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
             return ExitCode.OK
         echo_err(f"added {_name(job)}, waiting")
         with _detaching(target, job):
-            async with items.explaining_delay(client, job.work_ids):
+            async with items.explaining_delay(client, job.work_ids, job.group):
                 if follow:
                     await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1), to_stderr=target.as_json)
                 with count_bar("finished") as progress:
@@ -242,6 +243,7 @@ async def _download(queue: Queue, job: Job, found: list[items.Item], to: Path) -
 
     with _local_errors(), transfer_bar("downloading") as progress:
         saved = await artifacts.download(queue.client, artifacts.plan(found, to, by_item=job.is_array), to, progress)
+    warn_of_unfinished(found, (artifact.work_id for artifact in saved))
     echo_err(f"{plural(len(saved), 'file')} in {to}")
     return [str(artifact.path) for artifact in saved]
 

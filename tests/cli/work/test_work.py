@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from ringraft.cli.main import _run, ringraft
+from ringraft.cli.support import items
 from tests.cli.fake_node import FakeNode, item, queue, status_data, voter
 
 
@@ -384,3 +385,23 @@ def test_a_terminal_gets_a_result_field_by_field(node: FakeNode, run: Any, monke
     node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"moves": [1] * 900, "wins": 3}))
     *_, moves, wins = run("wait", "a1")[1].splitlines()
     assert (moves[-1], len(moves) < 250, wins.split()) == ("…", True, ["result.wins", "3"])
+
+
+@pytest.mark.parametrize("selection", [("--group", "g"), ("a", "b")])
+def test_a_wait_explains_an_item_that_is_not_the_first(node, run, monkeypatch, selection):
+    monkeypatch.setattr(items, "EXPLAIN_AFTER_S", 0.01)
+    both, polls = [item("a", "COMPLETED"), item("b")], []
+
+    def second(query, _):
+        if any(path == "/work/why/b" for _, path, _ in node.requests):
+            polls.append(query)
+        return 200, item("b", "COMPLETED" if len(polls) > 3 else "PENDING")
+
+    def listed(query, _):
+        return 200, {"items": [one for one in both if query.get("state") in (None, one["state"])]}
+
+    node.answers["GET", "/work/items"], node.answers["GET", "/work/history"] = listed, (200, {"items": []})
+    node.answers["GET", "/work/item/a"], node.answers["GET", "/work/item/b"] = (200, both[0]), second
+    node.answers["GET", "/work/why/b"] = (200, {"state": "PENDING", "reasons": [{"detail": "7 items are ahead"}]})
+    code, _, err = run("wait", *selection, "--wait-s", "30")
+    assert (code, err.count("b is PENDING: 7 items are ahead")) == (0, 1)
