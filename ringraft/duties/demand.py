@@ -47,7 +47,10 @@ Offer = tuple[tuple[str, ...] | None, bytes]
 
 
 class RunTimes:
-    """Mean time from start to completion, by work type and variant."""
+    """Mean time from start to completion, by work type and variant.
+
+    It includes the upload, during which the slot is free, so it is an upper bound of the time in a slot.
+    """
 
     def __init__(self, default_run_s: float) -> None:
         """``default_run_s`` is the assumed run time for a work type and variant with no completed item."""

@@ -37,13 +37,10 @@ export const isLoopId = (id) => /^loop-[0-9a-f]{12}$/.test(id);
 /** An endless loop's gauntlets are a part of it, and its page has their results. */
 const isGateOfLoop = (plan) => /^loop-[0-9a-f]{12}\.g\d+\.gate$/.test(plan.id);
 
-/** How far a loop or a search is. A loop that continues another also continues its numbers. */
+/** How many generations a loop or a search has finished. An endless loop's `generation` counts earlier loops' too. */
 export function generationsOf({ generation = 0, generations, first_generation: first = 1, endless }) {
-  if (endless) return `Generation ${count(generation)}, endless`;
-  if (!generations) return undefined;
-  return first > 1
-    ? `Generation ${count(first - 1 + generation)} of ${count(first - 1 + generations)}`
-    : `${count(generation)} of ${plural(generations, "generation")}`;
+  if (endless) return `${plural(generation - first + 1, "generation")}, endless`;
+  return generations ? `${count(generation)} of ${plural(generations, "generation")}` : undefined;
 }
 
 /** The newest plans of all kinds, the running ones first. */

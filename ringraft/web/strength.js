@@ -1,7 +1,9 @@
 // Summarises and charts the strength of one variant's models, from /training/progress.
 
 import { chart, SERIES_COLORS } from "./chart.js";
+import { h } from "./dom.js";
 import { count, plural, signed, words } from "./format.js";
+import { badge } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
 
@@ -33,6 +35,11 @@ export function strengthVerdict(progress) {
   }
   if (state === "unconfirmed") return { ...shown, headline: "Gain unknown" };
   return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
+}
+
+export function verdictLine({ answer, color, headline, margin, detail }) {
+  const gain = margin !== undefined && [h("b", headline), ` ± ${count(margin)}. `];
+  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, detail);
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */

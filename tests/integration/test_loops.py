@@ -95,6 +95,9 @@ def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_c
         "loop", "start", "board_type=mend", "name=a", "generations=1", "final_games=2", *SMALL, "--wait"
     )
     assert "best model (generation 3)" in again.stderr
+    verdict = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["verdict"]
+    assert f"Getting stronger? {verdict['answer']}, {round(verdict['gain']['value']):+d} Elo" in again.stderr
+    assert verdict["detail"] in cluster.cli("loop", "status", "a").stdout
     models = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["models"]
     assert [(one["generation"], one["work_id"].split(".")[1]) for one in models] == [(1, "g1"), (2, "g2"), (3, "g3")]
     assert cluster.get("n1", "/training/progress?config=mend_2p").ok()["models"] == []

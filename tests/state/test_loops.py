@@ -257,3 +257,13 @@ def test_a_trainer_that_adds_its_own_gauntlet_is_judged_in_its_loop_or_experimen
     own = new_item(work_type="plan", class_key=HEX)
     gate = queue.item(finish(queue, next_training(queue), {"model": sha(queue)}, then=own)["then"])
     assert gate["work_id"] == f"{LOOP}.g1.gate" if is_endless else gate["game_dataset"]["name"] == "a"
+
+
+def test_a_model_that_is_the_same_as_the_best_is_listed_against_itself():
+    queue = started()
+    best = generation(queue)
+    for model in (best, sha(queue)):
+        finish(queue, next_training(queue), {"model": model})
+        finish(queue, queue.claim()[0], {"state": "done"})
+    history = msgpack.unpackb(queue.machine.tables.loops[LOOP].report)["history"]
+    assert [(one["promoted"], one["against"]) for one in history] == [(True, None), (False, best), (False, None)]

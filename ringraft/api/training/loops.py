@@ -22,7 +22,7 @@ from ringraft.api.training import plans
 from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.training.plans import Body
 from ringraft.api.training.progress import newest_generation
-from ringraft.auth.principals import Role
+from ringraft.auth.principals import ANYBODY, Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
@@ -42,7 +42,7 @@ from ringraft.worker.task import ArgumentError
 KIND = plans.Kind("loop", plans.with_needs(loop.BODY), loop.Loop.of, loop.report, STAGES)
 FIXED = ("board_type", "num_players", "name", "endless", "model", "seed")
 """The fields that cannot be changed while a loop runs."""
-NAMED = {"id": Field(ID, "The loop's id.", required=True)}
+NAMED = {"id": Field(ID, "The loop's id, or its experiment's name.", required=True)}
 CHANGEABLE = {name: field for name, field in KIND.body.fields.items() if name not in FIXED}
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
@@ -50,13 +50,15 @@ CHANGE = Object(
         **NAMED,
         **dict.fromkeys(CHANGEABLE, AS_AT_START),
         "window_games": replace(AS_AT_START, always_valid=CHANGEABLE["window_games"].type),
-    }
+    },
+    refused=dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(CHANGEABLE))
+IDS_SHOWN = 5
 WINDOWS = ("window", "window_games")
 MORE_FIELDS = (
     "name", "params", "endless", "settings", "changes", "first_generation", "games", "busy_s", "created_at", "ended_at",
-    "failed_item", "campaigns", "files_left_out", "first_error", "warning", "final", "gauntlet",
+    "failed_item", "campaigns", "files_left_out", "first_error", "warning", "final", "gauntlet", "config",
 )  # fmt: skip
 """The fields of a loop's status besides those of its planner's report."""
 
@@ -86,7 +88,7 @@ class Loops(plans.Plans):
         return StartLoop(name, msgpack.packb(config), _order(call, name, config), trained, call.principal.name)
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
-        unused = [name for name in endless.UNUSED if name in config and config.get("endless")]
+        unused = [name for name in endless.UNUSED if name in call.body and config.get("endless")]
         return super()._warnings(call, config) + [f"{name} has no effect on an endless loop" for name in unused]
 
     async def control(self, call: Call) -> Reply:
@@ -94,8 +96,14 @@ class Loops(plans.Plans):
         assert call.route is not None
         action = call.route.path.rpartition("/")[2]
         verb = Verb(f"loop_{action}", Role.SUBMITTER, True, False, Checker(Object(NAMED)))
-        command = call.command(verb, ControlLoop(call.body["id"].lower(), action, call.principal.name))
-        outcome = await submit(call, command, Forwarded("POST", call.route.path, {}, call.body), verb)
+        name, forwarded = call.body["id"].lower(), Forwarded("POST", call.route.path, {}, call.body)
+        if name not in call.node.replica.machine.tables.loops:
+            if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+                return elsewhere
+            name = _id_of(call.node.replica.machine.tables, name)
+        by = "" if call.principal.name == ANYBODY.name else call.principal.name
+        command = call.command(verb, ControlLoop(name, action, by))
+        outcome = await submit(call, command, forwarded, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
     async def change(self, call: Call) -> Reply:
@@ -103,7 +111,8 @@ class Loops(plans.Plans):
         forwarded = Forwarded("POST", "/loop/set", {}, call.body)
         if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
             return elsewhere
-        tables, name = call.node.replica.machine.tables, call.body["id"].lower()
+        tables = call.node.replica.machine.tables
+        name = _id_of(tables, call.body["id"])
         if why := why_no_windows(tables):
             raise Problem("upgrading", f"changing a loop needs release 0.3: {why}")
         record = tables.loops.get(name)
@@ -141,7 +150,8 @@ class Loops(plans.Plans):
 
     async def status(self, call: Call) -> Reply:
         """Return a loop's progress."""
-        record = call.node.replica.machine.tables.loops.get(call.query["id"].lower())
+        tables = call.node.replica.machine.tables
+        record = tables.loops.get(_id_of(tables, call.query["id"]))
         return await super().status(call) if record is None else Reply(await self._view(call, record))
 
     async def _report(self, call: Call, name: str, item: Body) -> Body:
@@ -174,6 +184,7 @@ class Loops(plans.Plans):
             "id": record.loop_id,
             "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
             **_named(config),
+            "config": record.key,
             **report,
             **({"why": why} if why else {}),
             **({"failed_item": record.failed_item} if has_failed else {}),
@@ -204,6 +215,20 @@ class Loops(plans.Plans):
         except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
             return None  # A step that was added by hand. It fails with the reason.
         return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := _why_waits(tables, each))), None)
+
+
+def _id_of(tables: Tables, given: str) -> str:
+    """An experiment's name stands for its unfinished loop, or else its newest. Raises Problem if it is ambiguous."""
+    given = given.lower()
+    named = [one for one in tables.loops.values() if one.experiment.lower() == given]
+    if given in tables.loops or not named:
+        return given
+    named.sort(key=lambda one: (one.created_wall_ms, one.loop_id))
+    found = [one for one in named if not one.has_ended] or list({one.key: one for one in named}.values())
+    if len(found) > 1:
+        ids = ", ".join(f"{one.loop_id} ({one.class_key})" for one in found[-IDS_SHOWN:])
+        raise Problem("not_found", f"{len(found)} loops have the name {given}; give an id: {ids}")
+    return found[0].loop_id
 
 
 def _why_worker_waits(tables: Tables, record: LoopRecord) -> str | None:

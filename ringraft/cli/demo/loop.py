@@ -107,8 +107,6 @@ class LoopReport:
             won = f"{final['wins']}-{final['draws']}-{final['losses']}"
             bounds = f"{score['low']:.0%} to {score['high']:.0%}"
             rows.append(("last model against the first", f"{won}, {score['value']:.0%} ({bounds})"))
-            strength = final["elo"]
-            rows.append(("Elo gained", f"{strength['value']:+.0f} ({strength['low']:+.0f} to {strength['high']:+.0f})"))
         rows.append(("killed with -9", ", ".join(self.killed) or "none"))
         rows.append(("took", format_duration(self.took_s) or "-"))
         rows.append(("games per minute", f"{60 * (self.games.played + self.judged) / self.took_s:.0f}"))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,11 +17,16 @@ from ringraft.cli.support.output import echo_err, format_duration, plural, print
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Rows, post_command
 from ringraft.cli.training import plans
-from ringraft.cli.training.elo import HASH_CHARS
+from ringraft.cli.training.elo import BOUNDS, HASH_CHARS
 from ringraft.cli.training.plans import Report
+from ringraft.client import ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 EXAMPLE_ID = "loop-3f9c2a71b0d4"
-ACTIVITIES = {"train": "self-play", "judge": "training", "promote": "evaluation"}
+SAME = "same as the best"
+ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 
@@ -34,49 +41,80 @@ def _number(entry: Report) -> int:
     return int(entry.get("number", entry["generation"] + 1))
 
 
-def _generations(report: Report) -> str:
-    last = report.get("generations") and report.get("first_generation", 1) - 1 + report["generations"]
-    return f"{_newest(report)}/{last}" if last else str(_newest(report))
+def _finished(report: Report) -> int:
+    """The number of generations that this loop has judged."""
+    return int(_newest(report) - report.get("first_generation", 1) + 1)
+
+
+def _generations(report: Report, between: str = "/") -> str:
+    return str(_finished(report)) + (f"{between}{report['generations']}" if report.get("generations") else "")
 
 
 def _advance(report: Report) -> tuple[int, int | None, str]:
-    activity = ACTIVITIES.get(report.get("step", ""))
+    activity = ACTIVITIES.get(report.get("step", "play"))
     text = f"generation {_newest(report) + 1}: {activity}" if activity else "final match"
-    return report.get("generation", 0), report.get("generations"), text
+    return _finished(report), report.get("generations"), text
+
+
+def _outcome(entry: Report) -> str:
+    return "promoted" if entry["promoted"] else SAME if entry["model"] == entry.get("against") else "rejected"
+
+
+async def _details(client: Client, report: Report) -> Report:
+    """The verdict on the loop's variant or experiment, which ``elo progress`` and the dashboard show too."""
+    if report.get("config") and report.get("history"):
+        with suppress(ClientError):
+            progress = await client.get("/training/progress", params={"config": report["config"]})
+            return {"verdict": progress.get("verdict")}
+    return {}
+
+
+def _verdict(verdict: Report) -> str:
+    gain = verdict["gain"] and ", {:+d} Elo ({:+d} to {:+d})".format(*(round(verdict["gain"][at]) for at in BOUNDS))
+    return f"{verdict['answer']}{gain or ''}. {verdict['detail']}"
+
+
+def _record(final: Report) -> str:
+    return f"won {final['wins']}, drew {final['draws']} and lost {final['losses']}"
 
 
 def _shown(report: Report) -> Report:
     """A status as people read it."""
-    shown = {key: value for key, value in report.items() if key not in ("changes", "first_generation", "generations")}
+    hidden = ("changes", "first_generation", "generation", "verdict")
+    shown = {key: value for key, value in report.items() if key not in hidden}
     own = ("requirements", "stage_requirements", *report.get("changes", ()))
+    final, verdict = report.get("final"), report.get("verdict")
     return shown | {
-        "generation": _generations(report),
+        "generations": f"{_generations(report, ' of ')} finished",
+        "step": _advance(report)[2] if "step" in report and report["state"] not in plans.ENDED else None,
         "settings": {
             key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
         },
+        "final": final and {"result": _record(final), "score": final["score"]["value"], "errors": final["errors"]},
+        "stronger": verdict and _verdict(verdict),
     }
 
 
 def _summary(report: Report) -> list[str]:
     """What happened in a loop that has ended, what it cost, and what to do next."""
     history, best, lines = report.get("history", ()), report.get("best"), []
-    count = _newest(report) - report.get("first_generation", 1) + 1
-    if count > 0:
-        promoted = sum(bool(entry["promoted"]) for entry in history)
-        among = "" if len(history) >= count else f" of the last {len(history)}"
-        lines.append(f"The loop trained {plural(count, 'model')}, and {promoted}{among} passed the gate.")
+    if (count := _finished(report)) > 0 and history:
+        among = "" if len(history) >= count else f". Of the last {len(history)}"
+        outcomes = ", ".join(f"{times} {outcome}" for outcome, times in Counter(map(_outcome, history)).items())
+        lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if final := report.get("final"):
-        elo = final["elo"]
-        gain = f"{elo['value']:+.0f} Elo (95%: {elo['low']:+.0f} to {elo['high']:+.0f})"
-        gain = f"at least {elo['low']:+.0f} Elo (95%)" if final["wins"] == final["games"] else gain
-        lines.append(f"The best won {final['wins']} of {final['games']} games against the first: {gain}.")
+        lines.append(f"In the final match against the first model, the best {_record(final)}.")
+    if report.get("verdict"):
+        lines.append(f"Getting stronger? {_verdict(report['verdict'])}")
+    elif history and report.get("config"):
+        lines.append(f"To see the gain: ringraft elo progress --config {report['config']}")
     if report.get("ended_at"):
         took = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["created_at"])
         costs = ", ".join(f"{STAGES[stage]} {format_duration(busy_s)}" for stage, busy_s in report["busy_s"].items())
         lines.append(
             f"It took {format_duration(took.total_seconds())} and played {report['games']:,} games of self-play."
         )
-        lines.append(f"Time in workers' slots: {costs}.")
+        lines.append(f"Run time of its items, uploads included: {costs}.")
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:
@@ -103,8 +141,9 @@ KIND = plans.Kind(
     {"NAME": "name", "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
     (Rows("history", {"GENERATION#": _number, "GAMES#": "games", "MODEL": lambda row: row["model"][:HASH_CHARS],
                       "GATE SCORE#": "score", "GATE ELO#": plans.interval_cell("elo"),
-                      "PROMOTED": lambda row: bool(row["promoted"]), "+SHA-256": "model"}),),
-    shown=_shown, summary_of=_summary, cancels_itself=True,
+                      "!PROMOTED": lambda row: SAME if _outcome(row) == SAME else bool(row["promoted"]),
+                      "+SHA-256": "model"}),),
+    details=_details, shown=_shown, summary_of=_summary, cancels_itself=True,
 )  # fmt: skip
 loop = plans.group_of(KIND)
 ID_ARGUMENT = plans.id_argument(KIND)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -58,6 +58,8 @@ class Kind:
     """The extra columns of the ``list`` command for this kind of plan."""
     rows: tuple[Rows, ...] = ()
     """The tables that the ``status`` command prints."""
+    details: Callable[[Client, Report], Awaitable[Report]] | None = None
+    """Reads the further fields that ``shown`` and ``summary_of`` need."""
     shown: Callable[[Report], Report] = lambda report: report
     """Rewrites a status for people."""
     summary_of: Callable[[Report], list[str]] | None = None
@@ -103,7 +105,8 @@ def group_of(kind: Kind) -> click.Group:
     async def status(target: Target, id: str) -> int:
         async with target.client() as client:
             report = await client.get(f"/{name}/status", params={"id": id})
-        show(report if target.as_json else kind.shown(report), *kind.rows, as_json=target.as_json)
+            details = await kind.details(client, report) if kind.details and not target.as_json else {}
+        print_json(report) if target.as_json else _show(kind, {**report, **details})
         return ExitCode.OK
 
     return group
@@ -120,13 +123,23 @@ async def _start(target: Target, kind: Kind, body: dict[str, Any], *, wait: bool
             return ExitCode.OK
         echo_err(f"started {started['id']}, waiting")
         report = await _follow(client, kind, started["id"])
-    show(report if target.as_json else kind.shown(report), *kind.rows, as_json=target.as_json)
-    if report["state"] != "done":
-        why = report.get("why") or report["error"]
-        echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
-    for line in kind.summary_of(report) if kind.summary_of is not None else ():
+        detailed = {**report, **(await kind.details(client, report) if kind.details else {})}
+    state = report["state"]
+    print_json(report) if target.as_json else _show(kind, detailed, *(() if state == "done" else ("why", "error")))
+    if state != "done":
+        why = report.get("why") or report["error"] or state
+        echo_err(f"{started['id']} " + (why if why.startswith(state) else f"{state}: {why}"))
+    for line in kind.summary_of(detailed) if kind.summary_of is not None else ():
         echo_err(line)
-    return ExitCode.OK if report["state"] == "done" else ExitCode.WORK_FAILED
+    return ExitCode.OK if state == "done" else ExitCode.WORK_FAILED
+
+
+def _show(kind: Kind, report: Report, *hidden: str) -> None:
+    """Print a status for people, with each error once and no empty table."""
+    why = report.get("why") or ""
+    hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
+    fields = {key: value for key, value in kind.shown(report).items() if key not in hidden}
+    show(fields, *(one for one in kind.rows if report.get(one.member)), as_json=False)
 
 
 async def _list(target: Target, kind: Kind, limit: int) -> int:
@@ -139,7 +152,7 @@ async def _list(target: Target, kind: Kind, limit: int) -> int:
         (
             *(row["id"], row["state"], row.get("board_type")),
             *(row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values()),
-            *(age(row["created_at"]), row.get("why") or row["error"]),
+            *(age(row["created_at"]), None if row["state"] == "cancelled" else row.get("why") or row["error"]),
         )
         for row in found
     )
@@ -155,6 +168,7 @@ async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
             return await client.get(f"/{kind.name}/status", params={"id": plan_id, "consistency": "linearizable"})
 
         report = await status()
+        plan_id = report.get("id", plan_id)  # A loop may have been given by its name.
         # Without ``busy_s`` the cluster has no record of the loop, because it is not yet upgraded.
         if kind.cancels_itself and "busy_s" in report and report["state"] not in ENDED:
             count = (await client.post(f"/{kind.name}/cancel", {"id": plan_id}, key=client.new_key()))["count"]

@@ -298,6 +298,7 @@ class _Loop:
     # -- items -------------------------------------------------------------------------------------------------
 
     def count_time(self, leased: Item) -> None:
+        """Count an attempt until its report. That is more than its time in a slot, which is free during the upload."""
         grant, work_type = leased.grant, leased.spec.new.work_type
         if grant is not None and grant.started_log_ms is not None and work_type in STAGES:
             busy_ms = list(self._usage.busy_ms)
@@ -391,6 +392,9 @@ class _Loop:
         if _text(match, "opponent") not in ("", entry["model"]) and _number(match, "games"):
             elo = {name: round(_number(match.get("elo"), name) or 0, 1) for name in ("value", "low", "high")}
             entry |= {"against": _text(match, "opponent"), "score": _number(match.get("score"), "value"), "elo": elo}
+        best = self._tables.configs.get(self.record.key)
+        if not entry["promoted"] and not entry["against"] and best is not None and best.model.hex() == entry["model"]:
+            entry["against"] = entry["model"]
         self._report(history=history, warning=_text(result, "warning") or None)
         self.record = replace(self.record, gates=max(0, self.record.gates - 1))
         self.emit("LOOP_GENERATION", generation=number, model=entry["model"], promoted=entry["promoted"])

@@ -231,11 +231,12 @@ function failureAnswer({ items, errors, failed }, span) {
     return { ...answer, verdict, content: empty("All clear", "Failed items appear here, grouped by error.") };
   }
   const rest = errors > items.length ? ` The ${count(items.length)} most frequent:` : "";
+  const causes = errors === 1 ? "the same error" : `${count(errors)} different errors`;
   const verdict = {
     color: "red",
     answer: plural(errors, "error"),
     headline: `${plural(failed, "item")} failed`,
-    detail: `With ${errors === 1 ? "the same error" : `${count(errors)} different errors`}, ${period}.${rest}`,
+    detail: failed === 1 ? `It failed ${period}.` : `With ${causes}, ${period}.${rest}`,
   };
   const content = h(
     "ul.errors",

@@ -7,6 +7,7 @@ import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { count, duration, gameName, NONE, number, percent, record, shortHash, signed, words } from "../format.js";
 import { configOf, isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
+import { strengthVerdict, verdictLine } from "../strength.js";
 import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
 
 const VIEWS = { loop, gauntlet, tournament, cmaes };
@@ -15,8 +16,15 @@ export const title = ({ path }) => path[2];
 
 export async function load({ path: [, kind, id] }) {
   if (!Object.hasOwn(VIEWS, kind)) return null;
-  const report = kind === "gauntlet" ? loadGauntlet(id) : get(`${kind}/status`, { id });
+  const report = kind === "gauntlet" ? loadGauntlet(id) : get(`${kind}/status`, { id }).then(withVerdict);
   return report.catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
+}
+
+/** Add the verdict on a loop's variant or experiment, which the Training page shows too. */
+async function withVerdict(report) {
+  if (!report.config || !report.history?.length) return report;
+  const verdict = await get("training/progress", { config: report.config }).then(strengthVerdict, () => null);
+  return { ...report, verdict };
 }
 
 export function view(report, { path: [, kind, id] }) {
@@ -81,8 +89,8 @@ function loopButton({ id, state }) {
 
 const interval = (elo) =>
   elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
-/** A perfect score only bounds the gain from below. */
-const gain = ({ elo, score }) => (score.value === 1 ? h("b", `at least ${signed(elo.low)}`) : interval(elo));
+const outcome = ({ promoted, model, against }) =>
+  promoted ? badge("Promoted", "green") : badge(model === against ? "Same as the best" : "Rejected");
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
 
 function gauntlet(report) {
@@ -109,6 +117,8 @@ function gauntlet(report) {
 function loop(report) {
   const { generation, generations, step, best, final, history, state, endless, params, settings, games } = report;
   const before = (report.first_generation ?? 1) - 1;
+  const finished = endless ? generation - before : generation;
+  const { verdict } = report;
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
   const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Match", end: "Final match" };
   return [
@@ -116,14 +126,13 @@ function loop(report) {
       null,
       {},
       figures(
-        endless
-          ? ["Generation", count(generation), "endless"]
-          : ["Generations", ofTotal(before + generation, before + generations)],
-        state === "running" && ["Now", steps[step] ?? step],
+        ["Generations finished", endless ? count(finished) : ofTotal(finished, generations), endless && "endless"],
+        state === "running" && ["Now", steps[step] ?? step, step !== "end" && `generation ${before + finished + 1}`],
         ["Best model", shortHash(best)],
-        final && ["Last model against the first", gain(final), record(final)],
-        games > 0 && ["Self-play games", count(games), `${duration(busyS)} of slot time in all`],
+        final && ["Final match against the first", percent(100 * final.score.value), record(final)],
+        games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
       ),
+      verdict && verdictLine(verdict),
     ),
     history.length > 0 &&
       card(
@@ -135,7 +144,7 @@ function loop(report) {
             ["Generation", (one) => one.number ?? one.generation + 1],
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
             ["Against", (one) => h("code", shortHash(one.against)), "wide"],
-            ["Verdict", (one) => (one.promoted ? badge("Promoted", "green") : badge("Rejected"))],
+            ["Verdict", outcome],
             ["Gate score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
             ["Gate Elo", (one) => interval(one.elo), "number"],
             ["Self-play games", (one) => count(one.games), "number wide"],

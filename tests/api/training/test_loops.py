@@ -45,7 +45,7 @@ async def test_the_first_games_of_an_endless_loop_use_the_first_simulations_and_
         ({}, "changes nothing"),
         ({"window_games": 0}, "/window_games"),
         ({"window_game": 5}, "window_games"),
-        ({"name": "other"}, "/name"),
+        ({"name": "other"}, "cannot be changed"),
         ({"params": {"board_size": 7}}, "would change the rules"),
         ({"judge_games": 5000, "games_per_item": 1}, "raise games_per_item"),
         ({"id": "loop-0", "num_games": 5}, "there is no loop loop-0"),
@@ -62,3 +62,24 @@ async def test_fields_that_an_endless_loop_ignores_get_a_warning(api):
     assert "generations has no effect on an endless loop" in str(
         await api.post("/loop/start", ENDLESS | {"generations": 3})
     )
+
+
+async def test_a_change_warns_only_of_its_own_fields(api):
+    loop = await start(api, **ENDLESS)
+    assert "has no effect" in str(await api.post("/loop/set", {"id": loop, "generations": 5}))
+    assert "has no effect" not in str(await api.post("/loop/set", {"id": loop, "num_games": 5}))
+
+
+async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
+    async def status():
+        return (await api.get("/loop/status?id=wide&consistency=linearizable"))[1]
+
+    first = await start(api, **ENDLESS)
+    assert (await api.post("/loop/set", {"id": "wide", "num_games": 5}))[1]["id"] == first
+    assert (await api.post("/loop/cancel", {"id": "wide"}))[1]["id"] == first
+    assert [(await status()).get(key) for key in ("id", "config", "state")] == [first, "hex5_2p:wide", "cancelled"]
+    second = await start(api, **ENDLESS)
+    assert (await status())["id"] == second
+    third = await start(api, **ENDLESS | {"board_type": "hex8"})
+    for problem in (await status(), (await api.post("/loop/cancel", {"id": "wide"}))[1]):
+        assert second in problem["detail"] and third in problem["detail"] and first not in problem["detail"]

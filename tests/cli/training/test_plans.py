@@ -65,3 +65,66 @@ def test_a_cancelled_plan_is_reported_without_a_reason(node, run_at):
     node.answers["GET", "/loop/status"] = (200, {"state": "cancelled", "error": None, "history": []})
     code, _, stderr = run_at(node.address, *START, "--wait")
     assert (code, stderr.splitlines()[-1]) == (3, "l cancelled")
+
+
+def entry(number, model, against, promoted):
+    fields = {"model": model, "against": against, "promoted": promoted, "score": None, "elo": None, "games": 4}
+    return {"generation": number - 1, "number": number, **fields}
+
+
+def lines_of(text):
+    return [" ".join(line.split()) for line in text.splitlines()]
+
+
+def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, run_at):
+    elo, score = {"value": 171, "low": 100, "high": 240}, {"value": 0.73}
+    node.answers["GET", "/loop/status"] = (200, {
+        "state": "done", "config": "mine_2p:a", "generation": 3, "generations": 3,
+        "history": [entry(1, "a", None, True), entry(2, "b", "a", False), entry(3, "a", "a", False)],
+        "final": {"wins": 145, "draws": 2, "losses": 53, "errors": 0, "score": score, "elo": elo},
+        "created_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:00:04Z",
+        "games": 9, "busy_s": {"selfplay": 14},
+    })  # fmt: skip
+    assert "ringraft elo progress --config mine_2p:a" in run_at(node.address, *START, "--wait")[2]
+    verdict = {"answer": "Yes", "gain": elo | {"value": 199}, "detail": "Why."}
+    node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
+    closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
+    assert node.requests[-1][2]["config"] == "mine_2p:a"
+    for text in (closing, status):
+        assert "Yes, +199 Elo (+100 to +240). Why." in text and "171" not in text
+        assert "won 145, drew 2 and lost 53" in text and text.count("same as the best") == 1
+    assert "3 models: 1 promoted, 1 rejected, 1 same as the best." in closing
+    assert "Run time of its items, uploads included: self-play 14" in closing and "slot" not in closing
+
+
+@pytest.mark.parametrize(
+    ("report", "finished", "step"),
+    [
+        ({"generation": 1, "generations": 3, "step": "promote"}, "1 of 3", "generation 2: evaluation"),
+        ({"generation": 0, "generations": 3, "step": "play"}, "0 of 3", "generation 1: self-play"),
+        ({"generation": 1, "generations": 1, "first_generation": 2, "step": "end"}, "1 of 1", "final match"),
+        ({"generation": 6, "first_generation": 5, "endless": True, "step": "judge"}, "2", "generation 7: training"),
+    ],
+)
+def test_a_status_tells_finished_generations_from_the_current_one(node, run_at, report, finished, step):
+    node.answers["GET", "/loop/status"] = (200, {"state": "running", **report})
+    assert {f"generations {finished} finished", f"step {step}"} <= set(
+        lines_of(run_at(node.address, "loop", "status", "l")[1])
+    )
+
+
+@pytest.mark.parametrize("words", [(*START, "--wait"), ("loop", "status", "l")])
+def test_a_failure_is_printed_once_without_a_step_or_an_empty_table(node, run_at, words):
+    report = {"state": "failed", "step": "train", "error": "no engine", "why": "no engine", "history": []}
+    node.answers["GET", "/loop/status"] = (200, report)
+    text = "".join(run_at(node.address, *words)[1:])
+    assert text.count("no engine") == 1 and "train" not in text and "PROMOTED" not in text
+
+
+def test_cancelling_is_no_error(node, run_at):
+    row = {"id": "l", "state": "cancelled", "error": None, "why": "cancelled by ann"}
+    node.answers["GET", "/loop/status"] = (200, row)
+    node.answers["GET", "/loop/list"] = (200, {"items": [row | {"created_at": "2026-01-01T00:00:00Z"}]})
+    assert run_at(node.address, *START, "--wait")[2].splitlines()[-1] == "l cancelled by ann"
+    code, stdout, _ = run_at(node.address, "loop", "list")
+    assert code == 0 and "cancelled" in stdout and "ann" not in stdout
