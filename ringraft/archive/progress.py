@@ -104,6 +104,12 @@ def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[s
     return {model for (model,) in connection.execute(sql, (variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1)))}
 
 
+def origins(connection: sqlite3.Connection, variant: str) -> dict[str, str]:
+    """For each model of a variant, the key of the variant or the experiment that trained it first."""
+    sql = "SELECT model, config FROM trained WHERE config = ? OR (config > ? AND config < ?) ORDER BY at_wall_ms DESC"
+    return dict(connection.execute(sql, (variant, variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1))).fetchall())
+
+
 def last_activity(connection: sqlite3.Connection) -> dict[str, int]:
     """For each variant, the time of its newest model or rated game."""
     sql = (

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from ringraft.api.server import game_catalog
@@ -22,6 +21,7 @@ from ringraft.api.server.responses import (
     shape,
 )
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Reply, Route
+from ringraft.api.training import variants
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, INTEGER_MAX, Array, Checker, Field, Integer, Nullable, Object, String
@@ -42,7 +42,6 @@ Body = dict[str, Any]
 PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
 NAMES_SHOWN = 10
-VARIANT = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_[0-9]{1,3}p")
 SHA256 = String(64, 64, "^[0-9a-f]{64}$", "a SHA-256")
 AMOUNT = Integer(0, COUNT_MAX)
 POSITION = Integer(0, INTEGER_MAX)
@@ -86,12 +85,11 @@ def _key(call: Call) -> str:
         raise Problem("invalid_field", f"{experiment[:80]!r} is not a valid name of an experiment: {rule}")
     if given in tables.datasets:
         return given
-    is_variant = VARIANT.fullmatch(name) and name not in tables.games
-    variant = name if is_variant else game_catalog.with_players(tables, {"board_type": name})[1]
-    key, game = datasets.joined(variant, experiment), name.rpartition("_")[0] if is_variant else name
+    key = variants.resolved(tables, given)
+    variant, game = key.partition(SEPARATOR)[0], name.rpartition("_")[0] if key == given else name
     if key not in tables.datasets and variant not in tables.configs:
-        found = game_catalog.find(tables, game, ("selfplay", "training"))
-        if found is None or not variant:
+        found = variants.find_game(tables, game)
+        if found is None:
             raise Problem("not_found", game_catalog.why_unknown(tables, game))
         if found.players and int(variant.rpartition("_")[2][:-1]) not in found.players:
             raise Problem(
@@ -242,8 +240,7 @@ ITEM_EXAMPLE: Body = {"games": 20, "rows": 800, "time_ms": 1769860800000, "files
 
 
 def routes() -> list[Route]:
-    what = "A game or a variant, and after a colon an experiment: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
-    named = {"dataset": Field(String(256, 1), what)}
+    named = {"dataset": Field(String(256, 1), variants.WHAT)}
     item = shape({"games": COUNT, "rows": COUNT, "time_ms": COUNT,
                   "files": array(shape({"sha256": TEXT, "bytes": COUNT}))})  # fmt: skip
     return [

@@ -31,7 +31,10 @@ from ringraft.api.server.responses import (
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
+from ringraft.api.training import variants
 from ringraft.api.training.elo_sync import ELO_SYNC, PAGE_RESULTS
+from ringraft.api.training.progress import line_of
+from ringraft.archive.progress import origins
 from ringraft.archive.results import Results, digest_of
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
@@ -40,11 +43,11 @@ from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Numb
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
 from ringraft.state.commands import Add, Record
+from ringraft.state.datasets import SEPARATOR, joined
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import (
     BUCKETS,
-    CONFIG_CHARS_MAX,
     GAMES_MAX,
     KEY_CHARS_MAX,
     NAME_CHARS_MAX,
@@ -68,10 +71,8 @@ AGENT: Final = String(
     "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$",
     what="an agent: a model's SHA-256 (optionally followed by @SIMULATIONS), random, mcts-64, or another name",
 )
-CONFIG: Final = Field(
-    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a variant such as hex8_2p"),
-    "The game and the number of players, such as hex8_2p. Default: all.",
-)
+CONFIG: Final = Field(String(256, 1), "A game or a variant, such as `hex8` or `hex8_2p`. Default: all.", refers=True)
+RANKED: Final = Field(CONFIG.type, f"{variants.WHAT} Default: all.", refers=True)
 PAIR: Final = ("candidate", "opponent")
 COUNTS: Final = ("wins", "draws", "losses")
 SEAT_FIELDS: Final = ("seats", "points")
@@ -123,9 +124,39 @@ def results_of(call: Call) -> Results:
     return results
 
 
+def _selected(call: Call) -> tuple[str | None, str]:
+    """The variant and the experiment that the query names. Raises Problem."""
+    if "config" not in call.query:
+        return None, ""
+    tables = call.node.replica.machine.tables
+    try:
+        key = variants.resolved(tables, call.query["config"])
+    except Problem as problem:
+        raise problem_from_faults([Fault("?config", problem.detail)]) from None
+    variant, _, experiment = key.partition(SEPARATOR)
+    if experiment and not variants.is_used(tables, key):
+        raise problem_from_faults([Fault("?config", f"there is no experiment {key}; see `ringraft model list`")])
+    return variant, experiment
+
+
+async def _with_origins(call: Call, variant: str, experiment: str, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Add each model's experiment and generation: the selected experiment, or else where it was trained."""
+    if experiment:
+        keys = {row["model"]: joined(variant, experiment) for row in rows if row["model"]}
+    else:
+        trained = await call.node.archive.read(lambda connection: origins(connection, variant))
+        keys = {row["model"]: trained[row["model"]] for row in rows if row["model"] in trained}
+    numbers = {key: (await line_of(call, key)).generations for key in dict.fromkeys(keys.values())}
+    for row in rows:
+        key = keys.get(row["model"], "")
+        row["experiment"] = key.partition(SEPARATOR)[2] or None
+        row["generation"] = numbers.get(key, {}).get(row["model"])
+    return rows
+
+
 async def leaderboard(call: Call) -> Reply:
     """Return the ratings, strongest first within each variant."""
-    results, config, limit = results_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
+    results, (config, experiment), limit = results_of(call), _selected(call), call.query.get("limit", PAGE_DEFAULT)
     at, shown = _parse_cursor(call.query.get("cursor"))
     await call.node.replica.wait_archived()
     rows: list[dict[str, Any]] = []
@@ -141,8 +172,12 @@ async def leaderboard(call: Call) -> Reply:
                 first = shown if each == at else 0
                 last = first + limit - len(rows)
                 ratings = await results.ratings(each)
-                found, seen = ratings.rows, ratings.first_seen
-                rows += [_row(rank, one, seen) for rank, one in enumerate(found[first:last], first + 1)]
+                found = list(enumerate(ratings.rows, 1))
+                if experiment:
+                    own = {None, *(await line_of(call, joined(each, experiment))).generations}
+                    found = [(rank, one) for rank, one in found if model_of(one.model)[0] in own]
+                ranked = [_row(rank, one, ratings.first_seen) for rank, one in found[first:last]]
+                rows += await _with_origins(call, each, experiment, ranked)
                 if len(found) > last:
                     next_cursor = f"{each}~{last}"
                     break
@@ -189,12 +224,12 @@ def _row(rank: int, rating: Rating, seen: Mapping[str, int]) -> dict[str, Any]:
 
 async def history(call: Call) -> Reply:
     """Return a page of the result log, newest first."""
-    query = call.query
+    query, (config, experiment) = call.query, _selected(call)
+    if experiment:
+        raise problem_from_faults([Fault("?config", f"results are listed for all experiments together; give {config}")])
     await call.node.replica.wait_archived()
     try:
-        found, cursor = await results_of(call).history(
-            query.get("config"), query.get("cursor"), query.get("limit", PAGE_DEFAULT)
-        )
+        found, cursor = await results_of(call).history(config, query.get("cursor"), query.get("limit", PAGE_DEFAULT))
     except BadCursor:
         raise _bad_cursor() from None
     except ArchiveBusy as error:
@@ -392,7 +427,7 @@ RESULT_EXAMPLE: Final = {"board_type": "hex8", "candidate": MODEL, "opponent": "
 ROW_EXAMPLE: Final = {
     "rank": 1, "config": "hex8_2p", "agent": f"{MODEL}@32", "model": MODEL, "simulations": 32, "elo": 1017.25,
     "error": 210.5, "games": 10, "wins": 9, "draws": 0, "losses": 1, "is_pinned": False, "first_at": AT,
-    "is_provisional": False, "is_anchored": True, "method": "bradley_terry",
+    "is_provisional": False, "is_anchored": True, "method": "bradley_terry", "experiment": None, "generation": 1,
 }  # fmt: skip
 ID_EXAMPLE: Final = "elo-0123456789abcdef0123456789abcdef"
 GAME_EXAMPLE: Final = {
@@ -411,7 +446,7 @@ def routes() -> list[Route]:
         "rank": COUNT, "config": TEXT, "agent": TEXT, "model": TEXT_OR_NULL, "simulations": COUNT_OR_NULL,
         "elo": NUMBER, "error": NUMBER, "games": COUNT, "wins": COUNT, "draws": COUNT, "losses": COUNT,
         "is_pinned": FLAG, "first_at": TEXT_OR_NULL, "method": enum("bradley_terry", "openskill"),
-        "is_provisional": FLAG, "is_anchored": FLAG,
+        "is_provisional": FLAG, "is_anchored": FLAG, "experiment": TEXT_OR_NULL, "generation": COUNT_OR_NULL,
     })  # fmt: skip
     board = page(row)
     board = {**board, "properties": {**board["properties"], "digest": TEXT}, "required": [*board["required"], "digest"]}
@@ -430,10 +465,12 @@ def routes() -> list[Route]:
                   "(`method` is `openskill`) on the same scale. Ratings depend only on the result log. `error` is half "
                   "the width of the 95 % interval. A rating `is_provisional` if it rests on games that decided a "
                   "promotion. Unless it `is_anchored`, it is relative to its group, whose mean is 1500. `digest` "
-                  "identifies the results used. `first_at` is the end of an agent's first rated game.",
+                  "identifies the results used. `first_at` is the end of an agent's first rated game. `experiment` "
+                  "and `generation` say where a model was trained. An experiment as `config` selects its models and "
+                  "the named agents, with their ranks in the variant.",
               answers=[Answer(200, "A page, strongest first within each variant.", board,
                               {"items": [ROW_EXAMPLE], "next_cursor": None, "digest": MODEL})],
-              problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
+              problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
               doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats.",
               answers=[Answer(200, "A page, newest first.", page(game),

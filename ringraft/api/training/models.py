@@ -5,25 +5,27 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.leader import submit
+from ringraft.api.server.leader import ensure_fresh, submit
 from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, TIME_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training.datasets import why_no_windows
+from ringraft.api.training import variants
+from ringraft.api.training.datasets import NAMES_SHOWN, why_no_windows
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
 from ringraft.games.arguments import CONTENT
 from ringraft.state.commands import Op, PromoteModel
-from ringraft.state.datasets import default_size, newest_files
+from ringraft.state.datasets import SEPARATOR, default_size, newest_files
 from ringraft.state.records import ConfigRecord
+from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
 Body = dict[str, Any]
 
 CHOICE = Object(
     {
-        "config": Field(NAME, "A variant, such as `hex8_2p`.", required=True),
+        "config": Field(NAME, variants.WHAT, required=True, refers=True),
         "model": Field(
             Nullable(CONTENT), "The SHA-256 of the model file; null clears the promoted model.", required=True
         ),
@@ -40,6 +42,13 @@ PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 
 async def promote(call: Call) -> Reply:
     """Promote a model without an evaluation."""
+    given = call.body["config"]
+    if not variants.is_variant(call.node.replica.machine.tables, given.partition(SEPARATOR)[0]):
+        # The game may have been added a moment ago.
+        elsewhere = await ensure_fresh(call, Consistency.LINEARIZABLE, Forwarded("POST", "/models", {}, call.body))
+        if elsewhere is not None:
+            return elsewhere
+        call.body = {**call.body, "config": variants.model_key(call.node.replica.machine.tables, given)}
     command = call.command(PROMOTE, _op(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", "/models", {}, call.body), PROMOTE)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
@@ -47,33 +56,57 @@ async def promote(call: Call) -> Reply:
 
 async def models(call: Call) -> Reply:
     """Return every variant that has games or models."""
-    found = call.node.replica.machine.tables.configs
-    names = sorted({*found, *call.node.replica.machine.tables.lineages} - {""})
-    return Reply({"items": [_row(call, found.get(name) or ConfigRecord(name)) for name in names]})
+    tables = call.node.replica.machine.tables
+    shared = _experiments(tables)
+    records = (tables.configs.get(name) or ConfigRecord(name) for name in sorted(_keys(tables)))
+    rows = (_row(call, record, has_experiments=record.class_key in shared) for record in records)
+    # A variant whose games were all played by experiments has nothing of its own to show.
+    own = ("promotions", "games_at", "trained")
+    return Reply({"items": [row for row in rows if row["config"] not in shared or any(map(row.get, own))]})
+
+
+def _keys(tables: Tables) -> set[str]:
+    return {*tables.configs, *tables.lineages, *tables.datasets} - {""}
+
+
+def _experiments(tables: Tables) -> dict[str, list[str]]:
+    """The keys of each variant's experiments."""
+    found: dict[str, list[str]] = {}
+    for key in sorted(key for key in _keys(tables) if SEPARATOR in key):
+        found.setdefault(key.partition(SEPARATOR)[0], []).append(key)
+    return found
 
 
 async def model(call: Call) -> Reply:
     """Return the models of one variant."""
-    tables, name = call.node.replica.machine.tables, call.params["config"]
-    if name not in tables.configs and name not in tables.lineages and name not in tables.datasets:
-        raise Problem("not_found", f"{name} has no games or models")
+    tables = call.node.replica.machine.tables
+    name, shared = variants.model_key(tables, call.params["config"]), _experiments(tables)
+    experiments = shared.get(name.partition(SEPARATOR)[0], [])
+    if not variants.is_used(tables, name):
+        hint = f"; its game has the experiments {', '.join(experiments[:NAMES_SHOWN])}" if experiments else ""
+        raise Problem("not_found", f"{name} has no games or models{hint}")
     found = tables.configs.get(name) or ConfigRecord(name)
     earlier = [{"number": number, "model": each.hex()} for number, each in found.earlier]
     dataset = tables.datasets.get(name)
     files = newest_files(tables, dataset, default_size(tables)) if dataset else [file.hex() for file in found.files]
     has_dataset = dataset is not None and why_no_windows(tables) is None
-    return Reply(_row(call, found) | {"has_dataset": has_dataset, "files": files, "earlier": earlier})
+    more = {"has_dataset": has_dataset, "files": files, "earlier": earlier, "experiments": shared.get(name, [])}
+    return Reply(_row(call, found, has_experiments=name in shared) | more)
 
 
-def _row(call: Call, record: ConfigRecord) -> Body:
-    lineage = call.node.replica.machine.tables.lineages.get(record.class_key)
+def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Body:
+    tables, games_ms = call.node.replica.machine.tables, record.games_wall_ms
+    lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
+    # A variant's record also notes the games of its experiments, and none that were imported.
+    if has_experiments or games_ms is None:
+        games_ms = dataset.next_wall_ms if dataset is not None and dataset.totals[0] else None
     return {
         "config": record.class_key,
         "model": record.model.hex() or None,
         "promoted_at": rfc3339(record.promoted_wall_ms),
         "promoted_by": record.promoted_by or None,
         "promotions": record.promotions,
-        "games_at": rfc3339(record.games_wall_ms),
+        "games_at": rfc3339(games_ms),
         "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
     }
@@ -84,7 +117,8 @@ MODEL = shape(
         "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
         "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": array(TEXT), "trained": array(TEXT),
     },
-    optional={"has_dataset": FLAG, "files": array(TEXT), "earlier": array(shape({"number": COUNT, "model": TEXT}))},
+    optional={"has_dataset": FLAG, "files": array(TEXT), "earlier": array(shape({"number": COUNT, "model": TEXT})),
+              "experiments": array(TEXT)},
 )  # fmt: skip
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
@@ -93,7 +127,7 @@ EXAMPLE: Body = {
 
 
 def routes() -> list[Route]:
-    named = {"config": Field(NAME, "A variant, such as `hex8_2p`.")}
+    named = {"config": Field(NAME, variants.WHAT)}
     return [
         Route("GET", "/models", models, (Role.READER,), "List the best model of each variant", "training",
               answers=[Answer(200, "Sorted by variant.", shape({"items": array(MODEL)}), {"items": [EXAMPLE]})],
@@ -111,7 +145,7 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The model is promoted. New items use it.",
                               shape({"status": enum("promoted"), "config": TEXT}),
                               {"status": "promoted", "config": "hex8_2p"})],
-              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
+              problems=("not_found", "idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
               body_example={"config": "hex8_2p", "model": "0f" * 32},
               doc="Use this, for example, to roll back to an earlier model."),
     ]  # fmt: skip

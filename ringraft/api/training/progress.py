@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from ringraft.api.server.responses import (
     shape,
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.training import variants
 from ringraft.api.training.verdict import VERDICT, view
 from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, models_of_experiments, trained_models
 from ringraft.archive.store import ArchiveBusy
@@ -84,7 +86,7 @@ class Line:
     rated: Mapping[str, Rating]
 
 
-async def _line(call: Call, key: str) -> Line:
+async def line_of(call: Call, key: str) -> Line:
     node, (variant, _, experiment) = call.node, key.partition(SEPARATOR)
     assert node.results is not None, "only voters serve this route"
     await node.replica.wait_archived()
@@ -140,14 +142,16 @@ async def newest_generation(call: Call, key: str) -> int:
     tables = call.node.replica.machine.tables
     if key not in tables.configs and key not in tables.lineages:
         return 0
-    return max((await _line(call, key)).generations.values(), default=0)
+    return max((await line_of(call, key)).generations.values(), default=0)
 
 
 async def progress(call: Call) -> Reply:
     key, node = call.query["config"], call.node
+    with contextlib.suppress(Problem):
+        key = variants.model_key(node.replica.machine.tables, key)
     now_ms = node.clock.wall_ms()
     since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
-    line = await _line(call, key)
+    line = await line_of(call, key)
     try:
         played = await node.archive.read(lambda connection: games_by_minute(connection, key, since_ms))
     except ArchiveBusy as error:
@@ -276,8 +280,7 @@ def routes() -> list[Route]:
                   "rests on games that decided a promotion. `verdict` says whether the models are getting stronger: "
                   "`gain` is the Elo of `generation` over `first_generation`, and `recent_gain` over "
                   "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play.",
-              query={"config": Field(NAME, "A variant such as `hex8_2p`, or an experiment such as `hex8_2p:baseline`.",
-                                     required=True),
+              query={"config": Field(NAME, variants.WHAT, required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),
                                      f"Seconds of history in which games are counted. Default: {SPAN_S}.")},
               answers=[Answer(200, "The progress; empty for an unknown variant.", PROGRESS, example)]),

@@ -62,6 +62,7 @@ async def show(target: Target, game: str, name: str | None) -> int:
     """
     async with target.client() as client:
         found = await client.get(_route(game, name))
+        others = [] if found["items"] or target.as_json else (await client.get("/datasets"))["items"]
     if target.as_json:
         print_json(found)
         return ExitCode.OK
@@ -80,6 +81,8 @@ async def show(target: Target, game: str, name: str | None) -> int:
     parts = (("all", found), ("window", found["window"]))
     rows = [(part, one["games"], one["rows"], one["files"], size(one["bytes"])) for part, one in parts]
     print_table(("PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
+    if names := [one["name"] for one in others if one["config"] == found["config"] and one["name"] and one["items"]]:
+        echo_err(f"the games of {found['config']} are in experiments; add --name with one of {', '.join(names[:10])}")
     return ExitCode.OK
 
 
@@ -128,8 +131,10 @@ def _games(done: dict[str, Any]) -> str:
 @with_name
 @click.option("--model", type=click.Path(path_type=Path), metavar="PATH", help="Make this model the best one.")
 @click.option("--state", type=click.Path(path_type=Path), metavar="DIR", help="The trainer's state.")
+@click.option("--replace", is_flag=True, help="Let an export replace another best model or trainer's state.")
+@click.option("--any-game", is_flag=True, help="Accept an export of another game or variant.")
 @cluster_command
-async def import_(target: Target, game: str, name: str | None, **given: Any) -> int:
+async def import_(target: Target, game: str, name: str | None, replace: bool, any_game: bool, **given: Any) -> int:
     """Add games that were played elsewhere, to continue a run.
 
     A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
@@ -146,7 +151,7 @@ async def import_(target: Target, game: str, name: str | None, **given: Any) -> 
         source = read_source(**given)
     async with target.client() as client:
         with local_files(), count_bar("items") as progress:
-            done = await upload(client, _route(game, name), source, progress)
+            done = await upload(client, _route(game, name), source, progress, may_replace=replace, any_game=any_game)
     if target.as_json:
         print_json(done)
     else:

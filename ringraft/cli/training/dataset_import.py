@@ -17,6 +17,7 @@ from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, In
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
 from ringraft.cli.training.model_files import put_model
+from ringraft.cli.work.model_names import get_if_found
 from ringraft.client import Client
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
@@ -42,6 +43,7 @@ EXPORT: Final = Checker(
     Object(
         {
             FORMAT_KEY: Field(Integer(FORMAT, FORMAT)),
+            "dataset": Field(PATH),
             "is_complete": Field(Boolean()),
             "window_size": Field(Object(dict.fromkeys(("games", "items", "files"), AMOUNT)), required=True),
             "trained": Field(Array(PATH, 1000), required=True),
@@ -72,6 +74,10 @@ class Source:
     state: Path | None = None
     trained: list[Path] = field(default_factory=list)
     window: dict[str, int] | None = None
+    variant: str = ""
+    """The variant that an export is of."""
+    named: tuple[str, ...] = ()
+    """Which of ``model`` and ``state`` the user named, and so wants to be replaced."""
 
 
 def _usage(message: str) -> CommandFailed:
@@ -98,7 +104,8 @@ def read_source(
         raise _usage(f"{exports[0]} is an export; import it by itself, and the other paths with a second command")
     source = _export(exports[0], games, rows) if exports else _plain(paths, games, rows or 0)
     trained = [*source.trained, model] if model else source.trained
-    return replace(source, model=model or source.model, state=state or source.state, trained=trained)
+    named = tuple(name for name, path in (("model", model), ("state", state)) if path)
+    return replace(source, model=model or source.model, state=state or source.state, trained=trained, named=named)
 
 
 def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
@@ -168,10 +175,19 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
     # A later export into the same directory starts with the same items, so its import adds only the new ones.
     described = json.dumps([manifest.get("dataset"), manifest.get("born"), [one[:3] for one in items[:1]]])
     trained = [inside(name) for name in manifest["trained"]]
-    return Source(hashlib.sha256(described.encode()).hexdigest(), items, model, state, trained, manifest["window_size"])
+    digest, variant = hashlib.sha256(described.encode()).hexdigest(), manifest.get("dataset", "").partition(":")[0]
+    return Source(digest, items, model, state, trained, manifest["window_size"], variant)
 
 
-async def upload(client: Client, route: str, source: Source, progress: Callable[[int, int], None]) -> dict[str, Any]:
+async def upload(
+    client: Client,
+    route: str,
+    source: Source,
+    progress: Callable[[int, int], None],
+    *,
+    may_replace: bool,
+    any_game: bool,
+) -> dict[str, Any]:
     """Upload what the dataset lacks, and return what was added. Raises CommandFailed, ClientError, OSError."""
     turn = asyncio.Semaphore(TRANSFERS_MAX)
 
@@ -188,6 +204,9 @@ async def upload(client: Client, route: str, source: Source, progress: Callable[
 
     begun = await send()
     offset, new = begun["offset"], source.items[begun["offset"] :]
+    if source.variant not in ("", variant := begun["dataset"].partition(":")[0]) and not any_game:
+        fix = f"import it into {source.variant}, or pass --any-game if its games and models fit {variant}"
+        raise _usage(f"this is an export of {source.variant}, not of {variant}; {fix}")
     if source.window is not None and new and not offset:
         await _refuse_the_original(client, begun["dataset"], new[0])
     # The model and the state come before the games, which may start a training at once.
@@ -195,6 +214,8 @@ async def upload(client: Client, route: str, source: Source, progress: Callable[
     others: dict[str, Any] = {"window": source.window, "models": [await put_model(client, one) for one in trained]}
     others["model"] = source.model and await put_model(client, source.model)
     others["state"] = source.state and await _put_state(client, source.state)
+    if not may_replace:
+        await _refuse_to_replace(client, begun["dataset"], {**others, **dict.fromkeys(source.named)})
     await send(**others)
     for some in _requests(new):
         progress(offset, len(source.items))
@@ -217,6 +238,19 @@ async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
         for one in (await client.get(f"/datasets/{key}/items", params={"end": "1"}))["items"]:
             if (one["games"], one["rows"], one["time_ms"]) == first[:3]:
                 raise _usage(f"{key} already has the games of this export; import it under another --name")
+
+
+async def _refuse_to_replace(client: Client, key: str, new: dict[str, Any]) -> None:
+    """Raise CommandFailed if the dataset has a best model or a trainer's state that differs from the ``new`` one."""
+    lost = []
+    if new["model"] and (await get_if_found(client, f"/models/{key}")).get("model") not in (None, new["model"]):
+        lost.append("best model")
+    state = new["state"] and (await get_if_found(client, f"/datasets/{key}")).get("state")
+    if state and state["files"] != new["state"]["files"]:
+        lost.append("trainer's state")
+    if lost:
+        fix = "import it under a new --name, or pass --replace"
+        raise _usage(f"this export would replace the {' and the '.join(lost)} of {key}, so nothing was imported; {fix}")
 
 
 def _requests(items: Sequence[Played]) -> Iterator[list[Played]]:

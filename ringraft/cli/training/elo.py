@@ -12,6 +12,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_fields, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.work.model_names import expand_agents
 
 HASH_CHARS = 12
 """Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
@@ -19,7 +20,7 @@ BOUNDS = ("value", "low", "high")
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
-CONFIG = click.option("--config", default=None, metavar="BOARD_Np", help="Only this game variant, such as hex8_2p.")
+CONFIG = click.option("--config", default=None, metavar="GAME", help="Only this game or variant, such as hex8_2p.")
 
 
 @click.group()
@@ -52,7 +53,8 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
     """Rank the agents of each game variant by Elo.
 
     The column ± is half the 95 % interval. A pinned agent has a fixed rating that anchors the scale. A provisional
-    rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one.
+    rating rests on games that decided a promotion. No game links an unanchored agent to the pinned one. The
+    counts include gate games. --config GAME:EXPERIMENT leaves out the models of other experiments.
 
     \b
     Examples:
@@ -66,11 +68,11 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
     rows = [
         (row["config"], row["rank"], short_agent(row["agent"]), f"{row['elo']:.0f}",
          "pinned" if row["is_pinned"] else f"{row['error']:.0f}", row["games"], row["wins"], row["draws"],
-         row["losses"], _note(row))
+         row["losses"], _note(row), row.get("experiment"), row.get("generation"))
         for row in found["items"]
     ]  # fmt: skip
-    columns = ("CONFIG", "RANK#", "!AGENT", "!ELO#", "±#", "GAMES#", "WINS#", "DRAWS#", "LOSSES#", "!NOTE")
-    print_table(columns, rows, empty="no rated games yet")
+    columns = ("CONFIG", "RANK#", "!AGENT", "!ELO#", "±#", "GAMES#", "?WINS#", "?DRAWS#", "?LOSSES#", "!NOTE")
+    print_table((*columns, "EXPERIMENT", "GEN#"), rows, empty="no rated games yet")
     return ExitCode.OK
 
 
@@ -80,7 +82,7 @@ def _note(row: dict[str, Any]) -> str:
 
 
 @elo.command()
-@click.option("--config", default=None, metavar="BOARD_Np", help="Such as hex8_2p. Default: the most recently active.")
+@click.option("--config", default=None, metavar="GAME", help="Or GAME:EXPERIMENT. Default: the most recently active.")
 @cluster_command
 @watchable
 async def progress(target: Target, config: str | None) -> int:
@@ -96,9 +98,13 @@ async def progress(target: Target, config: str | None) -> int:
         known = [row["config"] for row in (await client.get("/training/configs"))["items"]]
         if not known:
             raise CommandFailed(ExitCode.ERROR, "nothing has been trained yet; start with `ringraft loop start`")
-        if config is not None and config not in known:
-            raise CommandFailed(ExitCode.ERROR, f"--config {config!r} has no models; try {', '.join(known[:5])}")
         found = await client.get("/training/progress", params={"config": config or known[0]})
+    experiments = [key for key in known if key.startswith(f"{found['config']}:")]
+    if found["config"] not in known:
+        others = ", ".join((experiments or known)[:5])
+        raise CommandFailed(ExitCode.ERROR, f"--config {config!r} has no models; try {others}")
+    if experiments and not found["models"]:
+        echo_err(f"{found['config']} has no models of its own; try --config with {', '.join(experiments[:5])}")
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
     if target.as_json:
@@ -118,8 +124,8 @@ async def progress(target: Target, config: str | None) -> int:
 async def history(target: Target, config: str | None, limit: int) -> int:
     """List game results, newest first.
 
-    A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion, and count only
-    towards provisional ratings.
+    A two-player result reads +wins =draws -losses, for the first agent. Gate games decided a promotion. They are not
+    rated, and give only a provisional rating to a model that has no other games.
 
     \b
     Examples:
@@ -132,7 +138,7 @@ async def history(target: Target, config: str | None, limit: int) -> int:
         return ExitCode.OK
     rows = [
         (row["config"], ago(row["at"]), " : ".join(short_agent(agent) for agent in row["agents"]), _score(row),
-         "yes" if row["is_rated"] else "no", row["work_id"], "yes" if row.get("is_gate") else "no")
+         row["is_rated"] and not row.get("is_gate"), row["work_id"], bool(row.get("is_gate")))
         for row in found["items"]
     ]  # fmt: skip
     print_table(("CONFIG", "ENDED", "AGENTS", "!RESULT", "?RATED", "WORK ID", "?GATE"), rows, empty="no results yet")
@@ -186,16 +192,16 @@ async def result(
     body: dict[str, Any] = {"board_type": board_type, "num_players": len(agents)}
     given = {name: count for name, count in counts.items() if count is not None}
     if points is not None:
-        body |= {"seats": list(agents), "points": _points(points)}
-    elif len(agents) == 2:
-        body |= {"candidate": agents[0], "opponent": agents[1]}
-    else:
+        body["points"] = _points(points)
+    elif len(agents) != 2:
         raise CommandFailed(
             ExitCode.USAGE, f"a result of {len(agents)} agents needs --points, with a number for each agent"
         )
     optional = {"simulations": simulations, "result_id": result_id}
     body |= given | {name: value for name, value in optional.items() if value is not None}
     async with target.client() as client:
+        names = await expand_agents(client, agents)
+        body |= {"seats": names} if points is not None else {"candidate": names[0], "opponent": names[1]}
         done = await client.post("/elo/result", body, key=client.new_key())
     if target.as_json:
         print_json(done)

@@ -4,20 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import click
 
-from ringraft.cli.files.check import is_stored
+from ringraft.cli.files.check import LEADER_S, is_stored
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo_err, print_json
-from ringraft.cli.support.request import Rows, get_command
+from ringraft.cli.support.request import Rows, get_command, show
 from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.work.model_names import PREFIX, full_hash, get_if_found, unknown
+from ringraft.client import ClientError
 from ringraft.data.store import SHA256
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 NONE = "none"
 
@@ -27,7 +35,7 @@ def model() -> None:
     """Show or change the best model of each game variant.
 
     A variant is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
-    training campaigns continue from it.
+    training campaigns continue from it. A game's name stands for its default variant, and GAME:NAME is an experiment.
 
     \b
     Examples:
@@ -43,14 +51,42 @@ BEST = Rows(
         "PROMOTED": lambda row: ago(row["promoted_at"]),
         "?BY": "promoted_by",
         "PROMOTIONS#": "promotions",
-        "NODES#": lambda row: len(row.get("nodes", ())),
+        "NODES#": "copies",
         "LAST GAMES": lambda row: ago(row["games_at"]),
     },
 )
 
-model.add_command(
-    get_command("list", "/models", "List the best model of each game variant.", BEST, example="model list")
-)
+
+@model.command("list")
+@cluster_command
+@watchable
+async def list_models(target: Target) -> int:
+    """List the best model of each game variant.
+
+    \b
+    Examples:
+      ringraft model list
+    """
+    async with target.client() as client:
+        found = await client.get("/models")
+        if not target.as_json:
+            await _count_copies(client, found["items"])
+    show(found, BEST, as_json=target.as_json)
+    return ExitCode.OK
+
+
+async def _count_copies(client: Client, rows: list[dict[str, Any]]) -> None:
+    """Set ``copies`` in each row. Gossip lags, so only a leader with a settled catalog can say that there are none."""
+    for row in rows:
+        row["copies"] = len(row.get("nodes", ())) or ("unknown" if row["model"] else None)
+    unsure = [row for row in rows if row["copies"] == "unknown"]
+    with suppress(ClientError):
+        if unsure and (await client.get("/sync/status", deadline_s=LEADER_S))["is_settled"]:
+            for row in unsure:
+                where = await get_if_found(client, f"/data/where/{row['model']}")
+                row["copies"] = len(where.get("nodes", ()))
+
+
 model.add_command(
     get_command("show", "/models/{config}", "Show the best model of one game variant.", example="model show hex8_2p")
 )
@@ -63,7 +99,7 @@ model.add_command(
 async def download(target: Target, name: str, to: Path) -> int:
     """Download a model's file or directory, and print its path.
 
-    A game, a variant or GAME:EXPERIMENT stands for its best model.
+    A game, a variant or GAME:EXPERIMENT stands for its best model. A hash may be shortened to 8 characters.
 
     \b
     Examples:
@@ -72,11 +108,7 @@ async def download(target: Target, name: str, to: Path) -> int:
     from ringraft.cli.training.model_files import get_model
 
     async with target.client() as client:
-        sha256 = (
-            name.lower() if SHA256.match(name.lower()) else (await client.get(f"/datasets/{quote(name, ':')}"))["model"]
-        )
-        if sha256 is None:
-            raise CommandFailed(ExitCode.NOT_FOUND, f"{name} has no best model yet; see `ringraft model list`")
+        sha256 = name.lower() if SHA256.match(name.lower()) else await _named(client, name)
         with local_files():
             path = await get_model(client, sha256, to)
     if target.as_json:
@@ -84,6 +116,24 @@ async def download(target: Target, name: str, to: Path) -> int:
     else:
         click.echo(path)
     return ExitCode.OK
+
+
+async def _named(client: Client, name: str) -> str:
+    """The model that a game's name or an abbreviated hash stands for. Raises CommandFailed, ClientError."""
+    route = f"/models/{quote(name, ':')}"
+    if PREFIX.fullmatch(name.lower()) and not await get_if_found(client, route):
+        return await _expanded(client, name)
+    found = await client.get(route)
+    if found["model"] is None:
+        hint = f"try {', '.join(found['experiments'][:5])}" if found.get("experiments") else "see `ringraft model list`"
+        raise CommandFailed(ExitCode.NOT_FOUND, f"{found['config']} has no best model yet; {hint}")
+    return str(found["model"])
+
+
+async def _expanded(client: Client, prefix: str) -> str:
+    if (sha256 := await full_hash(client, prefix)) is None:
+        raise CommandFailed(ExitCode.NOT_FOUND, unknown(prefix))
+    return sha256
 
 
 @model.command()
@@ -94,14 +144,19 @@ async def promote(target: Target, config: str, sha256: str) -> int:
     """Make a model the best one, without evaluating it.
 
     Use this to go back to an earlier model. A file or directory is uploaded first. With "none", the variant has no
-    best model.
+    best model. A hash may be shortened to 8 characters.
 
     \b
     Examples:
       ringraft model promote hex8_2p model.pt
     """
     async with target.client() as client:
-        if sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256):
+        is_path = (
+            sha256 != NONE and not SHA256.match(sha256.lower()) and await asyncio.to_thread(os.path.exists, sha256)
+        )
+        if not is_path and PREFIX.fullmatch(sha256.lower()):
+            sha256 = await _expanded(client, sha256)
+        if is_path:
             from ringraft.cli.training.model_files import put_model
 
             with local_files():

@@ -12,6 +12,7 @@ from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural, print_json
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.work import from_file
+from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.warnings import warn_of_missing_models
 
@@ -67,6 +68,8 @@ async def add(
     async with target.client() as client:
         if local:
             return await _add_locally(target, client, item)
+        if (expanded := await expand_pairs(client, config)) != list(config):
+            item["config"] = dict(items.parse_pairs(expanded))
         if source is None:
             answers = await _add(client, item, count)
         else:

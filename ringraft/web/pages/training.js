@@ -205,7 +205,7 @@ function modelsCard(progress, nameOf, params) {
         ["Model", (model) => h("code", { title: model.model }, shortHash(model.model)), "wide"],
         ["Trained from", parent, "wide"],
         ["Elo", (model) => [provisional(model), rating(model)], "number"],
-        ["Rated games", (model) => count(model.games), "number wide"],
+        ["Match games", (model) => count(model.games), "number wide"],
         ...losses.map((name) => [words(name), (model) => loss(model.losses[name]), "number wide"]),
         ["Size", (model) => bytes(model.bytes), "number wide"],
         [
