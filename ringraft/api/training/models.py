@@ -25,7 +25,7 @@ Body = dict[str, Any]
 
 CHOICE = Object(
     {
-        "config": Field(NAME, variants.WHAT, required=True, refers=True),
+        "config": Field(NAME, variants.WHAT, required=True),
         "model": Field(
             Nullable(CONTENT), "The SHA-256 of the model file; null clears the promoted model.", required=True
         ),

@@ -20,6 +20,7 @@ from ringraft.cli.support.request import Cell, Option, Rows, show
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.elo import short_agent
+from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError, ClientError
 
@@ -83,7 +84,7 @@ def group_of(kind: Kind) -> click.Group:
     @click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
     @cluster_command
     async def start(target: Target, config: tuple[str, ...], wait: bool) -> int:
-        return await _start(target, kind, dict(parse_pairs(config)), wait=wait)
+        return await _start(target, kind, config, wait=wait)
 
     @group.command("list", help=with_examples(f"List {noun}s, unfinished and recent ones first.", f"{name} list"))
     @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
@@ -112,8 +113,9 @@ def group_of(kind: Kind) -> click.Group:
     return group
 
 
-async def _start(target: Target, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
+async def _start(target: Target, kind: Kind, words: tuple[str, ...], *, wait: bool) -> int:
     async with target.client() as client:
+        body = dict(parse_pairs(await expand_pairs(client, words)))
         started = await client.post(f"/{kind.name}/start", body, key=client.new_key())
         await warn_of_missing_models(client, body)
         for warning in started.get("warnings", ()):

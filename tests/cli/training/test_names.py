@@ -68,6 +68,9 @@ def test_a_game_stands_for_its_variant_and_a_short_hash_for_its_model(live, ok, 
     config = json.loads(ok("work", "show", added.strip(), "--json"))["config"]
     assert (config["candidate"], config["opponent"]) == (first, second)
     ok("work", "cancel", added.strip())
+    plan = ok("gauntlet", "start", "board_type=hex5", f"candidate={first[:12]}", f'opponents=["{second[:12]}"]').strip()
+    config = json.loads(ok("work", "show", plan, "--json"))["config"]
+    assert first in str(config) and second in str(config)
 
     for twin in "01":
         ok("elo", "result", "hex5", "1" * 63 + twin, "random", "--wins", 1)
