@@ -16,7 +16,7 @@ import {
   planLink,
   testChart,
 } from "../plans.js";
-import { ancestry, bestModel, eloChart, gamesChart, lossCharts, strengthVerdict } from "../strength.js";
+import { ancestry, bestModel, eloChart, gamesChart, lossCharts, strengthVerdict, verdictLine } from "../strength.js";
 import {
   badge,
   card,
@@ -155,11 +155,6 @@ function summary(progress, verdict, span) {
     ),
     best && downloadButton(best.model, fileName(config, best), "Download best model"),
   );
-}
-
-function verdictLine({ answer, color, headline, margin, detail }) {
-  const gain = margin !== undefined && [h("b", headline), ` ± ${count(margin)}. `];
-  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, detail);
 }
 
 function lossCards(progress) {
