@@ -25,7 +25,7 @@ from ringraft.api.cluster import (
 from ringraft.api.files import check as file_check
 from ringraft.api.files import routes as data
 from ringraft.api.files import sync
-from ringraft.api.files.check import CHECK_DEADLINE_S, FILE_CHECK, FileCheck
+from ringraft.api.files.check import CHECK_DEADLINE_S, CHECK_POLL_S, FILE_CHECK, FileCheck
 from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.middleware import Middleware, WebHandler, add_headers
@@ -164,7 +164,8 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.continuous("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.continuous("local_adds", app[OFFLINE_ADDS].run)
     loops.every("output_sync", OUTPUT_SYNC_S, app[OUTPUT_SYNC].run, deadline_s=OUTPUT_SYNC_DEADLINE_S)
-    loops.every("file_check", service.node.settings.data.sync_s, app[FILE_CHECK].run, deadline_s=CHECK_DEADLINE_S)
+    poll_s = min(CHECK_POLL_S, service.node.settings.data.sync_s)
+    loops.every("file_check", poll_s, app[FILE_CHECK].run, deadline_s=CHECK_DEADLINE_S)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 

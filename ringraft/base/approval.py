@@ -9,12 +9,34 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Collection
 from pathlib import Path
+from typing import Final
+
+RESTORED: Final = "restored-approvals"
+"""In a restored data directory: the approvals of the backup's games, by the user who restored it."""
 
 
 def approve(directory: Path, sha256: str) -> None:
     """Approve a bundle by creating its marker file. Raises OSError."""
     (directory / sha256).touch()
+
+
+def approve_restored(data_dir: Path, bundles: Collection[str]) -> None:
+    """Leave approvals in a new data directory, for ``adopt_restored``. Raises OSError."""
+    if bundles:
+        (data_dir / RESTORED).mkdir(mode=0o700)
+    for sha256 in bundles:
+        approve(data_dir / RESTORED, sha256)
+
+
+def adopt_restored(data_dir: Path, directory: Path) -> None:
+    """Move a restore's approvals to ``directory``, if only this user can have made them. Raises OSError."""
+    if directory_fault(restored := data_dir / RESTORED) is None:
+        for marker in restored.iterdir():
+            approve(directory, marker.name)
+            marker.unlink()
+        restored.rmdir()
 
 
 def refusal(directory: Path, sha256: str) -> str | None:

@@ -35,10 +35,10 @@ def problems(
     """
     if missing.files:
         named = [one.by for one in missing.references[:NAMES_SHOWN]]
-        more = f" and {len(missing.references) - NAMES_SHOWN} more" if len(missing.references) > NAMES_SHOWN else ""
+        which = ", including" if len(missing.references) > NAMES_SHOWN else ":"
         count = "1 file is" if len(missing.files) == 1 else f"{len(missing.files)} files are"
         fix = f"start {', '.join(missing.down)}, which may have them; " if missing.down else ""
-        detail = f"{count} missing: {', '.join(named)}{more}"
+        detail = f"{count} missing{which} {', '.join(named)}"
         yield FileProblem("files_missing", True, detail, f"{fix}see ringraft data check")
     paused = tables.paused.get(GAMES)
     if paused is not None and paused.why:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -47,6 +47,15 @@ class Reference(NamedTuple):
     @property
     def is_certain(self) -> bool:
         return self.kind != OTHER
+
+
+class _Window(NamedTuple):
+    """The items of a dataset from position ``first`` up to ``end``, and the reference to their files."""
+
+    first: int
+    end: int
+    kind: str
+    by: str
 
 
 NOTHING: Final = Reference(OTHER, "", ())
@@ -89,36 +98,51 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
     so the records are read before the items and after them.
     """
     yield from _of_records(tables)
-    firsts: dict[str, int] = {}
+    trainings: dict[str, list[_Window]] = {}
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
             yield from _of_item(item)
             if (span := item.spec.new.span) is not None:
-                key = datasets.key_of(item.spec.new)
-                firsts[key] = min(span[1][0], firsts.get(key, span[1][0]))
+                kind, by = OTHER if item.end else GAMES, f"older games in the window of item {item.spec.work_id}"
+                window = _Window(span[1][0], span[2][0], kind, by)
+                trainings.setdefault(datasets.key_of(item.spec.new), []).append(window)
         after_seq = page[-1].spec.seq
         yield NOTHING
     for key in list(tables.datasets):
-        files = (sha256.hex() for one in _in_windows(tables, key, firsts) for sha256, _ in one.files)
-        while some := tuple(islice(files, WINDOW_FILES_AT_ONCE)):
-            yield Reference(GAMES, f"the window of {key}", some)
+        yield from _of_windows(tables, key, trainings.get(key, ()))
     yield from _of_records(tables)
 
 
-def _in_windows(tables: Tables, key: str, firsts: Mapping[str, int]) -> Iterable[datasets.Played]:
-    """A dataset's items in the windows of its trainings, which start at ``firsts``, and in those of its next ones."""
+def _of_windows(tables: Tables, key: str, trainings: Sequence[_Window]) -> Iterator[Reference]:
+    """A dataset's files in the windows of its next trainings, and the older ones in those of ``trainings``."""
     dataset = tables.datasets.get(key)
     if dataset is None:
-        return ()
-    first = min(datasets.window_start(tables, dataset, size).items for size in _sizes(tables, dataset))
-    return (one for _, one in datasets.listed(tables, dataset, min(first, firsts.get(key, first)), dataset.totals[0]))
+        return
+    default, end = datasets.default_size(tables), dataset.totals[0]
+    first = min(datasets.window_start(tables, dataset, size).items for size in _sizes(tables, dataset) or {default})
+    oldest = min(first, datasets.window_start(tables, dataset, default).items)
+    windows = [
+        _Window(first, end, GAMES, f"the window of {key}"),
+        _Window(oldest, first, GAMES, f"older games in the default window of {key}"),
+    ]
+    for kind in (GAMES, OTHER):
+        done = 0
+        for one in sorted(one for one in trainings if one.kind == kind):
+            windows.append(one._replace(first=max(one.first, done), end=min(one.end, oldest)))
+            done = max(done, one.end)
+    for window in (one for one in windows if one.first < one.end):
+        played = datasets.listed(tables, dataset, window.first, window.end)
+        files = (sha256.hex() for _, one in played for sha256, _ in one.files)
+        while some := tuple(islice(files, WINDOW_FILES_AT_ONCE)):
+            yield Reference(window.kind, window.by, some)
 
 
 def _sizes(tables: Tables, dataset: DatasetRecord) -> set[WindowSize]:
+    """The window sizes of a dataset's training campaigns, and of its newest training."""
     names = tables.indexes.rules.get(dataset.key.partition(datasets.SEPARATOR)[0], ())
     orders = (tables.campaigns[name].order for name in names)
     sizes = {datasets.size_of(order) for order in orders if datasets.key_of(order) == dataset.key}
-    return sizes | {dataset.window or (0, 0, 0), datasets.default_size(tables)}
+    return sizes | ({dataset.window} if dataset.window else set())
 
 
 def _of_records(tables: Tables) -> Iterator[Reference]:

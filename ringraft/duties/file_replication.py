@@ -107,6 +107,8 @@ class FileReplicator:
         """As of the last full scan for references."""
         self.missing = Missing()
         """The result of the last check for missing files."""
+        self.checked_catalog_id: str | None = None
+        """The catalog of that check."""
         self.full_in_s: Mapping[str, float] = {}
         """By voter whose files grow: the time until its disk is full."""
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
@@ -293,6 +295,7 @@ class FileReplicator:
             "waiting": self.last.waiting,
             "coming": sum(len(nodes) for nodes in catalog.in_transit(now_s).values()),
             "missing": len(self.missing.files),
+            "awaits_check": self._awaits_check(),
             "problems": [one._asdict() for one in found],
             "planned_s": None if self.last_s is None else round(now_s - self.last_s, 3),
             "nodes": [
@@ -313,6 +316,12 @@ class FileReplicator:
             "faults": list(reversed(catalog.faults)),
             "store": None if self.objects is None else self.objects.status(),
         }
+
+    def _awaits_check(self) -> bool:
+        """Whether there are games, models or pins, and this leader has not looked for missing files yet."""
+        tables = self._replica.machine.tables
+        has_files = any((tables.games, tables.datasets, tables.configs, tables.lineages, tables.pins))
+        return has_files and self.checked_catalog_id != self.catalog.catalog_id
 
     def _is_removable(self, removals: Sequence[Removal], in_use: Set[str]) -> list[str]:
         """Filter a node's deletions to those that are still safe.

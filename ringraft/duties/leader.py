@@ -17,7 +17,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.membership.base import Member, MemberChange, MemberState
 from ringraft.state.commands import Configure, NodeStatus, Op, Tick
-from ringraft.state.model import Applied, Command, Limits, Outcome, Rejected
+from ringraft.state.model import Applied, Command, Event, Limits, Outcome, Rejected
 from ringraft.state.records import NodeRecord
 
 log = logging.getLogger(__name__)
@@ -165,12 +165,14 @@ class Duties:
     # Timers.
 
     def _applied(self, applied: Applied) -> None:
-        """Wake the ticker if the applied entry set an earlier timer.
+        """Log changes of service, and wake the ticker if the applied entry set an earlier timer.
 
         A timer that moved later only causes one spurious wake-up. Rescheduling for that would happen on nearly every
         entry.
         """
         if self._is_leading:
+            for event in applied.events:
+                _log_service_change(event)
             due = zip(self._replica.machine.next_due(), self._armed_for, strict=True)
             if any(now is not None and (before is None or now < before) for now, before in due):
                 self._rearm.set()
@@ -287,6 +289,15 @@ class Duties:
             )
         await asyncio.sleep(RETRY_S)
         return None
+
+
+def _log_service_change(event: Event) -> None:
+    if event.type == "NODE_OUT_OF_SERVICE":
+        message = "a worker is out of service action=out_of_service node=%s work_type=%s pause_s=%d reason=%r"
+        log.warning(message, *(event.data[name] for name in ("node_id", "work_type", "pause_s", "reason")))
+    elif event.type == "NODE_IN_SERVICE":
+        message = "a worker is back in service action=in_service node=%s work_type=%s"
+        log.info(message, event.data["node_id"], event.data["work_type"])
 
 
 def status_changes(

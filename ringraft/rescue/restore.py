@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ringraft.archive.store import ARCHIVE_FILE, fill
+from ringraft.base.approval import approve_restored
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.rescue.backup import VerifiedBackup, archived_rows, check, state_chunks
@@ -33,6 +34,8 @@ class Restored:
     formation_id: str
     items: int
     archived: int
+    approved_games: tuple[str, ...]
+    """The registered games. A dev cluster of this user runs their code."""
 
 
 def machine_of(path: Path) -> StateMachine:
@@ -81,6 +84,7 @@ def restore(
         archived = fill(unfinished / ARCHIVE_FILE, archived_rows(path))
         directory.save(identity)
         directory.close()
+        approve_restored(unfinished, [game.bundle.hex() for game in machine.tables.games.values()])
         if add_files is not None:
             add_files(unfinished / "files")
         _refuse_used(data_dir)
@@ -89,6 +93,7 @@ def restore(
     return Restored(
         data_dir, node_id, identity.cluster_id or "", tuple(sorted(voters)), machine.index,
         machine.epoch.generation, formation_id, len(machine.tables.items), archived,
+        tuple(sorted(machine.tables.games)),
     )  # fmt: skip
 
 

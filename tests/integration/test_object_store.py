@@ -279,6 +279,12 @@ def test_setting_the_store_on_a_running_cluster_moves_its_files(tmp_path, endpoi
             assert (cluster.stored(sha256), cluster.fetch(sha256).name) == (data, f"game-{number}.npz")
 
 
+def test_a_wrong_key_in_the_shell_is_not_blamed_on_the_voters(endpoint):
+    aws = CREDENTIALS | {"AWS_ENDPOINT_URL": endpoint, "AWS_SECRET_ACCESS_KEY": "wrong"}
+    done = forking.run("ringraft", "backup", "inspect", f"s3://{BUCKET}/none", environment=clean_environment() | aws)
+    assert done.returncode == 1 and "check this shell's AWS_ variables" in done.stderr
+
+
 def test_a_wrong_bucket_is_reported_at_start_and_by_doctor(tmp_path, endpoint):
     wrong = ("--set", "data.store=s3://no-such-bucket/runs", "--set", f"data.store_endpoint={endpoint}")
     with closing(Stored(tmp_path, endpoint, *wrong, voters=1, has_store=False)) as cluster:
@@ -341,7 +347,10 @@ def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_l
             shutil.rmtree(node.data_dir)
 
         where = ("--node-id", "n1", "--data-dir", tmp_path / "n1", "--peers", cluster.peers)
-        assert f"--set data.store={cluster.url}\n" in cluster.cli("backup", "restore", cluster.url, *where)
+        said = cluster.cli("backup", "restore", cluster.url, *where)
+        assert f"--set data.store={cluster.url} --set data.store_endpoint={endpoint}\n" in said
+        assert "this shell's AWS_ variables" in said and CREDENTIALS["AWS_SECRET_ACCESS_KEY"] not in said
+        assert "approved the code of toy" in said
         cluster.nodes["n1"].start().wait_ready()
         assert cluster.leader() and cluster.store()["folder"] != original
         eventually(lambda: rated() >= agents)

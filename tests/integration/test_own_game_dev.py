@@ -104,6 +104,24 @@ def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev)
     assert rated[report["best"]]["elo"] > rated[first]["elo"]
 
 
+def test_a_restored_dev_cluster_runs_the_games_of_the_backup(dev):
+    dev.run("game", "add", "nim")
+    dev.run("backup", "create", "b", "--files", "copies")
+    port = free_ports(1)[0]
+    place = ("--data-dir", "c/n1", "--node-id", "n1", "--bind", f"127.0.0.1:{port}", "--cluster-id", "copy")
+    dev.run("backup", "restore", "b", "--files", "copies", *place)
+    assert "approved the code of nim" in (dev.directory / "backup.err").read_text()
+    with dev.begin("dev", "--voters", "1", "--workers", "1", "--data-dir", "c", "--port", str(port), *STEADY) as copy:
+        try:
+            url = copy.stdout.readline().strip()
+            body = {"work_type": "selfplay", "board_type": "nim", "config": {"num_games": 2}}
+            path = f"/work/item/{call(url, 'POST', '/work/add', body).ok()['work_id']}"
+            eventually(lambda: call(url, "GET", path).body.get("finished_at"), END_S)
+            assert call(url, "GET", path).body["state"] == "COMPLETED"
+        finally:
+            copy.terminate()
+
+
 def test_only_the_user_who_started_the_cluster_ships_code(dev, tmp_path):
     game = tmp_path / "other"
     game.mkdir()

@@ -379,7 +379,10 @@ def test_items_complete_beside_a_worker_that_fails_every_program(jobs, queue):
     go.touch()
     assert {jobs.final(one["work_id"])["state"] for one in added} == {"COMPLETED"}
 
-    assert f"degraded: {broken.node_id} out of service" in jobs.cli("status").stdout
+    assert f"degraded: {broken.node_id} out of service for {kind}" in jobs.cli("status").stdout
+    assert f"out of service for {kind}" in jobs.cli("doctor", "--json").stdout
+    logs = "".join(path.read_text() for path in jobs.directory.glob("n?.err"))
+    assert f"action=out_of_service node={broken.node_id} work_type={kind}" in logs
     [peer] = [one for one in jobs.get("n1", "/peers").ok() if one.get("out_of_service")]
     assert (peer["node_id"], "no CUDA device" in peer["out_of_service"][0]["reason"]) == (broken.node_id, True)
     assert "in a row" in jobs.cli("node", "list").stdout

@@ -28,6 +28,8 @@ log = logging.getLogger(__name__)
 
 BARRIER_S: Final = 5.0
 CHECK_DEADLINE_S: Final = 900.0
+CHECK_POLL_S: Final = 1.0
+"""A new leader checks the files this soon after the nodes have announced theirs."""
 IDLE_FACTOR: Final = 20
 """The periodic check rests for this many times its duration, so that a large state costs the leader little."""
 REFERENCES_SHOWN: Final = 1000
@@ -48,9 +50,10 @@ class FileCheck:
         replicator, clock = self._service.node.replicator, self._service.node.clock
         assert replicator is not None
         began_s = clock.monotonic_s()
-        if replicator.leads() and replicator.has_settled() and began_s >= self._due_s:
+        if replicator.leads() and began_s >= self._due_s and replicator.has_settled():
             await self.check(is_thorough=False)
-            self._due_s = clock.monotonic_s() + IDLE_FACTOR * min(clock.monotonic_s() - began_s, replicator.every_s)
+            took_s = min(clock.monotonic_s() - began_s, replicator.every_s)
+            self._due_s = clock.monotonic_s() + max(replicator.every_s, IDLE_FACTOR * took_s)
 
     async def close(self) -> None:
         if self.requested is not None:
@@ -82,7 +85,7 @@ class FileCheck:
             if found.files - replicator.missing.files:
                 message = "no node has some files action=files_missing count=%d first=%r"
                 log.error(message, len(found.files), found.references[0].by)
-            replicator.missing = found
+            replicator.missing, replicator.checked_catalog_id = found, catalog.catalog_id
             return found
 
     def _is_stored(self, sha256: str) -> bool:

@@ -133,11 +133,12 @@ def routes() -> list[Route]:
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "files_max": COUNT,
                      "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),
+                    "awaits_check": FLAG,
                     "missing": COUNT, "problems": array(problem), "faults": array(fault), "store": STORE})  # fmt: skip
     status_example = {"is_settled": True, "files": 120, "files_max": 2_000_000,
                       "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
                       "waiting": 0, "coming": 1, "planned_s": 4.2, "nodes": [], "faults": [], "missing": 0,
-                      "problems": [],
+                      "awaits_check": False, "problems": [],
                       "store": None}  # fmt: skip
     answered = shape({"catalog": TEXT, "is_known": FLAG, "trainers": array(TEXT),
                       "fetch": array(shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT})),

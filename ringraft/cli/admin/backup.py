@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import shlex
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ringraft.base.store_url import SCHEME
-from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup
+from ringraft.cli.admin.stored_backup import STORE_OPTIONS, local_backup, voter_settings
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import (
@@ -293,9 +294,10 @@ def restore(
         )
     else:
         _say_restored(done, files, is_from_store=origin.startswith(SCHEME))
-        place = f"--peers {peers}" if peers else f"--bind {bind}"
-        arguments = f"--node-id {done.node_id} --data-dir {done.data_dir} {place}"
-        echo_err(f"next: ringraft-voter {arguments}{_store_settings(origin, store_endpoint, store_credentials_file)}")
+        place = ("--peers", peers) if peers else ("--bind", bind)
+        settings, note = voter_settings(origin, store_endpoint, store_credentials_file)
+        words = ("ringraft-voter", "--node-id", done.node_id, "--data-dir", str(done.data_dir), *place, *settings)
+        echo_err(f"next: {shlex.join(words)}{note}")
     if files.view is not None and not staged:
         backup_files.fail_if_incomplete(files.view, f"{data_dir} is restored and can start, but without these files")
 
@@ -307,20 +309,13 @@ def _say_restored(done: Restored, files: Restore, *, is_from_store: bool) -> Non
         echo_err(f"  {plural(files.view['count'], 'file')} from {files.view['directory']}, verified")
     elif files.wanted.certain and not is_from_store:
         echo_err(f"  warning: {files.wanted.described()} not restored. Unless data.store has them, use --files DIR")
+    if games := done.approved_games:
+        echo_err(f"  approved the code of {', '.join(games)}, so that a dev cluster of this user runs it")
     echo_err("  leases stay valid: workers that are still running can report results, and the other leases expire")
     echo_err("  writes made after the backup are lost")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
         echo_err(f"  restore the same backup on {others} before you start any voter")
-
-
-def _store_settings(origin: str, store_endpoint: str | None, store_credentials_file: Path | None) -> str:
-    arguments = ""
-    if origin.startswith(SCHEME):
-        arguments += f" --set data.store={origin.rsplit('/', 3)[0]}"
-        arguments += f" --set data.store_endpoint={store_endpoint}" if store_endpoint else ""
-        arguments += f" --set data.store_credentials_file={store_credentials_file}" if store_credentials_file else ""
-    return arguments
 
 
 @contextmanager

@@ -29,7 +29,7 @@ async def local_backup(
     from ringraft.config import aws_variables
     from ringraft.data.objects.access import BadAccess, access_of
     from ringraft.data.objects.backups import download_newest
-    from ringraft.data.objects.bucket import StoreFault
+    from ringraft.data.objects.bucket import CREDENTIALS_FIX, StoreFault
 
     path = scratch / "cluster.backup"
     try:
@@ -37,10 +37,33 @@ async def local_backup(
         with transfer_bar("downloading the backup") as progress:
             url, others = await download_newest(access, path, progress)
     except (BadAccess, StoreFault) as fault:
-        raise CommandFailed(ExitCode.ERROR, str(fault)) from None
+        used = "this shell's AWS_ variables" if credentials_file is None else f"the key in {credentials_file}"
+        raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"{path}: {error.strerror}; set TMPDIR to a disk with room") from None
     echo_err(f"the backup is {url}")
     for other in others:
         echo_err(f"  another copy of this cluster has an older one: {other}")
     return path, url
+
+
+def voter_settings(origin: str, endpoint: str | None, credentials_file: Path | None) -> tuple[list[str], str]:
+    """The arguments with which a voter reaches the store that has the backup ``origin``, and a note on what they lack.
+
+    The voter may start in another shell, so they include what the ``AWS_`` variables gave, except for the key.
+    """
+    if not origin.startswith(SCHEME):
+        return [], ""
+    from ringraft.config import aws_variables
+    from ringraft.data.objects.access import REGION, access_of
+
+    access = access_of(origin.rsplit("/", 3)[0], aws_variables(), endpoint, None, credentials_file)
+    settings = {
+        "store": access.url,
+        "store_endpoint": access.endpoint,
+        "store_region": None if access.region == REGION else access.region,
+        "store_credentials_file": credentials_file and credentials_file.absolute(),
+    }
+    words = [word for name, value in settings.items() if value for word in ("--set", f"data.{name}={value}")]
+    note = "\n  the voter needs the key too: this shell's AWS_ variables, or --set data.store_credentials_file=FILE"
+    return words, "" if credentials_file else note

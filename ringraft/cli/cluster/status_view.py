@@ -10,6 +10,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from ringraft.cli.files.check import UNCHECKED
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
 from ringraft.cli.support.reasons import readable
@@ -61,13 +62,15 @@ def health(seen: Answer) -> tuple[str, str]:
     if work["backpressure"]["active"]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
     if out := _out_of_service(seen):
-        return "degraded", f"{names(sorted({one['node_id'] for one in out}))} out of service: {out[0]['reason']}"
+        workers, types = (names(sorted({one[key] for one in out})) for key in ("node_id", "work_type"))
+        return "degraded", f"{workers} out of service for {types}: {out[0]['reason']}"
     failing = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
     if failing:
         return "degraded", f"background loop {names(failing)} is failing on {cluster['node_id']}; see its log"
     if cause:
         return "degraded", cause
-    return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
+    unchecked = f"; {UNCHECKED['detail']}" if UNCHECKED in seen.get("file_problems", ()) else ""
+    return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive{unchecked}"
 
 
 def _out_of_service(seen: Answer) -> list[Answer]:
@@ -95,7 +98,8 @@ def view(seen: Answer) -> RenderableType:
         parts += ["", Table(("WORKERS", "NODES#", "RUNNING#", "GPUS~", "NAMES"), workers), *gpus(seen)]
     parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     parts += list(_demands(work.get("demands") or ()))
-    parts += [Text(escape_controls(f"files: {one['detail']}; {one['fix']}")) for one in seen.get("file_problems", ())]
+    of_files = (one for one in seen.get("file_problems", ()) if one != UNCHECKED)
+    parts += [Text(escape_controls(f"files: {one['detail']}; {one['fix']}")) for one in of_files]
     parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
@@ -111,12 +115,16 @@ def _loop_problems(loops: Sequence[Answer]) -> Iterator[Text]:
 
     for loop in loops:
         is_followed = any(line_of(one) == line_of(loop) and one["created_at"] > loop["created_at"] for one in loops)
+        whole = f"ringraft loop status {loop['id']}"
         if loop.get("failed_item") and not is_followed:
-            yield Text(clip(f"{loop['id']} failed: {escape_controls(loop['why'])}", DEMAND_CHARS_MAX), "red")
+            yield Text(_shortened(f"{loop['id']} failed: {escape_controls(loop['why'])}", whole), "red")
         elif loop.get("why") and loop["state"] in ("running", "pending"):
-            yield Text(
-                clip(f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}", DEMAND_CHARS_MAX), "yellow"
-            )
+            yield Text(_shortened(f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}", whole), "yellow")
+
+
+def _shortened(line: str, whole: str) -> str:
+    """Clip a long line, and then name the command that shows it ``whole``."""
+    return line if len(line) <= DEMAND_CHARS_MAX else f"{clip(line, DEMAND_CHARS_MAX)} (see {whole})"
 
 
 def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:
@@ -203,7 +211,8 @@ def _demands(demands: Sequence[Answer]) -> Iterator[str]:
         words = ["/".join(part for part in (demand["work_type"], demand["config"]) if part)]
         words += _requirement_words(demand["requirements"])
         words += ["on", demand["target_node"]] if demand["target_node"] else []
-        yield clip(f"waiting: {demand['count']} × {' '.join(words)}: {readable(demand['detail'])}", DEMAND_CHARS_MAX)
+        line = f"waiting: {demand['count']} × {' '.join(words)}: {readable(demand['detail'])}"
+        yield _shortened(line, "ringraft work why ID")
     if len(demands) > DEMANDS_SHOWN:
         yield f"waiting: {plural(len(demands) - DEMANDS_SHOWN, 'more kind')} of item; see ringraft work why ID"
 

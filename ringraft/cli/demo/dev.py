@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.approval import adopt_restored
 from ringraft.base.extras import missing_extra
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
 from ringraft.cli.demo.rundir import RunDirectory, private_directory
@@ -189,6 +190,8 @@ async def _run(
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
     try:
         (directory / APPROVED).mkdir(mode=0o700, parents=True, exist_ok=True)
+        for number in range(1, voters + 1):
+            adopt_restored(directory / f"n{number}", directory / APPROVED)
     except OSError as error:
         raise CommandFailed(ExitCode.USAGE, f"--data-dir {directory} cannot be used: {error.strerror}") from None
     settings = {"auth.approved_bundles_dir": str(directory / APPROVED), **settings}

@@ -307,6 +307,11 @@ def _workers(peers: Sequence[Answer], work: Answer) -> Iterator[Finding]:
             f"{plural(len(gone), 'worker')} not responding, including {', '.join(gone[:5])}",
             "restart them",
         )
+    for peer in peers:
+        if peer["state"] == "alive" and (rows := peer.get("out_of_service")):
+            types = ", ".join(row["work_type"] + (" (on trial)" if row["is_on_trial"] else "") for row in rows)
+            fix = f"repair it, then restart it or run ringraft node undrain {peer['node_id']}"
+            yield warn("workers", peer["node_id"], f"out of service for {types}: {rows[0]['reason']}", fix)
     for demand in work["demands"]:
         observed = f"{plural(demand['count'], 'item')} waiting: {readable(demand['detail'])}"
         yield warn(

@@ -26,6 +26,16 @@ PROBE_S = 10.0
 LEADER_S = 2.0
 TRANSFERS_MAX = 8
 UPLOAD = "upload them from the files of a backup: ringraft data check --repair DIR"
+NO_STORE = "if they are in an object store, start the voters with data.store, which is not set"
+UNCHECKED = {
+    "code": "files_unchecked",
+    "is_urgent": False,
+    "detail": "the files are not checked yet",
+    "fix": "wait, or run ringraft data check",
+}
+OF_ITEM = " of item "
+ITEM_ROWS_MAX = 3
+"""The most rows of one kind that name an item each. More become one row."""
 WITHOUT_A_COPY = {
     "bundle": "add the game again: ringraft game add DIR",
     "best_model": "choose another best model: ringraft model promote VARIANT SHA256|none",
@@ -44,7 +54,7 @@ WITHOUT_A_COPY = {
 async def check(target: Target, repair: Path | None) -> int:
     """Look for files that the state refers to and no node has.
 
-    Exit 1 if there are any, and name what refers to them. The files' content is not read.
+    Exit 1 if there are any, and name what refers to them; --json names each item. The files' content is not read.
 
     \b
     Examples:
@@ -54,22 +64,37 @@ async def check(target: Target, repair: Path | None) -> int:
         if repair is not None:
             echo_err(f"uploaded {plural(await _repair(client, repair), 'file')} from {repair}")
         found = await _checked(client, {})
+        lacks_store = found["missing"] and not (await client.get("/sync/status")).get("store")
     if target.as_json:
         print_json(found)
     elif not found["missing"]:
         echo_err(f"the state refers to {plural(found['checked'], 'file')}, and none is missing")
     else:
-        print_table(
-            ("!NEEDED AS", "FILES#", "!FIRST SHA-256"),
-            ((one["by"], one["count"], one["files"][0]) for one in found["items"]),
-        )
+        print_table(("!NEEDED AS", "FILES#", "!FIRST SHA-256"), _rows(found["items"]))
+        if found["references"] > len(found["items"]):
+            echo_err(f"the table covers the first {len(found['items'])} of {found['references']} references")
         echo_err(f"missing: {found['missing']} of {plural(found['checked'], 'file')} that the state refers to")
         if found["voters_down"]:
             echo_err(f"  start {', '.join(found['voters_down'])}, which may have them")
+        if lacks_store:
+            echo_err(f"  {NO_STORE}")
         echo_err(f"  {UPLOAD}")
         for kind in dict.fromkeys(one["kind"] for one in found["items"] if one["kind"] in WITHOUT_A_COPY):
             echo_err(f"  without a copy, {WITHOUT_A_COPY[kind]}")
     return ExitCode.ERROR if found["missing"] else ExitCode.OK
+
+
+def _rows(references: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, int, str]]:
+    groups: dict[str, list[Mapping[str, Any]]] = {}
+    for one in references:
+        groups.setdefault(one["by"].partition(OF_ITEM)[0], []).append(one)
+    for what, group in groups.items():
+        if len(group) <= ITEM_ROWS_MAX:
+            yield from ((one["by"], one["count"], one["files"][0]) for one in group)
+        else:
+            listed = {sha256 for one in group for sha256 in one["files"]}
+            unlisted = sum(one["count"] - len(one["files"]) for one in group)
+            yield f"{what} of each of {len(group)} items", len(listed) + unlisted, group[0]["files"][0]
 
 
 async def _repair(client: Client, directory: Path) -> int:
@@ -153,8 +178,6 @@ async def file_problems(client: Client, cluster: Mapping[str, Any]) -> list[Mapp
     """The problems of files and disks, given the cluster's ``/status``. None if the leader does not tell them."""
     if cluster["leader_id"]:
         with suppress(ClientError):
-            problems: list[Mapping[str, Any]] | None = (await client.get("/sync/status", deadline_s=LEADER_S)).get(
-                "problems"
-            )
-            return problems
+            found = await client.get("/sync/status", deadline_s=LEADER_S)
+            return [*found["problems"], UNCHECKED] if found.get("awaits_check") else found.get("problems")
     return None

@@ -183,10 +183,9 @@ async def status(target: Target) -> int:
         for one in found["nodes"]
     )  # fmt: skip
     print_table(("NODE", "FILES#", "SIZE#", "FREE#", "LAST REPORT#", "STATE"), rows)
-    echo_err(
-        f"{plural(found['files'], 'file')}, {found['lacking']} with fewer than {found['copies']} copies, "
-        f"{found['coming']} copies in progress"
-    )
+    lacking = f"{found['lacking']} with too few copies, {found['coming']} being copied"
+    if found["files"] or not found.get("store"):
+        echo_err(f"{plural(found['files'], 'file')} on the nodes' disks, {lacking}")
     for problem in found.get("problems", ()):
         echo_err(f"{problem['detail']}; {problem['fix']}")
     if store := found.get("store"):

@@ -225,7 +225,8 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
         omitted.add("on_dependency_failure")
     for name, value in item.items():
         if name == "checkpoint":
-            yield name, f"{value['bytes']:,} bytes, stored {ago(value['saved_at'])}"
+            unit = "byte" if value["bytes"] == 1 else "bytes"
+            yield name, f"{value['bytes']:,} {unit}, stored {ago(value['saved_at'])}"
         elif name == "partial_artifacts":
             yield name, items.artifact_names({"artifacts": value})
         elif name not in omitted:

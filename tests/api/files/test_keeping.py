@@ -8,6 +8,7 @@ import pytest
 from ringraft.api.files.check import FILE_CHECK
 from ringraft.archive.row import to_row
 from ringraft.duties.disk_space import SAMPLES_MIN, DiskSpace
+from ringraft.duties.file_references import lacking, referenced
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Limits, NewItem
@@ -167,6 +168,9 @@ async def test_the_check_names_what_refers_to_a_file_that_no_voter_has(cluster):
         (f"a former best model of {HEX}:trial", [name_of("former")]),
         (f"the window of {HEX}", [name_of("game")]),
     ]
+    [problem] = (await cluster.get("/sync/status"))["problems"]
+    assert problem["is_urgent"] and problem["detail"].startswith("4 files are missing, including the best model")
+    assert problem["detail"].endswith(f"a former best model of {HEX}:trial")
     assert (await cluster.problems())["files_missing"]["is_urgent"]
 
     for label, node in (("best", "n1"), ("input", "n2"), ("game", "n3")):
@@ -174,6 +178,43 @@ async def test_the_check_names_what_refers_to_a_file_that_no_voter_has(cluster):
     cluster.do(ops.UnpinFile(bytes.fromhex(name_of("former"))))
     assert (await cluster.get("/data/check"))["missing"] == 0
     assert await cluster.problems() == {}
+
+
+async def test_a_backup_needs_the_windows_and_not_the_games_between_them(cluster):
+    def games(*numbers):
+        return [name_of(number) for number in numbers]
+
+    await cluster.start()
+    cluster.do(ops.Configure(Limits(training_window=3)))
+    for number in range(20):
+        cluster.play(number)
+        if number % 2:
+            training = NewItem("training", b"\x80", class_key=HEX, window=(2, 0, 0))
+            work_id = cluster.do(ops.Add(training)).value["work_id"]
+            if number == 3:
+                waiting = work_id
+            else:
+                cluster.do(ops.Cancel(work_id))
+    found = await lacking(cluster.tables, lambda _: True)
+    assert {one.by: list(one.files) for one in found if one.kind == "games"} == {
+        f"the window of {HEX}": games(18, 19),
+        f"older games in the default window of {HEX}": games(17),
+        f"older games in the window of item {waiting}": games(2, 3),
+    }
+    assert await referenced(cluster.tables) == set(games(*range(20))), "finished items are still in the queue"
+    await cluster.retire()
+    assert await referenced(cluster.tables) == set(games(2, 3, 17, 18, 19))
+
+
+async def test_each_leader_says_that_it_has_not_checked_the_files_yet(cluster):
+    await cluster.start()
+    assert not cluster.files.status()["awaits_check"], "there is nothing to check"
+    cluster.play("game")
+    for leader in ("n2", "n1"):
+        cluster.lead(leader)
+        assert cluster.files.status()["awaits_check"]
+        await cluster.problems()
+        assert not (await cluster.get("/sync/status"))["awaits_check"]
 
 
 async def test_a_lost_model_that_was_never_the_best_can_be_forgotten(cluster):

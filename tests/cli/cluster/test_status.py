@@ -10,6 +10,7 @@ import pytest
 from rich.console import Console
 
 from ringraft.cli.cluster.status_view import exit_code_of, health, view
+from ringraft.cli.files.check import UNCHECKED
 from ringraft.cli.support.exits import ExitCode
 from tests.cli.fake_node import queue, status_data, voter
 
@@ -98,3 +99,19 @@ def test_health_has_a_state_a_reason_and_an_exit_code(
 def test_a_followers_archive_that_does_not_drain_degrades_the_cluster() -> None:
     failed = {"node_id": "n2", "name": "archive", "ok": False, "detail": "state.db cannot be written"}
     assert health({**status_data(), "failed_checks": [failed]}) == ("degraded", "n2: state.db cannot be written")
+
+
+def test_ok_says_that_the_files_are_not_checked_yet() -> None:
+    word, why = health(status_data() | {"file_problems": [UNCHECKED]})
+    assert word == "ok" and why.endswith("alive; the files are not checked yet")
+
+
+def test_every_work_type_is_named_for_which_a_worker_is_out_of_service() -> None:
+    rows = [{"node_id": "w1", "work_type": name, "reason": "why", "is_on_trial": False} for name in "abc"]
+    data = status_data(status={"out_of_service": rows}, peers=[{"node_id": "w1", "roles": [], "state": "alive"}])
+    assert health(data) == ("degraded", "w1 out of service for a, b, c: why")
+
+
+def test_a_shortened_failure_of_a_loop_says_where_the_rest_is() -> None:
+    loop = {"id": "loop-1", "created_at": "", "failed_item": "i", "why": "long " * 99}
+    assert "… (see ringraft loop status loop-1)" in screen(status_data() | {"loops": [loop]}, terminal=False)

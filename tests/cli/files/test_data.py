@@ -68,7 +68,7 @@ def test_data_list_where_pin_plan_and_status(
         run("plan", "--now")
         assert [request[0] for request in node.requests[-1:]] == ["POST"]
         _, output = run("status")
-        assert "low on space" in output and "down" in output and "1 with fewer than" in output
+        assert "low on space" in output and "down" in output and "1 with too few copies" in output
 
 
 @pytest.mark.parametrize(
@@ -76,3 +76,20 @@ def test_data_list_where_pin_plan_and_status(
 )
 def test_sizes_are_formatted_in_their_largest_unit(count: int, output: str) -> None:
     assert size(count) == output
+
+
+@pytest.mark.parametrize("store", [None, {"url": "s3://b/p"}])
+def test_data_check_groups_items_and_names_a_store_that_is_not_set(run_at, store):
+    rows = [
+        {"kind": "input", "by": f"an input of item i{n}", "count": 2, "files": [NAME, f"{n:064}"]} for n in range(9)
+    ]
+    rows.append({"kind": "games", "by": "the window of nim_2p", "count": 30, "files": ["cd" * 32]})
+    found = {"state": "done", "checked": 50, "missing": 40, "references": 10, "items": rows, "voters_down": []}
+    with FakeNode() as node:
+        node.answers["GET", "/data/check"] = (200, found)
+        node.answers["GET", "/sync/status"] = (200, STATUS | {"store": store})
+        code, out, err = run_at(node.address, "data", "check")
+        assert run_at(node.address, "data", "check", "--json")[1].count("an input of item") == 9
+    shown = [" ".join(line.split()[:-1]) for line in out.splitlines()[1:]]
+    assert (code, shown) == (1, ["an input of each of 9 items 10", "the window of nim_2p 30"])
+    assert ("data.store, which is not set" in err) == (store is None)
