@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
 
 SECRET = "correct-horse-battery-staple-0123456789"
@@ -58,9 +57,10 @@ def test_generated_requests_find_nothing(tmp_path: Path) -> None:
     run(tmp_path, EXAMPLES_SHORT, "examples,fuzzing")
 
 
+@pytest.mark.long
 def test_generated_sequences_of_requests_find_nothing(tmp_path: Path) -> None:
     # After creating a token, Schemathesis expects any token id to exist, and reports the 404 as a failure.
-    run(tmp_path, by_tier(20, long=EXAMPLES_LONG), "stateful", "--exclude-path=/admin/tokens/revoke")
+    run(tmp_path, EXAMPLES_LONG, "stateful", "--exclude-path=/admin/tokens/revoke")
 
 
 @pytest.mark.long

@@ -39,7 +39,7 @@ def test_wal_keeps_synced_data_across_power_cuts(tmp_path: Path) -> None:
 
 @needs_volumes
 def test_wal_without_fsync_is_detected() -> None:
-    code, output = power("--nodes", "0", "--cuts", "40", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
+    code, output = power("--nodes", "0", "--cuts", "60", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
     assert code == 1
     assert "FAILED" in output
     assert output.count("DataLoss: ") > 2

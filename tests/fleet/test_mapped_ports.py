@@ -49,6 +49,7 @@ def mapped(tmp_path):
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.long
 def test_a_cluster_behind_mapped_ports_deploys_joins_swim_and_runs_work(mapped):
     ports = {"port": SSH, "public_port": API, "public_swim_port": SWIM, "key_file": str(mapped.key)}
     hosts = {

@@ -83,6 +83,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is one of the commands")
+@pytest.mark.long
 def test_the_documented_manual_setup_works(shell: Shell) -> None:
     _, make, start, join, look, renew = (commands(block) for block in code("docs/secure.md", "bash"))
     for line in make:

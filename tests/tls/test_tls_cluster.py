@@ -230,6 +230,7 @@ def serial(port: int, ca_file: Path) -> int:
         return x509.load_der_x509_certificate(wrapped.getpeercert(binary_form=True) or b"").serial_number
 
 
+@pytest.mark.long
 async def test_authority_and_certificates_are_changed_under_load_without_a_failed_write(tmp_path: Path) -> None:
     """Follows the documented rotation: trust both CAs, install certificates from the new one, drop the old one."""
     secured = await asyncio.to_thread(TlsCluster(tmp_path).start)

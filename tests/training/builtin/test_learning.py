@@ -141,12 +141,14 @@ def test_recent_checkpoints_are_kept_while_newer_ones_are_written(
 @pytest.mark.parametrize("reported", [None, 7, {"checkpoint": "../../x"}, {"checkpoint": "ab" * 32}])
 def test_training_starts_over_without_a_usable_checkpoint(node: LocalNode, reported: Any) -> None:
     file = games(node)
+    node.reports.clear()
     result = node.run("training", board_type="hex5", files=[file], epochs=2, reported=reported).result
     assert result["epochs"] == len(node.reports) == 2
 
 
 def test_checkpoint_of_another_training_is_ignored(node: LocalNode) -> None:
     file = games(node)
+    node.reports.clear()
     node.run("training", board_type="hex5", files=[file], epochs=2, seed=1)
     result = node.run("training", board_type="hex5", files=[file], epochs=2, seed=2, reported=node.reports[-1]).result
     assert len(node.reports) == 4 and result["epochs"] == 2
