@@ -129,7 +129,7 @@ def test_garbage_collection_keeps_the_windows_of_existing_and_of_future_training
     for number in (4, 5, 6):
         play(queue, 10, [number])
     queue.done(ops.Tick(), 2000)
-    assert kept(queue) == {2, 3, 4, 5, 6}
+    assert kept(queue) == {2, 3, 5, 6}, "4 is in neither window"
     queue.done(ops.Cancel("t"))
     queue.done(ops.Tick(), 2000)
     assert kept(queue) == {5, 6}
