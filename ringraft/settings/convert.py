@@ -30,6 +30,7 @@ from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_na
 from ringraft.state.matching import capabilities_fault
 
 RATE_MAX = 1e12
+KEYED_PROVIDERS = ("vast", "runpod")
 TYPO_SIMILARITY = 0.75
 """The similarity from which an unknown field counts as a typo. It catches two swapped letters of four: ``prot``."""
 NOTE_NAMES = frozenset({"note", "notes", "comment", "comments", "description"})
@@ -110,6 +111,10 @@ def convert(key: str, raw: Any, *, text: bool) -> Any:
             return _executors(_yaml(raw) if text else raw)
         case "worker.secrets" if text:
             return typed(setting_types()[key], _pairs(raw, "NAME=FILE"))
+        case "scaling.credentials":
+            return _by_provider(_pairs(raw, "PROVIDER=FILE") if text else raw, Path)
+        case "scaling.endpoints":
+            return _by_provider(_pairs(raw, "PROVIDER=URL") if text else raw, Annotated[str, Shape.URL])
         case "scaling.target_rates":
             return _rates(_yaml(raw) if text else raw)
     return typed(setting_types()[key], raw, text=text, unit=key.rpartition("_")[2])
@@ -319,6 +324,18 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
             raise Fault(f"entry {name}: command must be a list of strings, [program, argument…]; no shell is used")
         executors[name] = executor
     return executors
+
+
+def _by_provider(raw: Any, hint: Any) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for name, value in _mapping(raw).items():
+        if name not in KEYED_PROVIDERS:
+            raise Fault(f"names the provider {schema.shown(name)}; it must be {' or '.join(KEYED_PROVIDERS)}")
+        try:
+            found[name] = str(typed(hint, value))
+        except Fault as fault:
+            raise Fault(f"entry {name} {fault}") from None
+    return found
 
 
 def _rates(raw: Any) -> dict[str, float]:

@@ -296,6 +296,8 @@ class ScalingSettings:
     cooldown_s: Annotated[float, Range(1, DAY_S)]
     idle_s: Annotated[float, Range(1, YEAR_S)]
     label: Annotated[str, Shape.ID]
+    credentials: Mapping[str, str]
+    endpoints: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)

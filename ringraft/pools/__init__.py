@@ -1,0 +1,1 @@
+"""Pools: machines that the cluster rents and gives back by itself."""

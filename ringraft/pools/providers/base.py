@@ -1,0 +1,168 @@
+"""The interface of a provider: offers, create, list and delete.
+
+A provider keeps no state and decides nothing. Every call ends within ``CALL_TIMEOUT_S``, and a create is sent at most
+once. No message holds the provider's key or a secret of the start command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final, Protocol
+
+CALL_TIMEOUT_S: Final = 60.0
+"""The longest time of one call, with all the pages of a list."""
+LABEL_PATTERN: Final = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$"
+"""The labels that every provider stores unchanged."""
+QUOTED_CHARS_MAX: Final = 300
+"""How much of a provider's own text a message quotes."""
+SECRET_PIECE_CHARS: Final = 16
+"""A provider may quote only a part of a secret. A part of this length is recognised."""
+
+
+class Cause(StrEnum):
+    """Why a call failed, by what helps."""
+
+    KEY = "key"
+    """The key is missing, wrong or lacks a permission. A person must act."""
+    CREDIT = "credit"
+    """The account has no credit. A person must act."""
+    REQUEST = "request"
+    """The provider refuses what pool.yaml asks for. A person must act."""
+    OFFER_GONE = "offer_gone"
+    """Another offer may work at once."""
+    RATE_LIMIT = "rate_limit"
+    """Waiting helps; see ``retry_after_s``."""
+    UNAVAILABLE = "unavailable"
+    """There was no usable answer. Waiting may help."""
+
+
+class ProviderError(Exception):
+    """A call failed. The message names the fix."""
+
+    def __init__(self, cause: Cause, message: str, retry_after_s: float = 0.0) -> None:
+        super().__init__(message)
+        self.cause = cause
+        self.retry_after_s = retry_after_s
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """A machine that can be rented now."""
+
+    id: str
+    gpu: str
+    gpu_count: int
+    price_per_hour: float
+    """Dollars for the whole machine with its disk. Traffic is not included."""
+    host: str = ""
+    """The physical machine, so that a bad one can be avoided. Empty if the provider chooses it."""
+    cpus: float | None = None
+    memory_gb: float | None = None
+    vram_gb: float | None = None
+    """Of one GPU."""
+    location: str = ""
+
+
+class Phase(StrEnum):
+    """What a listed machine does. A machine that is gone is not listed."""
+
+    QUEUED = "queued"
+    """It waits for its turn and costs nothing. The time to boot has not begun."""
+    STARTING = "starting"
+    RUNNING = "running"
+    STOPPED = "stopped"
+    """It exited, failed or was outbid. It may still cost money, and must be deleted."""
+    ENDING = "ending"
+    """It is going away by itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """One entry of a provider's list."""
+
+    id: str
+    label: str
+    phase: Phase
+    price_per_hour: float | None = None
+    """What the provider bills, with the disk. It can differ from the offer. None if the provider does not say."""
+    host: str = ""
+    detail: str = ""
+    """Why it is queued or stopped, for people."""
+    is_stuck: bool = False
+    """It is queued and will not start until a person acts. ``detail`` names the fix."""
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """What a new machine runs."""
+
+    command: str = field(repr=False)
+    """A script for ``sh`` that ends by running the worker in the foreground with ``exec``."""
+    secrets: tuple[str, ...] = field(default=(), repr=False)
+    """The parts of ``command`` that no message may quote."""
+
+
+@dataclass(frozen=True, slots=True)
+class Made:
+    """The machine exists, though the list may show it late."""
+
+    id: str
+    price_per_hour: float
+    """What the provider bills. If it is above the pool's limit, the caller must delete the machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class NotMade:
+    """It is certain that no machine was made."""
+
+    error: ProviderError
+
+
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """A machine may have been made, or may still be. Only the list can tell."""
+
+    error: ProviderError
+
+
+Outcome = Made | NotMade | Unknown
+
+
+class Provider(Protocol):
+    """One pool's access to its provider. It holds no connection between calls, so there is nothing to close."""
+
+    @property
+    def end_command(self) -> str:
+        """A script for ``sh`` with which a machine ends itself, without the account's key. Empty if exiting does it."""
+        ...
+
+    async def offers(self) -> list[Offer]:
+        """The offers that fit the pool, cheapest first, also those above its price limit. Raises ProviderError."""
+        ...
+
+    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+        """Ask once for a machine. An offer above the price limit is refused. A cancelled call is ``Unknown``."""
+        ...
+
+    async def machines(self, prefix: str) -> list[Machine]:
+        """All machines of the account whose label starts with ``prefix``. Raises ProviderError, and never a part."""
+        ...
+
+    async def delete(self, machine_id: str) -> None:
+        """Ask for a machine's end; only the list confirms it. One that is gone is no error. Raises ProviderError."""
+        ...
+
+
+def quoted(text: object, secrets: Iterable[str] = ()) -> str:
+    """Make a provider's text fit for a message: one short printable line, without the words that hold a secret."""
+    pieces = {
+        secret[at : at + SECRET_PIECE_CHARS]
+        for secret in secrets
+        if secret
+        for at in range(max(1, len(secret) - SECRET_PIECE_CHARS + 1))
+    }
+    printable = "".join(char if char.isprintable() else " " for char in str(text)[: 10 * QUOTED_CHARS_MAX])
+    line = " ".join("[hidden]" if any(piece in word for piece in pieces) else word for word in printable.split())
+    return line if len(line) <= QUOTED_CHARS_MAX else line[: QUOTED_CHARS_MAX - 1] + "…"

@@ -1,0 +1,158 @@
+"""What a provider reads from pool.yaml, and the rules for those fields."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from ringraft.base import schema
+from ringraft.base.schema import Fault, Field, shown
+
+PROVIDERS: Final = ("vast", "runpod", "slurm")
+PAID: Final = ("vast", "runpod")
+"""The providers that rent containers for money, and need a key."""
+
+DISK_GB: Final = 40
+"""Room for a PyTorch environment, checkpoints and a window of games."""
+DISK_GB_MIN: Final = 8
+"""Vast.ai's smallest disk."""
+OPTIONS_MAX: Final = 64
+TEXT_CHARS_MAX: Final = 1024
+
+OWN_OPTIONS: Final = (
+    "array", "clusters", "comment", "export", "export-file", "get-user-env", "hold", "job-name", "nodes", "ntasks",
+    "parsable", "quiet", "requeue", "signal", "test-only", "wait", "wrap", "uid", "help", "usage", "version",
+)  # fmt: skip
+"""Options of sbatch with which a job would be lost, doubled or unable to save its checkpoint."""
+_FIELD_OPTIONS: Final = {"partition": "slurm.partition", "time": "slurm.time"}
+
+_LINE = r"^[^\x00-\x1f\x7f]+$"
+_OPTION = r"^--[a-z][a-z-]*(=[^\x00-\x1f\x7f]*)?$"
+_SLURM_TIME = r"^(\d{1,6}(:\d\d?){0,2}|\d{1,3}-\d\d?(:\d\d?){0,2})$"
+
+_SLURM: Final = {
+    "partition": Field(schema.String(128, 1, r"^[\w.,+-]+$", "a partition's name"), "Default: the cluster's."),
+    "time": Field(
+        schema.String(16, 1, _SLURM_TIME, "a time limit"),
+        "The time limit of one allocation. Default: the partition's.",
+        fix='write it in quotes, such as "4:00:00" or "2-00:00:00"',
+    ),
+    "warning_s": Field(schema.Integer(1, 65535), "How long before the time limit the worker is told to stop."),
+    "options": Field(
+        schema.Array(schema.String(TEXT_CHARS_MAX, 3, _OPTION, "an option"), OPTIONS_MAX),
+        "More options of sbatch.",
+        fix="write each in its long form, such as --account=lab",
+    ),
+    "setup": Field(
+        schema.Array(schema.String(TEXT_CHARS_MAX, 1, _LINE, "one line for the shell"), OPTIONS_MAX),
+        "Shell commands that run before the worker, such as module load.",
+    ),
+    "ssh": Field(
+        schema.String(255, 1, r"^(ssh://)?(\w[\w.-]*@)?\w[\w.-]*(:\d{1,5})?$", "[USER@]HOST[:PORT]"),
+        "The login node. Without it, sbatch runs on the leader.",
+    ),
+}  # fmt: skip
+
+FIELDS: Final[Mapping[str, Field]] = {
+    "provider": Field(schema.Choice(PROVIDERS), "Where the machines come from.", required=True),
+    "gpu": Field(schema.NAME, "The GPU model, such as RTX 4090. Optional for slurm."),
+    "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 for slurm without gpu."),
+    "price_max_per_hour": Field(schema.Number(0, 10_000, above=True), "Dollars for one machine with its disk."),
+    "image": Field(schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+-]*$", "an image's name"), "The container image."),
+    "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
+    "cuda": Field(
+        schema.String(8, 3, r"^\d\d?\.\d\d?$", "a CUDA version"),
+        "The lowest CUDA version of the host's driver. Default: the one in the image's name.",
+        fix='write it in quotes, such as "12.4"',
+    ),
+    "vast": Field(
+        schema.Object({
+            "verified": Field(schema.Boolean(), "Only hosts that Vast.ai has verified. Default: true."),
+            "reliability_min": Field(schema.Number(0, 1), "Default: 0.95."),
+            "traffic_price_max_per_gb": Field(schema.Number(0, 100), "Dollars, up or down. Default: 0.02."),
+        })
+    ),
+    "runpod": Field(schema.Object({"cloud": Field(schema.Choice(("secure", "community", "any")), "Default: secure.")})),
+    "slurm": Field(schema.Object(_SLURM)),
+}  # fmt: skip
+"""The fields of pool.yaml that providers read. ``spec_faults`` has the rules between them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Spec:
+    """The machines that a pool asks for."""
+
+    provider: str
+    gpu: str = ""
+    gpu_count: int = 0
+    price_max_per_hour: float | None = None
+    image: str = ""
+    disk_gb: int = DISK_GB
+    cuda: str = ""
+    options: Mapping[str, Any] = field(default_factory=dict)
+    """The section of pool.yaml that is named after the provider."""
+
+    @property
+    def site(self) -> str:
+        """Pools of one site share a list of machines. A pool that moved to another would lose sight of its own."""
+        return f"{self.provider} at {self.options['ssh']}" if "ssh" in self.options else self.provider
+
+
+def spec_of(pool: Mapping[str, Any]) -> Spec:
+    """Read a valid pool.yaml. Fields that are not in ``FIELDS`` are ignored."""
+    provider, gpu, image = pool["provider"], pool.get("gpu", ""), pool.get("image", "")
+    return Spec(
+        provider=provider,
+        gpu=gpu,
+        gpu_count=pool.get("gpu_count", 1 if gpu else 0),
+        price_max_per_hour=pool.get("price_max_per_hour"),
+        image=image,
+        disk_gb=pool.get("disk_gb", DISK_GB),
+        cuda=pool.get("cuda") or cuda_of_image(image),
+        options=pool.get(provider, {}),
+    )
+
+
+def cuda_of_image(image: str) -> str:
+    """The CUDA version in an image's name, as in ``cuda12.4``, ``cuda:12.4.1``, ``cu124`` and ``cu1281``, or ''."""
+    found = re.search(r"cuda[:_-]?(\d\d)\.(\d\d?)|(?<![a-z])cu(1\d)(\d)\d?(?!\d)", image.lower())
+    return ".".join(part for part in found.groups() if part) if found else ""
+
+
+def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
+    """The broken rules between fields, in a pool.yaml whose fields are each valid."""
+    provider = pool["provider"]
+    for other in PROVIDERS:
+        if other != provider and other in pool:
+            yield Fault(f"/{other}", f"is for provider {other}, and this pool's is {provider}; remove it")
+    if pool.get("gpu_count") == 0 and (provider in PAID or "gpu" in pool):
+        yield Fault("/gpu_count", "is 0, but these machines have a GPU; set it to 1 or more")
+    if provider in PAID:
+        examples = {
+            "gpu": "RTX 4090",
+            "price_max_per_hour": "0.45",
+            "image": "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime",
+        }
+        for name, example in examples.items():
+            if name not in pool:
+                yield Fault(f"/{name}", f"is missing, and {provider} needs it; add a line such as {name}: {example}")
+        return
+    for name in ("image", "disk_gb", "cuda"):
+        if name in pool:
+            yield Fault(f"/{name}", "is for rented containers; remove it, and use slurm.options or slurm.setup")
+    for index, option in enumerate(pool.get("slurm", {}).get("options", ())):
+        if advice := _option_advice(option):
+            yield Fault(f"/slurm/options/{index}", f"{shown(option)} cannot be used; {advice}")
+
+
+def _option_advice(option: str) -> str:
+    # sbatch takes any unambiguous start of an option's name.
+    name = option[2:].partition("=")[0]
+    for whole, instead in _FIELD_OPTIONS.items():
+        if whole.startswith(name):
+            return f"set {instead}"
+    if any(whole.startswith(name) for whole in OWN_OPTIONS):
+        return "ringraft needs one plain job on one node for each machine, so remove it"
+    return ""
