@@ -58,6 +58,11 @@ class Principal:
         """
         return "" if self.name in (ANYBODY.name, ADMIN.name) else self.name
 
+    @property
+    def known_name(self) -> str:
+        """The name for messages; empty in a cluster without a secret, which does not know its callers."""
+        return "" if self.name == ANYBODY.name else self.name
+
     def may(self, roles: Iterable[Role]) -> bool:
         """Whether this principal's role grants at least one of ``roles``."""
         return not INCLUDES[self.role].isdisjoint(roles)

@@ -597,6 +597,7 @@ class Node:
                 admitted=self._admitted,
                 spare_bytes=settings.data.spare_bytes,
                 is_voter=settings.node.is_voter,
+                cost_per_hour=settings.node.cost_per_hour,
                 on_registered=self._app[SERVICE].registered,
             )
         except ExecutorError as fault:

@@ -373,6 +373,9 @@ class RegisterNode:
     version: str
     games: Annotated[bytes, Since(6, is_hint=True)] = b""
     """The games that the node plays (``games.offer_of``); empty for any."""
+    price: Annotated[int | None, Since(7, is_hint=True)] = None
+    """What its machine costs, in millionths of a dollar per hour."""
+    slots: Annotated[int, Since(7, is_hint=True)] = 0
 
 
 @record

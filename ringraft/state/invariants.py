@@ -5,6 +5,7 @@ Everything is recomputed from the records, so a check takes time proportional to
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from ringraft.state.datasets import Totals, listed
@@ -49,6 +50,7 @@ def check(machine: StateMachine) -> None:
     check_voters(tables)
     check_campaigns(tables)
     check_loops(tables)
+    check_meters(tables)
     check_configs(tables)
     check_datasets(tables)
     check_trainer_states(tables)
@@ -254,6 +256,15 @@ def check_datasets(tables: Tables) -> None:
             seen.add(totals)
             totals, next_ms = totals.plus(one), one.wall_ms + len(one.files)
         assert totals == dataset.totals and seen.issuperset(starts), f"the totals of {key} do not match its items"
+
+
+def check_meters(tables: Tables) -> None:
+    """Check that only leased items are charged, and each cost's count of them."""
+    for node_id, meter in tables.meters.items():
+        leased = {tables.items[name].spec.seq for name in tables.indexes.leases.get(node_id, ())}
+        assert meter.holdings and all(one[0] in leased for one in meter.holdings), f"{node_id} meters an ended lease"
+    held = Counter(one[1] for meter in tables.meters.values() for one in meter.holdings)
+    assert held == Counter({key: one.holdings for key, one in tables.costs.items()}), "meters and costs do not match"
 
 
 def check_loops(tables: Tables) -> None:

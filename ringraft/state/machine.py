@@ -16,7 +16,20 @@ from ringraft.state import commands as ops
 from ringraft.state import loops, snapshot, view
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.datasets import DATASETS_SINCE
-from ringraft.state.decide import campaign, claim, dataset, finish, gang, idempotency, lock, loop, node, preempt, time
+from ringraft.state.decide import (
+    campaign,
+    claim,
+    cost,
+    dataset,
+    finish,
+    gang,
+    idempotency,
+    lock,
+    loop,
+    node,
+    preempt,
+    time,
+)
 from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
 from ringraft.state.digest import Digest
 from ringraft.state.encoding.codec import Record, pack_item, pack_spec
@@ -205,6 +218,7 @@ class StateMachine:
         finished: list[str] = []
         ended_or_retried: list[campaign.Change] = []
         of_loops: dict[str, list[campaign.Change]] = {}
+        metered: list[tuple[Item | None, Item]] = []
         for work_id, new in decision.items.items():
             old = tables.items.swap(work_id, new)
             if new is old:
@@ -219,6 +233,8 @@ class StateMachine:
                     finished.append(work_id)
                 if work_id.startswith(LOOP_PREFIX) and tables.version >= loops.LOOPS_SINCE:
                     of_loops.setdefault(loops.loop_id_of(work_id), []).append((old, new))
+                if new.spec.new.class_key and new.grant is not None and cost.is_metered(tables, new):
+                    metered.append((old, new))
             indexes.replace(old, new)
         if decision.classes:
             for class_key, record in decision.classes.items():
@@ -241,6 +257,8 @@ class StateMachine:
         if decision.epoch or decision.mode or decision.membership or decision.limits:
             self._put_settings(decision, at)
         self._emit(decision.events, at)
+        if metered and isinstance(charged := self._guarded(cost.follow, metered, at), Decision):
+            self._put_records(charged.records)
         if ended_or_retried:
             followed = self._guarded(campaign.follow, ended_or_retried, at)
             if not isinstance(followed, Rejected):

@@ -170,6 +170,20 @@ def _offered(capabilities: bytes) -> tuple[int, int]:
 
 
 @lru_cache(maxsize=16384)
+def share_of(requirements: bytes, capabilities: bytes, slots: int) -> int:
+    """The part of a node that an item holds, in billionths: its largest share of the slots, CPUs, memory and GPUs."""
+    need, (cpus, memory) = need_of(requirements), _offered(capabilities)
+    gpus = len(unpack_map(capabilities).get("gpus") or ())
+    parts = (
+        (1, slots),
+        (need.cpus, cpus),
+        (need.memory, memory),
+        (need.fraction or need.gpus * WHOLE_GPU, gpus * WHOLE_GPU),
+    )
+    return min(WHOLE_GPU, max(WHOLE_GPU * held // owned for held, owned in parts if owned > 0)) if slots else WHOLE_GPU
+
+
+@lru_cache(maxsize=16384)
 def _gpus_for(requirements: bytes, capabilities: bytes, version: int) -> int:
     """A bit mask of the node's GPUs that meet the requirements."""
     gpu, gpus = unpack_map(requirements).get("gpu"), unpack_map(capabilities).get("gpus") or []

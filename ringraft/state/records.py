@@ -207,6 +207,42 @@ class LoopRecord:
         return self.state not in (ACTIVE, PAUSED)
 
 
+Cost = tuple[int, int, int]
+"""(billionths of a dollar, milliseconds of items on machines with a price, and on machines without one)."""
+
+Holding = tuple[int, str, str, int]
+"""(the item's ``seq``, the key of its dataset, its loop or empty, its share of the machine in billionths)."""
+
+Milestone = tuple[bytes, int, int, int]
+"""(the start of a model's SHA-256, the games before its training, running time in ms, billionths of a dollar)."""
+
+
+@record
+class MeterRecord:
+    """The self-play, trainings and matches that hold a part of a node. A node without any has no record."""
+
+    node_id: str
+    charged_log_ms: int
+    """They are charged up to this time."""
+    price: int | None
+    """As in ``NodeRecord``."""
+    holdings: tuple[Holding, ...]
+
+
+@record
+class CostRecord:
+    """What a variant or an experiment has cost."""
+
+    key: str
+    changed_log_ms: int
+    """When ``holdings`` last changed."""
+    holdings: int = 0
+    """The number of its entries in all meters."""
+    running_ms: int = 0
+    """The time until ``changed_log_ms`` during which it had any."""
+    cost: Cost = (0, 0, 0)
+
+
 @record
 class UsageRecord:
     """What a loop has cost. It changes with every item, so it is not part of the larger ``LoopRecord``."""
@@ -215,6 +251,7 @@ class UsageRecord:
     games: int = 0
     busy_ms: tuple[int, ...] = (0, 0, 0)
     """The time of all attempts at self-play, trainings and matches."""
+    cost: Cost = (0, 0, 0)
 
 
 @record
@@ -703,6 +740,10 @@ class NodeRecord:
     """When the node is forgotten if it stays down; None while it is up."""
     games: Annotated[bytes, Since(6)] = b""
     """The games that the node plays (``games.offer_of``); empty for any."""
+    price: Annotated[int | None, Since(7)] = None
+    """What its machine costs, in millionths of a dollar per hour."""
+    slots: Annotated[int, Since(7)] = 0
+    """The number of items that it runs at once; 0 if it has not said."""
 
     @property
     def is_worker(self) -> bool:
@@ -964,6 +1005,8 @@ class LineageRecord:
     files: tuple[bytes, ...]
     """The training set of the newest training."""
     newest_wall_ms: int
+    milestones: Annotated[tuple[Milestone, ...], Since(7)] = ()
+    """What it took to get each model, oldest first."""
 
 
 @record

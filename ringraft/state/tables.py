@@ -25,6 +25,7 @@ from ringraft.state.records import (
     ConfigKey,
     ConfigRecord,
     ConfiguredRecord,
+    CostRecord,
     DatasetRecord,
     DrainedRecord,
     FactorRecord,
@@ -40,6 +41,7 @@ from ringraft.state.records import (
     LineageRecord,
     LockRecord,
     LoopRecord,
+    MeterRecord,
     NodeLimitRecord,
     NodeRecord,
     PaceRecord,
@@ -92,6 +94,8 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     GameRecord: lambda one: ("game", one.name),
     DatasetRecord: lambda one: ("dataset", one.key),
     GamesPageRecord: lambda one: ("games_page", (one.key, one.number)),
+    CostRecord: lambda one: ("cost", one.key),
+    MeterRecord: lambda one: ("meter", one.node_id),
     LoopRecord: lambda one: ("loop", one.loop_id),
     UsageRecord: lambda one: ("usage", one.loop_id),
 }
@@ -123,6 +127,7 @@ class Tables:
         "clock",
         "configs",
         "configured",
+        "costs",
         "datasets",
         "drained",
         "epoch",
@@ -146,6 +151,7 @@ class Tables:
         "loop_usage",
         "loops",
         "membership",
+        "meters",
         "mode",
         "node_limits",
         "nodes",
@@ -244,6 +250,8 @@ class Tables:
         self.lineages: dict[str, LineageRecord] = {}
         self.datasets: dict[str, DatasetRecord] = {}
         self.game_pages: dict[tuple[str, int], GamesPageRecord] = {}
+        self.costs: dict[str, CostRecord] = {}
+        self.meters: dict[str, MeterRecord] = {}
         self.loops: dict[str, LoopRecord] = {}
         self.loop_usage: dict[str, UsageRecord] = {}
 
@@ -282,6 +290,8 @@ class Tables:
             "game": self.games,
             "dataset": self.datasets,
             "games_page": self.game_pages,
+            "cost": self.costs,
+            "meter": self.meters,
             "loop": self.loops,
             "usage": self.loop_usage,
         }

@@ -13,7 +13,7 @@ from ringraft.state.datasets import Totals, key_of
 from ringraft.state.encoding.codec import unpack_untouched
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, Span, WorkState
-from ringraft.state.records import Checkpoint, Item, Save, member_on, needs_code
+from ringraft.state.records import Checkpoint, Cost, Item, Save, member_on, needs_code
 from ringraft.state.tables import Tables
 
 PAGE_SCAN_MAX = 10_000
@@ -40,6 +40,19 @@ def _to_the_second(wall_s: int) -> str:
 
 def seconds(duration_ms: int) -> float | int:
     return duration_ms // 1000 if duration_ms % 1000 == 0 else duration_ms / 1000
+
+
+def dollars(billionths: int) -> float:
+    return round(billionths / 10**9, 6)
+
+
+def cost_view(cost: Cost) -> dict[str, float | None]:
+    """``dollars`` is None if no machine had a price. It leaves out ``unpriced_share`` of the items' time."""
+    billionths, priced_ms, unpriced_ms = cost
+    return {
+        "dollars": dollars(billionths) if priced_ms else None,
+        "unpriced_share": round(unpriced_ms / max(1, priced_ms + unpriced_ms), 4),
+    }
 
 
 def unpacked(packed: bytes | None) -> Any:

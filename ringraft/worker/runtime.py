@@ -126,6 +126,7 @@ class Worker:
         open_stream: Callable[[], Stream] | None = None,
         spare_bytes: int = 0,
         is_voter: bool = False,
+        cost_per_hour: float | None = None,
     ) -> None:
         self._config = config
         self._admitted = admitted
@@ -163,6 +164,7 @@ class Worker:
             poll_s=poll_s,
             on_registered=on_registered,
             last_contact_s=clock.monotonic_s(),
+            price={} if cost_per_hour is None else {"cost_per_hour": cost_per_hour, "slots": slots},
         )
         self._renew_s = config.lease_s / RENEWALS_PER_LEASE
         self._slots: Slots = Slots(slots, executors, self._services, self._renew_s)

@@ -97,6 +97,8 @@ async def register(call: Call) -> Reply:
         games=games_offer(
             body.get("games"), allow_code=bool(body.get("allow_code")), secrets=body.get("secrets") or ()
         ),
+        price=None if body.get("cost_per_hour") is None else round(body["cost_per_hour"] * 1_000_000),
+        slots=body.get("slots") or 0,
     )
     outcome = await submit(call, Command(op), Forwarded("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):
@@ -159,7 +161,7 @@ def _membership_routes() -> list[Route]:
         Route("POST", "/nodes/register", register, (Role.WORKER, Role.PEER), "Register a node", "nodes",
               answers=[Answer(200, "The node is registered.",
                               shape({"status": enum("registered"), "freed": responses.ANY},
-                                                     optional={"hop_key": TEXT, "knows_games": FLAG}),
+                                    optional={"hop_key": TEXT, "knows_games": FLAG, "knows_price": FLAG}),
                               {"status": "registered", "freed": 0})],
               problems=("conflict", "queue_full"), body=REGISTRATION, writes=True,
               body_example={"node_id": "w1", "incarnation": 3, "roles": ["worker"], "work_types": ["selfplay"],

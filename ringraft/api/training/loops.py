@@ -22,7 +22,7 @@ from ringraft.api.training import plans
 from ringraft.api.training.datasets import why_no_windows
 from ringraft.api.training.plans import Body
 from ringraft.api.training.progress import newest_generation
-from ringraft.auth.principals import ANYBODY, Role
+from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
@@ -34,7 +34,7 @@ from ringraft.state.scheduling.games import game_of
 from ringraft.state.scheduling.policy import eligible_workers, is_quarantined, unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.training import unpacked_map
-from ringraft.state.view import rfc3339, seconds, window_view
+from ringraft.state.view import cost_view, rfc3339, seconds, window_view
 from ringraft.training.planners import endless, loop
 from ringraft.training.planners.game import Game
 from ringraft.worker.task import ArgumentError
@@ -59,6 +59,7 @@ WINDOWS = ("window", "window_games")
 MORE_FIELDS = (
     "name", "params", "endless", "settings", "changes", "first_generation", "games", "busy_s", "created_at", "ended_at",
     "failed_item", "campaigns", "files_left_out", "first_error", "warning", "final", "gauntlet", "config",
+    "dollars", "unpriced_share",
 )  # fmt: skip
 """The fields of a loop's status besides those of its planner's report."""
 
@@ -101,8 +102,7 @@ class Loops(plans.Plans):
             if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
                 return elsewhere
             name = _id_of(call.node.replica.machine.tables, name)
-        by = "" if call.principal.name == ANYBODY.name else call.principal.name
-        command = call.command(verb, ControlLoop(name, action, by))
+        command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
         outcome = await submit(call, command, forwarded, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
@@ -190,6 +190,7 @@ class Loops(plans.Plans):
             **({"failed_item": record.failed_item} if has_failed else {}),
             "games": usage.games,
             "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
+            **cost_view(usage.cost),
             "settings": {key: value for key, value in config.items() if key in CHANGEABLE and key != "params"},
             "changes": unpacked_map(record.changes),
             "created_at": rfc3339(record.created_wall_ms),

@@ -293,7 +293,9 @@ def _resume(body: Body, _principal: Principal) -> Op:
 
 
 def _cancel(body: Body, principal: Principal) -> Op:
-    return EndCampaign(body["campaign_id"], f"cancelled by {principal.name}"[:200])
+    return EndCampaign(
+        body["campaign_id"], f"cancelled by {principal.known_name}"[:200] if principal.known_name else ""
+    )
 
 
 def _target(body: Body, _principal: Principal) -> Op:

@@ -109,7 +109,8 @@ def with_models(
     if before is None and len(tables.lineages) >= LINEAGES_MAX:
         oldest = min(tables.lineages.values(), key=lambda one: (one.newest_wall_ms, one.class_key))
         records["lineage", oldest.class_key] = None
-    records["lineage", key] = LineageRecord(key, (*models, *newer)[-MODEL_HISTORY_MAX:], files, at.wall_ms)
+    marks = before.milestones if before is not None else ()
+    records["lineage", key] = LineageRecord(key, (*models, *newer)[-MODEL_HISTORY_MAX:], files, at.wall_ms, marks)
     return records
 
 

@@ -10,6 +10,7 @@ from itertools import islice
 
 from ringraft.state import commands as ops
 from ringraft.state.decide import failing_workers, retries
+from ringraft.state.decide.cost import PRICE_MAX
 from ringraft.state.decide.item import lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
@@ -60,6 +61,8 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
         is_up=True if is_new or old is None else old.is_up,
         changed_wall_ms=at.wall_ms,
         games=op.games,
+        price=None if op.price is None else max(0, min(op.price, PRICE_MAX)),
+        slots=max(0, op.slots),
     )
     if not record.is_up:
         # A registration shows that the node still exists.
@@ -67,6 +70,8 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
+    if op.price is not None:
+        answer["knows_price"] = True
     decision = _store_node(tables, record, Done(answer), items, events)
     if is_new and tables.worker_faults and isinstance(decision, Decision):
         decision.records = {**decision.records, **failing_workers.after_restart(tables, name, at)}

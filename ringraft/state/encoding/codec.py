@@ -47,6 +47,7 @@ from ringraft.state.records import (
     ClassRecord,
     ConfigRecord,
     ConfiguredRecord,
+    CostRecord,
     DatasetRecord,
     DrainedRecord,
     End,
@@ -64,6 +65,7 @@ from ringraft.state.records import (
     LockRecord,
     LoopRecord,
     Member,
+    MeterRecord,
     NodeLimitRecord,
     NodeRecord,
     PaceRecord,
@@ -194,6 +196,8 @@ KINDS: dict[str, type[Any]] = {
     "game": GameRecord,
     "dataset": DatasetRecord,
     "games_page": GamesPageRecord,
+    "cost": CostRecord,
+    "meter": MeterRecord,
     "loop": LoopRecord,
     "usage": UsageRecord,
 }
@@ -208,7 +212,7 @@ Record = (
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
     | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord | LoopRecord | UsageRecord
-    | WorkerFaultRecord
+    | WorkerFaultRecord | CostRecord | MeterRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5

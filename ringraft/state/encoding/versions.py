@@ -21,11 +21,13 @@ from ringraft.state.model import COMMAND_VERSION, Command, Rejected, later_field
 from ringraft.state.records import (
     ConfigRecord,
     ConfiguredRecord,
+    CostRecord,
     DatasetRecord,
     GameRecord,
     GamesPageRecord,
     LineageRecord,
     LoopRecord,
+    MeterRecord,
     PinRecord,
     PlaceRecord,
     RestRecord,
@@ -116,6 +118,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
     **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
     ops.RecallModels: 7,
+    **dict.fromkeys((CostRecord, MeterRecord), 7),
     **dict.fromkeys((ops.StartLoop, ops.ControlLoop, ops.ChangeLoop, LoopRecord, UsageRecord), 7),
     **dict.fromkeys((ops.Unarchive, WorkerFaultRecord), 7),
 }

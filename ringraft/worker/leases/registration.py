@@ -42,6 +42,8 @@ class Registration:
     on_registered: Callable[[Mapping[str, Any]], None]
     last_contact_s: float
     """When the cluster last answered. ``worker.orphan_s`` counts from then."""
+    price: Mapping[str, float] = field(default_factory=dict)
+    """``cost_per_hour`` and ``slots``, if the machine has a price."""
     incarnation: int | None = None
     """The registered incarnation. Registering a different one would revoke the leases of the running items."""
     capabilities: dict[str, Any] = field(default_factory=dict)
@@ -49,7 +51,7 @@ class Registration:
     """Whether to register again before the next claim."""
     _last_asked_s: float = 0.0
     """When the newest request that was answered was sent. The cluster has heard of this node since."""
-    _are_games_unknown: bool = False
+    _is_partly_known: bool = False
     _health_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def register(self) -> None:
@@ -82,22 +84,24 @@ class Registration:
         logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _send_registration(self, body: dict[str, Any]) -> Any:
-        """Register, including the games that this worker plays if the cluster supports games. Raises ClientError."""
+        """Register, with this worker's games and price as far as the cluster supports them. Raises ClientError."""
         offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled)}
         if self.executors.secrets:
             offer["secrets"] = list(self.executors.secrets)
-        try:
-            answer = await self.cluster.post("/nodes/register", body | offer)
-        except ApiError as error:
-            if error.code != "unknown_field":
-                raise
-            answer = await self.cluster.post("/nodes/register", body)
-        self._are_games_unknown = not (isinstance(answer, dict) and answer.get("knows_games"))
+        for more in (*([{**offer, **self.price}] if self.price else ()), offer, {}):
+            try:
+                answer = await self.cluster.post("/nodes/register", body | more)
+                break
+            except ApiError as error:
+                if error.code != "unknown_field" or not more:
+                    raise
+        known = answer if isinstance(answer, dict) else {}
+        self._is_partly_known = not known.get("knows_games") or bool(self.price and not known.get("knows_price"))
         return answer
 
     async def announce_games(self) -> None:
-        """Register again until the voters record which games this worker can run. They do so once all are upgraded."""
-        while self._are_games_unknown:
+        """Register again until the voters record this worker's games and price. They do so once all are upgraded."""
+        while self._is_partly_known:
             await asyncio.sleep(ANNOUNCE_S)
             await self.register()
 
