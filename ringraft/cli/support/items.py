@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import click
 
-from ringraft.cli.support import values
+from ringraft.base import values
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
     OutputFormat,

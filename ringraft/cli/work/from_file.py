@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.cli.support import values
+from ringraft.base import values
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import count_bar, echo_err
 from ringraft.cli.support.reasons import readable
