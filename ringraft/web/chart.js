@@ -11,22 +11,80 @@ const TIME_LABELS = [
   [0.001, "{HH}:{mm}:{ss}"],
 ];
 export const SERIES_COLORS = ["blue", "amber", "green", "violet", "cyan", "red"];
+/** Red is left out, because it marks failures. */
+const CURVE_COLORS = ["blue", "amber", "green", "violet", "cyan", "pink", "olive", "gray"];
+export const CURVES_MAX = 2 * CURVE_COLORS.length;
+const MARK_LABELS_MAX = 4;
+
+/** The look of one of several curves: eight colours, and then the same ones dashed. */
+export const curveLook = (index) => ({
+  color: CURVE_COLORS[index % CURVE_COLORS.length],
+  isDashed: index % CURVES_MAX >= CURVE_COLORS.length,
+});
+
+export const swatch = ({ color, isDashed }) => h("i.dot", { class: `${color}${isDashed ? " hollow" : ""}` });
+
+/** Puts series that each have their own `x` on one axis. Returns the `x` and `series` of a spec. */
+export function overlay(curves) {
+  const x = [...new Set(curves.flatMap((curve) => curve.x))].sort((a, b) => a - b);
+  const places = new Map(x.map((value, index) => [value, index]));
+  const series = curves.map(({ x: own, ...curve }) => {
+    const spread = (values) => {
+      const all = Array(x.length).fill(null);
+      for (const [index, value] of values.entries()) all[places.get(own[index])] = value;
+      return all;
+    };
+    return { ...curve, values: spread(curve.values), ...(curve.errors && { errors: spread(curve.errors) }) };
+  });
+  return { x, series, isOverlay: true };
+}
 
 /**
  * spec.label    describes the chart to screen readers
- * spec.x        ascending values: Unix seconds, or whole numbers when spec.xLabel names them
- * spec.series   [{ label, values, color, style: "line" | "area" | "bars" | "dots" | "marked", errors }]
+ * spec.x        ascending values: Unix seconds, or numbers that spec.xLabel names and spec.xFormat formats
+ * spec.series   [{ label, values, color, isDashed, style, errors }]. The style is "line", "area", "bars", "dots",
+ *               "marked", "band" (a line with its errors as a band) or "faint" (left out of legend and tooltip)
  * spec.levels   [{ y, label, color }], drawn as horizontal lines
+ * spec.marks    [{ x, label, color }], drawn as vertical lines
+ * spec.isLog    a logarithmic y axis, which leaves out values that are not positive
+ * spec.fit      [low, high]: the y axis fits these values instead of the data
  * spec.format   formats a value; spec.min fixes the bottom of the y axis; spec.whole keeps its ticks whole
  */
 export function chart(spec) {
-  const legend = spec.series.map((series) => h("span", h("i.dot", { class: series.color }), series.label));
+  const legend = spec.series.filter(isListed).map((series) => h("span", swatch(series), series.label));
   return h(
     "div.chart",
     { key: spec.label },
     h("data-chart", { spec, tabindex: 0, role: "img", "aria-label": spec.label, class: spec.size }),
     legend.length > 1 && h("div.legend", legend),
   );
+}
+
+const isListed = (series) => series.style !== "faint";
+
+/** Ticks at powers of ten, and between them while there is room. */
+function logTicks(low, high, most) {
+  const first = Math.floor(Math.log10(low));
+  const powers = Array.from({ length: Math.ceil(Math.log10(high)) - first + 1 }, (_, index) => first + index);
+  const within = (ticks) => ticks.filter((tick) => tick >= low && tick <= high);
+  if (high < 3 * low) {
+    const [step] = [1, 2, 5, 10]
+      .map((size) => size * 10 ** Math.floor(Math.log10((high - low) / most)))
+      .filter((size) => size * most >= high - low);
+    return within(Array.from({ length: most + 1 }, (_, index) => (Math.ceil(low / step) + index) * step));
+  }
+  const fine = within(powers.flatMap((power) => [1, 2, 5].map((digit) => Number(`${digit}e${power}`))));
+  if (fine.length <= most) return fine;
+  const stride = Math.ceil(Math.log10(high / low) / most);
+  return within(powers.filter((power) => power % stride === 0).map((power) => Number(`1e${power}`)));
+}
+
+/** The index of the value nearest to `index`, or -1 if the series has not begun or has ended there. */
+function nearestIndex(values, index) {
+  const before = values.findLastIndex((value, at) => at <= index && value !== null);
+  const after = values.findIndex((value, at) => at >= index && value !== null);
+  if (before < 0 || after < 0) return -1;
+  return index - before <= after - index ? before : after;
 }
 
 class DataChart extends HTMLElement {
@@ -64,9 +122,11 @@ class DataChart extends HTMLElement {
   #draw() {
     const spec = this.#spec;
     if (spec === null || this.clientWidth === 0) return;
-    const data = [spec.x, ...spec.series.map((series) => series.values)];
+    const drawable = (values) => (spec.isLog ? values.map((value) => (value > 0 ? value : null)) : values);
+    const data = [spec.x, ...spec.series.map((series) => drawable(series.values))];
+    const looks = spec.series.map((one) => [one.label, one.style, one.color, one.isDashed]);
     const wanted = {
-      form: JSON.stringify([this.#color("text"), spec.xLabel, spec.series.map((one) => [one.label, one.style])]),
+      form: JSON.stringify([this.#color("text"), spec.xLabel, spec.isLog, spec.x.every(Number.isInteger), looks]),
       size: `${this.clientWidth} ${this.clientHeight}`,
       content: JSON.stringify(spec),
     };
@@ -83,10 +143,18 @@ class DataChart extends HTMLElement {
   }
 
   #options() {
-    const { xLabel, series, whole } = this.#spec;
+    const { x, xLabel, series, whole, isLog } = this.#spec;
     const font = `11px ${getComputedStyle(this).fontFamily}`;
     const axis = { stroke: this.#color("muted"), font, ticks: { show: false }, gap: 6 };
-    const counted = { incrs: WHOLE_STEPS, values: (_, ticks) => ticks.map(compact), space: 44 };
+    const counted = {
+      ...(x.every(Number.isInteger) && x.at(-1) < WHOLE_STEPS.at(-1) ? { incrs: WHOLE_STEPS } : {}),
+      values: (_, ticks) => ticks.map((tick) => (this.#spec.xFormat ?? compact)(tick)),
+      space: this.#spec.xFormat ? 64 : 44,
+    };
+    const logarithmic = {
+      splits: (plot, _, low, high) => logTicks(low, high, Math.max(3, Math.floor(plot.height / 36))),
+      filter: (_, ticks) => ticks,
+    };
     const titled = { label: xLabel, labelFont: font, labelSize: 14 };
     return {
       legend: { show: false },
@@ -94,7 +162,7 @@ class DataChart extends HTMLElement {
       cursor: { y: false },
       scales: {
         x: { time: !xLabel, range: (_, min, max) => this.#xRange(min, max) },
-        y: { range: (_, min, max) => this.#yRange(min, max) },
+        y: { distr: isLog ? 3 : 1, range: (_, min, max) => this.#yRange(min, max) },
       },
       axes: [
         {
@@ -108,14 +176,15 @@ class DataChart extends HTMLElement {
           size: 48,
           space: 26,
           grid: { stroke: this.#color("line"), width: 1 },
-          values: (_, ticks) =>
-            ticks.map((tick) => (Math.max(...ticks) >= 10_000 ? compact(tick) : this.#format(tick))),
+          values: (_, ticks) => ticks.map((tick) => this.#tickLabel(tick, isLog ? tick : Math.max(...ticks))),
           ...(whole ? { incrs: WHOLE_STEPS } : {}),
+          ...(isLog ? logarithmic : {}),
         },
       ],
       series: [{}, ...series.map((one) => this.#seriesOptions(one))],
       hooks: {
         drawAxes: [(plot) => this.#drawLevels(plot), (plot) => this.#drawErrors(plot)],
+        draw: [(plot) => this.#drawMarks(plot)],
         setCursor: [(plot) => this.#showTooltip(plot)],
         setSelect: [
           (plot) => {
@@ -130,19 +199,28 @@ class DataChart extends HTMLElement {
     return (this.#spec.format ?? number)(value);
   }
 
-  #seriesOptions({ label, color, style = "line" }) {
+  #tickLabel(tick, largest) {
+    if (Math.abs(tick) >= 1e15) return tick.toExponential(1).replace(".0e", "e").replace("+", "");
+    return largest >= 10_000 ? compact(tick) : this.#format(tick).replace(".0e", "e");
+  }
+
+  #seriesOptions({ label, color, isDashed, style = "line" }) {
     const stroke = this.#color(color);
     const dots = { show: true, size: 7, fill: stroke };
     // A line through one point would be invisible.
-    const points = { show: (plot) => plot.data[0].length === 1, size: 6, fill: stroke };
+    const isLone = (plot, index) => plot.data[index].filter((value) => value !== null).length === 1;
+    const points = { show: isLone, size: 6, fill: stroke };
     const styles = {
       line: {},
+      band: {},
+      faint: { stroke: `${stroke}38`, width: 1, points: { show: false } },
       area: { fill: `${stroke}22` },
       bars: { paths: uPlot.paths.bars({ size: [0.75, 36] }), fill: stroke, width: 0, points: { show: false } },
       dots: { paths: () => null, points: dots },
       marked: { points: { ...dots, show: (plot) => plot.data[0].length <= 80 } },
     };
-    return { label, stroke, width: 2, spanGaps: true, points, ...styles[style] };
+    const dash = isDashed ? [6, 4].map((length) => length * uPlot.pxRatio) : [];
+    return { label, stroke, dash, width: 2, spanGaps: true, points, ...styles[style] };
   }
 
   /** Leaves room for the outermost marks and bars. */
@@ -156,11 +234,18 @@ class DataChart extends HTMLElement {
   }
 
   #yRange(dataMin, dataMax) {
-    const { series, levels = [], min, whole } = this.#spec;
+    const { series, levels = [], min, whole, isLog, fit = [dataMin, dataMax] } = this.#spec;
     const ends = series.flatMap(({ values, errors }) =>
       (errors ?? []).flatMap((error, i) => (values[i] === null ? [] : [values[i] - error, values[i] + error])),
     );
-    const all = [dataMin, dataMax, ...ends, ...levels.map((level) => level.y)].filter(Number.isFinite);
+    const all = [...fit, ...ends, ...levels.map((level) => level.y)].filter(Number.isFinite);
+    if (isLog) {
+      const positive = all.filter((value) => value > 0);
+      if (positive.length === 0) return [1, 10];
+      const [low, high] = [Math.min(...positive), Math.max(...positive)];
+      const margin = low < high ? 10 ** ((Math.log10(high) - Math.log10(low)) / 25) : 2;
+      return [Math.max(low / margin, 1e-300), Math.min(high * margin, 1e308)];
+    }
     if (all.length === 0) return [0, 1];
     const [low, high] = uPlot.rangeNum(Math.min(...all), Math.max(...all), 0.12, true);
     return [min ?? low, whole ? Math.max(1, Math.ceil(high)) : high];
@@ -181,12 +266,48 @@ class DataChart extends HTMLElement {
     ctx.restore();
   }
 
+  #drawMarks(plot) {
+    const { ctx, bbox } = plot;
+    const scale = uPlot.pxRatio;
+    const marks = (this.#spec.marks ?? []).filter(({ x }) => x >= plot.scales.x.min && x <= plot.scales.x.max);
+    ctx.save();
+    ctx.setLineDash([3 * scale, 3 * scale]);
+    const font = `${11 * scale}px ${getComputedStyle(this).fontFamily}`;
+    Object.assign(ctx, { lineWidth: 1.5 * scale, textBaseline: "top", font });
+    for (const [index, { x, label, color = "red" }] of marks.entries()) {
+      const left = plot.valToPos(x, "x", true);
+      const side = left > bbox.left + bbox.width / 2 ? -1 : 1;
+      ctx.strokeStyle = ctx.fillStyle = this.#color(color);
+      ctx.stroke(new Path2D(`M${left} ${bbox.top}v${bbox.height}`));
+      ctx.textAlign = side < 0 ? "right" : "left";
+      if (index < MARK_LABELS_MAX) ctx.fillText(label, left + side * 6 * scale, bbox.top + (2 + 14 * index) * scale);
+    }
+    ctx.restore();
+  }
+
+  #drawBand(plot, { values, errors, color }) {
+    const { ctx, bbox } = plot;
+    const known = [...values.keys()].filter((i) => values[i] !== null && Number.isFinite(errors[i]));
+    const corner = (i, sign) =>
+      `${plot.valToPos(this.#spec.x[i], "x", true)} ${plot.valToPos(values[i] + sign * errors[i], "y", true)}`;
+    const corners = [...known.map((i) => corner(i, 1)), ...known.reverse().map((i) => corner(i, -1))];
+    ctx.save();
+    ctx.clip(new Path2D(`M${bbox.left} ${bbox.top}h${bbox.width}v${bbox.height}h${-bbox.width}z`));
+    ctx.fillStyle = `${this.#color(color)}22`;
+    ctx.fill(new Path2D(`M${corners.join("L")}z`));
+    ctx.restore();
+  }
+
   #drawErrors(plot) {
     const { ctx } = plot;
     const cap = 3 * uPlot.pxRatio;
     ctx.save();
     ctx.lineWidth = 1.5 * uPlot.pxRatio;
-    for (const { values, errors = [], color } of this.#spec.series) {
+    for (const { values, errors = [], color, style } of this.#spec.series) {
+      if (style === "band") {
+        this.#drawBand(plot, { values, errors, color });
+        continue;
+      }
       ctx.strokeStyle = `${this.#color(color)}77`;
       for (const [i, error] of errors.entries()) {
         const x = this.#spec.x[i];
@@ -201,20 +322,19 @@ class DataChart extends HTMLElement {
 
   #showTooltip(plot) {
     const { idx, left } = plot.cursor;
-    const { x, xLabel, series } = this.#spec;
+    const { x, xLabel, xFormat = number, series, isOverlay } = this.#spec;
     this.#tooltip.hidden = x[idx] === undefined || left < 0;
     if (this.#tooltip.hidden) return;
-    const lines = series
-      .filter(({ values }) => Number.isFinite(values[idx]))
-      .map(({ label, values, errors, color }) =>
-        h(
-          "div",
-          h("i.dot", { class: color }),
-          `${label} `,
-          h("b", this.#format(values[idx]), errors && ` ± ${this.#format(errors[idx])}`),
-        ),
-      );
-    render(this.#tooltip, h("div.muted", xLabel ? `${xLabel} ${number(x[idx])}` : dateTime(1000 * x[idx])), lines);
+    const shown = series
+      .filter(isListed)
+      .map((one) => ({ ...one, at: isOverlay ? nearestIndex(one.values, idx) : idx }))
+      .filter(({ values, at }) => Number.isFinite(values[at]));
+    // In the order of the curves on the screen.
+    if (isOverlay) shown.sort((a, b) => b.values[b.at] - a.values[a.at]);
+    const lines = shown.map(({ label, values, errors, at, ...look }) =>
+      h("div", swatch(look), `${label} `, h("b", this.#format(values[at]), errors && ` ± ${this.#format(errors[at])}`)),
+    );
+    render(this.#tooltip, h("div.muted", xLabel ? `${xLabel} ${xFormat(x[idx])}` : dateTime(1000 * x[idx])), lines);
     const fitsRight = left + this.#tooltip.offsetWidth + 12 < plot.over.clientWidth;
     this.#tooltip.style.left = `${fitsRight ? left + 12 : Math.max(-40, left - this.#tooltip.offsetWidth - 12)}px`;
   }

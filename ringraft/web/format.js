@@ -21,6 +21,7 @@ const significant = formatter({ maximumSignificantDigits: 4 });
 
 /** Formats a measured value of any magnitude, such as a loss. */
 export function number(value) {
+  if (Number.isFinite(value) && Math.abs(value) >= 1e15) return value.toExponential(1);
   if (!Number.isFinite(value) || Math.abs(value) >= 1000) return count(value);
   return value !== 0 && Math.abs(value) < 0.001 ? value.toExponential(1) : significant(value);
 }
