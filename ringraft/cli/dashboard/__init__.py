@@ -1,0 +1,1 @@
+"""``ringraft dashboard``, and the local proxy that signs its requests in."""

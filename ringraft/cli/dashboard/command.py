@@ -1,0 +1,98 @@
+"""``ringraft dashboard``: opens the dashboard in a browser, signed in."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import echo_err, print_json
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+CLOSE_S = 0.2
+"""Time that open streams get when the command ends."""
+
+
+@click.command()
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="Local port to listen on. Default: a free one.")
+@click.option("--no-open", is_flag=True, help="Only print the address; start no browser.")
+@cluster_command
+async def dashboard(target: Target, port: int, no_open: bool) -> int:
+    """Open the dashboard in a browser, signed in.
+
+    The command serves the page on a local port until Ctrl-C, and adds your credential to each request. The browser
+    needs neither a token nor the cluster's certificate authority.
+
+    \b
+    Examples:
+      ringraft dashboard
+      ringraft dashboard --no-open --port 8800
+    """
+    import asyncio
+    import signal
+
+    import aiohttp
+    from aiohttp import web
+
+    from ringraft.cli.dashboard.proxy import Proxy, open_session
+
+    async with target.client() as client:
+        user = await client.get("/whoami")
+        addresses, tls = await _addresses(client), client.tls()
+    stopped = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+    async with open_session(aiohttp.TCPConnector(ssl=tls or True)) as session:
+        proxy = Proxy(session, addresses, target.token)
+        server = web.Server(proxy.serve, access_log=None, handler_cancellation=True)
+        runner = web.ServerRunner(server, shutdown_timeout=CLOSE_S)
+        await runner.setup()
+        try:
+            try:
+                await web.TCPSite(runner, "127.0.0.1", port).start()
+            except OSError as error:
+                why = os.strerror(error.errno or 0)
+                raise CommandFailed(ExitCode.USAGE, f"--port {port}: {why}; choose another, or leave it out") from None
+            port = runner.addresses[0][1]
+            url = f"http://127.0.0.1:{port}/?key={proxy.key}"
+            if target.as_json:
+                print_json({"url": url, "port": port, "name": user["name"], "role": user["role"]})
+            else:
+                print(url, flush=True)
+                echo_err(f"the dashboard is signed in with the role {user['role']}; Ctrl-C stops it")
+            if not no_open:
+                _open_browser(url, port)
+            await stopped.wait()
+        finally:
+            await runner.cleanup()
+    return ExitCode.OK
+
+
+async def _addresses(client: Client) -> list[str]:
+    """Return the given addresses. With TLS, which proves who answers, the other voters follow them."""
+    voters = (await client.get("/status"))["voters"] if client.tls() is not None else []
+    others = [voter["url"] for voter in voters if (voter["url"] or "").startswith("https://")]
+    return list(dict.fromkeys((*client.addresses, *others)))
+
+
+def _open_browser(url: str, port: int) -> None:
+    import threading
+    import webbrowser
+
+    from ringraft.config import inherited_environment
+
+    # Without a display Python would start a text browser, which cannot run the page.
+    has_display = sys.platform == "darwin" or {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & inherited_environment().keys()
+
+    def start() -> None:
+        if not (has_display and webbrowser.open(url)):
+            echo_err(f"no browser was found; open the address above (over SSH, add: -L {port}:127.0.0.1:{port})")
+
+    # Some browsers' commands return only when their window closes.
+    threading.Thread(target=start, daemon=True).start()
