@@ -6,6 +6,7 @@ once. No message holds the provider's key or a secret of the start command.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -19,6 +20,8 @@ QUOTED_CHARS_MAX: Final = 300
 """How much of a provider's own text a message quotes."""
 SECRET_PIECE_CHARS: Final = 16
 """A provider may quote only a part of a secret. A part of this length is recognised."""
+TOKEN_LIKE: Final = re.compile(r"[A-Za-z0-9_-]{65}")
+"""A list may quote a join token that the caller no longer has. No hash or name in a message is as long."""
 
 
 class Cause(StrEnum):
@@ -63,6 +66,8 @@ class Offer:
     vram_gb: float | None = None
     """Of one GPU."""
     location: str = ""
+    bid_per_hour: float | None = None
+    """For an interruptible machine, the part of the price that is bid."""
 
 
 class Phase(StrEnum):
@@ -99,9 +104,11 @@ class Start:
     """What a new machine runs."""
 
     command: str = field(repr=False)
-    """A script for ``sh`` that ends by running the worker in the foreground with ``exec``."""
+    """One command for ``sh`` that replaces the shell, and passes appended words on to the worker."""
     secrets: tuple[str, ...] = field(default=(), repr=False)
     """The parts of ``command`` that no message may quote."""
+    avoided_hosts: tuple[str, ...] = ()
+    """Where it must not run, for a provider that chooses the host itself. Only Slurm can be told."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +141,11 @@ class Provider(Protocol):
     """One pool's access to its provider. It holds no connection between calls, so there is nothing to close."""
 
     @property
+    def create_interval_s(self) -> float:
+        """The time between two creates that the provider's rate limit allows."""
+        ...
+
+    @property
     def end_command(self) -> str:
         """A script for ``sh`` with which a machine ends itself, without the account's key. Empty if exiting does it."""
         ...
@@ -164,5 +176,8 @@ def quoted(text: object, secrets: Iterable[str] = ()) -> str:
         for at in range(max(1, len(secret) - SECRET_PIECE_CHARS + 1))
     }
     printable = "".join(char if char.isprintable() else " " for char in str(text)[: 10 * QUOTED_CHARS_MAX])
-    line = " ".join("[hidden]" if any(piece in word for piece in pieces) else word for word in printable.split())
+    line = " ".join(
+        "[hidden]" if TOKEN_LIKE.search(word) or any(piece in word for piece in pieces) else word
+        for word in printable.split()
+    )
     return line if len(line) <= QUOTED_CHARS_MAX else line[: QUOTED_CHARS_MAX - 1] + "…"

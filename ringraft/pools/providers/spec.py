@@ -70,6 +70,7 @@ FIELDS: Final[Mapping[str, Field]] = {
     "vast": Field(
         schema.Object({
             "verified": Field(schema.Boolean(), "Only hosts that Vast.ai has verified. Default: true."),
+            "interruptible": Field(schema.Boolean(), "Bid for machines, which is cheaper. Default: false."),
             "reliability_min": Field(schema.Number(0, 1), "Default: 0.95."),
             "traffic_price_max_per_gb": Field(schema.Number(0, 100), "Dollars, up or down. Default: 0.02."),
         })
@@ -121,6 +122,14 @@ def cuda_of_image(image: str) -> str:
     return ".".join(part for part in found.groups() if part) if found else ""
 
 
+def time_limit_s(text: str) -> int:
+    """The seconds of a valid time limit of Slurm. A lone number is minutes, and 0 is no limit."""
+    days, dash, clock = text.rpartition("-")
+    parts = [int(part) for part in clock.split(":")]
+    units = (3600, 60, 1) if dash or len(parts) == 3 else (60, 1)
+    return int(days or 0) * 86400 + sum(part * unit for part, unit in zip(parts, units, strict=False))
+
+
 def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
     """The broken rules between fields, in a pool.yaml whose fields are each valid."""
     provider = pool["provider"]
@@ -142,7 +151,10 @@ def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
     for name in ("image", "disk_gb", "cuda"):
         if name in pool:
             yield Fault(f"/{name}", "is for rented containers; remove it, and use slurm.options or slurm.setup")
-    for index, option in enumerate(pool.get("slurm", {}).get("options", ())):
+    slurm = pool.get("slurm", {})
+    if (limit_s := time_limit_s(slurm.get("time", "0"))) and slurm.get("warning_s", 0) >= limit_s:
+        yield Fault("/slurm/warning_s", f"is {slurm['warning_s']}, and slurm.time is only {limit_s} s; lower it")
+    for index, option in enumerate(slurm.get("options", ())):
         if advice := _option_advice(option):
             yield Fault(f"/slurm/options/{index}", f"{shown(option)} cannot be used; {advice}")
 

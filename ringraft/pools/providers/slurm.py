@@ -1,0 +1,201 @@
+"""Slurm: each machine is one batch job on one node, whose name and comment are its label.
+
+The start command is in the job's script, which Slurm shows only to the job's owner and to its administrators.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass
+from typing import Final
+
+from ringraft.base.gpu_models import memory_gb
+from ringraft.pools.providers import slurm_commands
+from ringraft.pools.providers.base import (
+    Cause,
+    Machine,
+    Made,
+    NotMade,
+    Offer,
+    Outcome,
+    Phase,
+    ProviderError,
+    Start,
+    Unknown,
+    quoted,
+)
+from ringraft.pools.providers.spec import Spec, time_limit_s
+from ringraft.state.gpu_names import is_named
+
+WARNING_S: Final = 120
+"""Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
+STOP_TIMEOUT_S: Final = 300
+"""A job ends this long after the signal to stop, even if its worker hangs."""
+LOG_DIRECTORY: Final = ".local/state/ringraft/slurm"
+"""Within the home directory."""
+LOG_DAYS: Final = 7
+NO_GRES: Final = "node"
+"""The id of an offer that adds no ``--gres``. Any other id is the value of that option."""
+
+LIST_FORMAT: Final = "job|%i|%T|%N|%r|%j"
+LIST_HEADER: Final = "job|JOBID|STATE|"
+"""Its absence shows that something other than squeue has answered."""
+LISTED: Final = re.compile(r"^job\|(\d+)\|([A-Z_]+)\|([^|\n]*)\|([^|\n]*)\|(\S+)$", re.MULTILINE)
+ENDED: Final = frozenset(
+    {"BOOT_FAIL", "CANCELLED", "COMPLETED", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "TIMEOUT"}
+)
+PHASES: Final = {
+    "RUNNING": Phase.RUNNING, "SIGNALING": Phase.RUNNING, "RESIZING": Phase.RUNNING, "CONFIGURING": Phase.STARTING,
+    "COMPLETING": Phase.ENDING, "STAGE_OUT": Phase.ENDING, "SUSPENDED": Phase.STOPPED, "STOPPED": Phase.STOPPED,
+}  # fmt: skip
+"""Any other state is a kind of waiting."""
+STUCK: Final = {
+    r"PartitionTimeLimit|MaxWall": "the time limit is above what Slurm allows; lower slurm.time",
+    r"Invalid(Account|QOS)|(Account|QOS)NotAllowed": "correct --account or --qos in slurm.options",
+    r"Partition(Config|NodeLimit)|BadConstraints|Per(Job|Node)|QOSMin|MaxMemPerLimit": (
+        "no node may run such a job; check gpu_count and slurm.options against the partition's limits"
+    ),
+    r"[Hh]eld": "the job is held; let it go with scontrol release, or cancel it",
+    r"DependencyNeverSatisfied": "remove --dependency from slurm.options",
+}
+"""The reasons that waiting does not cure, and their fixes."""
+WAITS: Final = {
+    r"Resources|Priority|None": "it waits for its turn",
+    r"ReqNodeNotAvail|DOWN|Partition(Down|Inactive)|Reserv": "its nodes are down or reserved; see sinfo",
+    r"QOS|Assoc": "the account is at one of its limits",
+}
+
+SCRIPT: Final = """\
+#!/bin/bash -l
+umask 077
+{log}
+{setup}
+# Without device isolation a job sees all GPUs. Slurm numbers them by their PCI address.
+[ -n "$SLURM_JOB_GPUS" ] || export CUDA_VISIBLE_DEVICES=
+export CUDA_DEVICE_ORDER=PCI_BUS_ID
+# Jobs may share a host and a home directory.
+data=$(mktemp -d "${{SLURM_TMPDIR:-${{TMPDIR:-/tmp}}}}/ringraft-$SLURM_JOB_ID-XXXXXX") && cd "$data" || exit
+trap 'cd /; chmod -R u+w "$data"; rm -rf "$data"' EXIT
+(
+{command} --data-dir "$data/worker"
+) &
+worker=$!
+trap 'kill -TERM $worker; (sleep {stop_timeout_s}; kill -KILL $worker) &' TERM
+while wait $worker; code=$?; kill -0 $worker 2>/dev/null; do :; done
+exit $code
+"""
+LOG: Final = f"""\
+logs=~/{LOG_DIRECTORY}
+mkdir -p "$logs" && exec >>"$logs/$SLURM_JOB_ID.log" 2>&1
+find "$logs" -name '*.log' -mtime +{LOG_DAYS} -delete"""
+
+
+@dataclass(frozen=True, slots=True)
+class Slurm:
+    """A pool's access to a Slurm cluster."""
+
+    spec: Spec
+    create_interval_s: float = 0.0
+    end_command: str = ""
+
+    async def offers(self) -> list[Offer]:
+        """What Slurm would accept. It finds most impossible requests here, before anything waits."""
+        gres = await self._gres()
+        said = await self._run(*self._sbatch(gres), "--test-only", script="#!/bin/sh\n")
+        cpus = re.search(r"using (\d+) processors", said)
+        spec = self.spec
+        place = spec.options.get("partition", "")
+        return [Offer(gres, spec.gpu, spec.gpu_count, 0.0, cpus=int(cpus[1]) if cpus else None, location=place)]
+
+    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+        words = [
+            *self._sbatch(offer.id, start.avoided_hosts),
+            f"--job-name={label}",
+            f"--comment={label}",
+            "--parsable",
+        ]
+        try:
+            said = await self._run(*words, script=self._script(start), secrets=start.secrets)
+        except slurm_commands.NotDone as error:
+            return NotMade(error)
+        except ProviderError as error:
+            return Unknown(error)
+        ids = re.findall(r"^(\d+)(?:;\S+)?$", said, re.MULTILINE)
+        if len(ids) == 1:
+            return Made(ids[0], 0.0)
+        return Unknown(ProviderError(Cause.UNAVAILABLE, f"sbatch printed no job id ({quoted(said, start.secrets)})"))
+
+    async def machines(self, prefix: str) -> list[Machine]:
+        # squeue --jobs fails for a job that is gone, and sacct may be off.
+        said = await self._run("squeue", "--me", "--all", "--states=all", f"--format={LIST_FORMAT}")
+        if LIST_HEADER not in said:
+            message = f"squeue printed no list ({quoted(said)}); check that it works on {self._ssh or 'the leader'}"
+            raise ProviderError(Cause.UNAVAILABLE, message)
+        return [_machine(*job) for job in LISTED.findall(said) if job[4].startswith(prefix) and job[1] not in ENDED]
+
+    async def delete(self, machine_id: str) -> None:
+        phase = next((one.phase for one in await self.machines("") if one.id == machine_id), Phase.ENDING)
+        if phase is Phase.RUNNING:
+            # Only the script is signalled, so that the worker can store its programs' checkpoints.
+            await self._run("scancel", "--batch", "--signal=TERM", machine_id)
+        elif phase is not Phase.ENDING:
+            await self._run("scancel", machine_id)
+
+    @property
+    def _ssh(self) -> str | None:
+        return self.spec.options.get("ssh")
+
+    async def _run(self, *words: str, script: str = "", secrets: tuple[str, ...] = ()) -> str:
+        return await slurm_commands.run(words, self._ssh, script=script, secrets=secrets)
+
+    def _given(self, *starts: str) -> list[str]:
+        return [option for option in self.spec.options.get("options", ()) if option.startswith(starts)]
+
+    async def _gres(self) -> str:
+        """The GPUs in Slurm's words. Each site names its types, such as ``a100`` or ``nvidia_geforce_rtx_4090``."""
+        spec = self.spec
+        if not spec.gpu_count or self._given("--gres=gpu", "--gpus=", "--gpus-per-"):
+            return NO_GRES
+        if not spec.gpu:
+            return f"gpu:{spec.gpu_count}"
+        partition = [f"--partition={spec.options['partition']}"] if "partition" in spec.options else []
+        said = await self._run("sinfo", "--noheader", "--format=%G", *partition)
+        types = sorted(set(re.findall(r"\bgpu:([\w.-]+):\d", said)))
+        named = [name for name in types if is_named(spec.gpu, name, memory_gb(name) or 0)]
+        if types and not named:
+            message = f"Slurm has no GPU named {spec.gpu!r}, only {quoted(', '.join(types))}"
+            fix = f"set gpu to one of them, or add --gres=gpu:TYPE:{spec.gpu_count} to slurm.options"
+            raise ProviderError(Cause.REQUEST, f"{message}; {fix}")
+        return ":".join(["gpu", *named[:1], str(spec.gpu_count)])
+
+    def _sbatch(self, gres: str, avoided_hosts: tuple[str, ...] = ()) -> list[str]:
+        options = self.spec.options
+        limit_s = time_limit_s(options.get("time", "0"))
+        warning_s = options.get("warning_s", min(WARNING_S, limit_s // 4) or WARNING_S)
+        # Of an option that is given twice, sbatch takes the last.
+        words = ["sbatch", "--chdir=/", "--output=/dev/null", *options.get("options", ())]
+        words += [f"--{name}={options[name]}" for name in ("partition", "time") if name in options]
+        if gres != NO_GRES:
+            words.append(",".join([*self._given("--gres=")[-1:], gres]) if self._given("--gres=") else f"--gres={gres}")
+        if avoided_hosts:
+            excluded = [option.partition("=")[2] for option in self._given("--exclude=")[-1:]]
+            words.append(f"--exclude={','.join([*excluded, *avoided_hosts])}")
+        return [*words, "--nodes=1", "--ntasks=1", "--no-requeue", "--export=NONE", f"--signal=B:TERM@{warning_s}"]
+
+    def _script(self, start: Start) -> str:
+        setup = "\n".join(
+            f"eval {shlex.quote(line)} || {{ echo 'line {number} of slurm.setup failed' >&2; exit 1; }}"
+            for number, line in enumerate(self.spec.options.get("setup", ()), 1)
+        )
+        log = "" if self._given("--output=") else LOG
+        return SCRIPT.format(log=log, setup=setup, command=start.command.rstrip(), stop_timeout_s=STOP_TIMEOUT_S)
+
+
+def _machine(job_id: str, state: str, node: str, reason: str, name: str) -> Machine:
+    phase = PHASES.get(state, Phase.QUEUED)
+    if phase is not Phase.QUEUED:
+        return Machine(job_id, name, phase, 0.0, node, "Slurm has suspended it" if phase is Phase.STOPPED else "")
+    fix = next((text for pattern, text in STUCK.items() if re.search(pattern, reason)), None)
+    why = fix or next((text for pattern, text in WAITS.items() if re.search(pattern, reason)), "see squeue")
+    return Machine(job_id, name, phase, 0.0, "", f"pending in Slurm ({quoted(reason)}): {why}", fix is not None)

@@ -1,0 +1,105 @@
+"""Runs Slurm's commands on this machine or through ssh, and says what their failures mean."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import shlex
+import signal
+from collections.abc import Sequence
+from typing import Final
+
+from ringraft.config import inherited_environment
+from ringraft.pools.providers.base import Cause, ProviderError, quoted
+
+COMMAND_TIMEOUT_S = 28.0
+"""Two commands fit in the time of one call."""
+PASSED_VARIABLES: Final = (
+    "PATH", "HOME", "USER", "LOGNAME", "LD_LIBRARY_PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "SSH_AUTH_SOCK",
+    "KRB5CCNAME",
+)  # fmt: skip
+"""All that the commands see of the leader's environment."""
+REMOVED_VARIABLES: Final = (
+    "SQUEUE_ACCOUNT", "SQUEUE_LICENSES", "SQUEUE_NAMES", "SQUEUE_PARTITION", "SQUEUE_QOS", "SQUEUE_USERS",
+    "SQUEUE_FORMAT2", "SCANCEL_ACCOUNT", "SCANCEL_INTERACTIVE", "SCANCEL_NAME", "SCANCEL_PARTITION", "SCANCEL_QOS",
+    "SCANCEL_STATE", "SBATCH_ARRAY_INX", "SBATCH_WAIT",
+)  # fmt: skip
+"""A profile on the login node may set these. They would hide jobs from the list, or make many of one."""
+SSH_OPTIONS: Final = ("-T", "-a", "-x", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "LogLevel=ERROR")
+QUOTA_WAIT_S: Final = 60.0
+
+_SSH_REFUSED: Final = re.compile(r"Permission denied \(|Host key verification failed|Too many authentication failures")
+_UNREACHED: Final = re.compile(
+    r"ssh: (connect to host|Could not resolve)|\(connect failure\)|configuration (source|file)|[Mm]unge encode failed"
+)
+_NO_ANSWER: Final = re.compile(r"timed out|Zero Bytes|Unable to contact|[Cc]ommunication|[Cc]onnection|[Mm]essage")
+_QUOTA: Final = re.compile(r"MaxSubmit|GrpSubmit|temporarily (unavailable|unable)")
+_REFUSED: Final = re.compile(
+    r"(submission failed|allocation failure): |unrecognized option|is ambiguous|requires an argument"
+    r"|doesn't allow an argument|sbatch: (error|fatal): (Invalid|invalid|.* mutually exclusive)"
+)
+
+
+class NotDone(ProviderError):
+    """It is certain that the command changed nothing."""
+
+
+async def run(words: Sequence[str], ssh: str | None, *, script: str = "", secrets: Sequence[str] = ()) -> str:
+    """Run a command with ``script`` as its input, and return all its output. Raises NotDone, ProviderError."""
+    program = words[0]
+    if ssh is not None:
+        remote = shlex.join(["env", *(word for name in REMOVED_VARIABLES for word in ("-u", name)), *words])
+        words = ["ssh", *SSH_OPTIONS, "--", f"ssh://{ssh.removeprefix('ssh://')}", remote]
+    inherited = inherited_environment()
+    environment = {name: value for name, value in inherited.items() if name in PASSED_VARIABLES}
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *words, stdin=pipe, stdout=pipe, stderr=pipe, env=environment, cwd="/", start_new_session=True
+        )
+    except OSError as error:
+        fix = "install it on every voter" + ("" if ssh else ", or name a login node in slurm.ssh")
+        raise NotDone(Cause.REQUEST, f"{words[0]} cannot be run on the leader ({error.strerror}); {fix}") from None
+    try:
+        async with asyncio.timeout(COMMAND_TIMEOUT_S):
+            raw = await process.communicate(script.encode())
+    except TimeoutError:
+        raise _no_answer(program, ssh, f"it did not end within {COMMAND_TIMEOUT_S:g} s") from None
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()
+    output, errors = (part.decode("utf-8", "replace") for part in raw)
+    if process.returncode:
+        raise _failure(program, ssh, process.returncode, errors, secrets)
+    return f"{output}\n{errors}"
+
+
+def _failure(program: str, ssh: str | None, code: int, errors: str, secrets: Sequence[str]) -> ProviderError:
+    # A login node's greeting comes first.
+    said = quoted(" ".join(errors.splitlines()[-3:]), secrets) or f"exit code {code}"
+    if _SSH_REFUSED.search(errors):
+        fix = f"make `ssh {ssh} true` work without a question, for the user that runs ringraft on every voter"
+        return NotDone(Cause.KEY, f"cannot log in to {ssh} ({said}); {fix}")
+    if code == 127:
+        return NotDone(Cause.REQUEST, f"{program} is not found on {ssh} ({said}); put it on the PATH of ssh commands")
+    if _UNREACHED.search(errors):
+        return NotDone(Cause.UNAVAILABLE, str(_no_answer(program, ssh, said)))
+    if _NO_ANSWER.search(errors):
+        return _no_answer(program, ssh, said)
+    if _QUOTA.search(errors):
+        message = f"Slurm takes no more jobs for now ({said}); lower machines_max if that lasts"
+        return NotDone(Cause.RATE_LIMIT, message, QUOTA_WAIT_S)
+    if _REFUSED.search(errors):
+        fix = "check gpu, gpu_count, slurm.partition, slurm.time and slurm.options against sinfo"
+        return NotDone(Cause.REQUEST, f"Slurm refuses the job ({said}); {fix}")
+    return _no_answer(program, ssh, said)
+
+
+def _no_answer(program: str, ssh: str | None, said: str) -> ProviderError:
+    return ProviderError(
+        Cause.UNAVAILABLE, f"{program} failed ({said}); check that squeue works on {ssh or 'the leader'}"
+    )

@@ -1,0 +1,266 @@
+"""Vast.ai: a market on which each offer is a part of one host at that host's price."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from ringraft.base.schema import nearest
+from ringraft.pools.providers import rest
+from ringraft.pools.providers.base import (
+    CALL_TIMEOUT_S,
+    Cause,
+    Machine,
+    Made,
+    NotMade,
+    Offer,
+    Outcome,
+    Phase,
+    ProviderError,
+    Start,
+    quoted,
+)
+from ringraft.pools.providers.spec import Spec
+from ringraft.state.gpu_names import REPORTED_SHARE_MIN, is_named, parse_gpu_name
+
+COMMAND_CHARS_MAX: Final = 4048
+OFFERS_MAX: Final = 200
+PAGE_SIZE: Final = 25
+PAGE_INTERVAL_S = 1.0
+"""The rate limit of the list."""
+PAGE_TRIES: Final = 3
+"""Another pool, or a person, may have asked for the list within the interval."""
+RELIABILITY_MIN: Final = 0.95
+TRAFFIC_PRICE_MAX_PER_GB: Final = 0.02
+DURATION_MIN_S: Final = 86400
+"""A host ends a rental on the date that its offer names."""
+BID_FACTOR: Final = 1.2
+"""A bid is this multiple of the lowest one that wins now."""
+MB_PER_GB: Final = 1024
+STOPPED: Final = {
+    "exited": "its container has exited",
+    "stopped": "it was stopped: outbid, out of credit or by hand",
+    "offline": "its host is offline",
+    "unknown": "its host does not answer",
+}
+
+Price = Annotated[float, msgspec.Meta(ge=0)]
+
+
+class _Offer(msgspec.Struct):
+    id: int
+    machine_id: int
+    gpu_name: str
+    num_gpus: int
+    gpu_ram: float
+    dph_total: Price
+    dph_base: Price = 0
+    min_bid: Price = 0
+    storage_cost: Price = 0
+    """Dollars for a GB and a month."""
+    cpu_cores_effective: float | None = None
+    cpu_ram: float | None = None
+    geolocation: str | None = None
+
+
+class _Offers(msgspec.Struct):
+    offers: list[msgspec.Raw]
+
+
+class _Names(msgspec.Struct):
+    gpu_names: list[str]
+
+
+class _Created(msgspec.Struct):
+    new_contract: int
+
+
+class _Deleted(msgspec.Struct):
+    success: bool
+
+
+class _Instance(msgspec.Struct):
+    id: int
+    label: str | None
+    actual_status: str | None = None
+    intended_status: str | None = None
+    status_msg: str | None = None
+    machine_id: int | None = None
+    dph_total: float | None = None
+
+
+class _Page(msgspec.Struct):
+    instances: list[_Instance]
+    next_token: str | None = None
+    total_instances: int = 0
+    success: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Vast:
+    """A pool's access to Vast.ai."""
+
+    spec: Spec
+    api: rest.Api
+    create_interval_s: float = 4.5
+
+    @property
+    def end_command(self) -> str:
+        url = shlex.quote(f"{self.api.endpoint}/api/v0/instances/") + "$CONTAINER_ID/"
+        return rest.delete_command(url, "CONTAINER_API_KEY")
+
+    async def offers(self) -> list[Offer]:
+        answer = await self.api.send("POST", "/api/v0/bundles/", body=self._search(await self._gpu_names()))
+        offers = []
+        for raw in self.api.decoded(answer, _Offers).offers:
+            try:
+                one = msgspec.json.decode(raw, type=_Offer)
+            except (msgspec.MsgspecError, UnicodeDecodeError):
+                continue  # One host's odd offer must not hide the others.
+            if one.num_gpus == self.spec.gpu_count and is_named(self.spec.gpu, one.gpu_name, _vram_gb(one)):
+                offers.append(self._offer(one))
+        return sorted(offers, key=lambda offer: offer.price_per_hour)
+
+    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+        if refusal := rest.above_limit(self.spec, offer):
+            return refusal
+        if len(start.command) > COMMAND_CHARS_MAX:
+            message = f"the start command has {len(start.command)} characters, and Vast.ai takes {COMMAND_CHARS_MAX}"
+            return NotMade(ProviderError(Cause.REQUEST, f"{message}; shorten worker in pool.yaml"))
+        body = {
+            "image": self.spec.image,
+            "label": label,
+            "disk": self.spec.disk_gb,
+            # This type replaces the image's entrypoint, and opens no port on the host.
+            "runtype": "ssh_proxy",
+            "onstart": start.command,
+            # Otherwise an offer that was just taken gives a stopped machine.
+            "cancel_unavail": True,
+            **({} if offer.bid_per_hour is None else {"price": offer.bid_per_hour}),
+        }
+        try:
+            answer = await self.api.send("PUT", f"/api/v0/asks/{int(offer.id)}/", body=body, secrets=start.secrets)
+        except ProviderError as error:
+            return rest.failed_create(error)
+        try:
+            # A bid that loses has no success, but it has a machine.
+            return Made(str(msgspec.json.decode(answer.body, type=_Created).new_contract), offer.price_per_hour)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            failure = self.api.failure(answer)
+        if failure.cause is Cause.REQUEST and (answer.status in (404, 410) or "no_such_ask" in answer.said):
+            failure = ProviderError(Cause.OFFER_GONE, f"offer {offer.id} is gone; ringraft tries another")
+        return rest.failed_create(failure, answer)
+
+    async def machines(self, prefix: str) -> list[Machine]:
+        try:
+            async with asyncio.timeout(CALL_TIMEOUT_S):
+                instances = await self._instances()
+        except TimeoutError:
+            raise self.api.unusable(f"its list did not end within {CALL_TIMEOUT_S:g} s") from None
+        return [_machine(one) for one in instances if one.label and one.label.startswith(prefix)]
+
+    async def delete(self, machine_id: str) -> None:
+        answer = await self.api.send("DELETE", f"/api/v0/instances/{int(machine_id)}/")
+        if answer.status == 404 and self.api.failure(answer).cause is Cause.REQUEST:
+            return
+        if not self.api.decoded(answer, _Deleted).success:
+            raise self.api.unusable(answer.said or "it did not delete the machine")
+
+    async def _gpu_names(self) -> list[str]:
+        """Vast.ai's names of the pool's GPU. Its search compares them exactly."""
+        answer = await self.api.send("GET", "/api/v0/gpu_names/unique/")
+        try:
+            known = self.api.decoded(answer, _Names).gpu_names
+        except ProviderError:
+            # Vast.ai's own client uses this route, but its reference does not promise it.
+            return [self.spec.gpu.replace("_", " ")]
+        size_gb = parse_gpu_name(self.spec.gpu).memory_gb or 0
+        if names := [name for name in known if is_named(self.spec.gpu, name, size_gb)]:
+            return names
+        near = nearest(self.spec.gpu, known)
+        fix = f"did you mean {quoted(near)}?" if near else "write gpu as Vast.ai's search page does, such as RTX 4090"
+        raise ProviderError(Cause.REQUEST, f"Vast.ai has no GPU named {self.spec.gpu!r}; {fix}")
+
+    def _search(self, names: list[str]) -> dict[str, Any]:
+        spec, options = self.spec, self.spec.options
+        traffic = {"lte": options.get("traffic_price_max_per_gb", TRAFFIC_PRICE_MAX_PER_GB)}
+        search = {
+            "type": "bid" if options.get("interruptible") else "ondemand",
+            "rentable": {"eq": True},
+            "rented": {"eq": False},
+            "gpu_name": {"in": names},
+            "num_gpus": {"in": [spec.gpu_count]},
+            "reliability": {"gte": options.get("reliability_min", RELIABILITY_MIN)},
+            "duration": {"gte": DURATION_MIN_S},
+            "inet_up_cost": traffic,
+            "inet_down_cost": traffic,
+            "disk_space": {"gte": spec.disk_gb},
+            "allocated_storage": spec.disk_gb,
+            "order": [["dph_total", "asc"]],
+            "limit": OFFERS_MAX,
+        }
+        if options.get("verified", True):
+            search["verified"] = {"eq": True}
+        if spec.cuda:
+            search["cuda_max_good"] = {"gte": float(spec.cuda)}
+        if size_gb := parse_gpu_name(spec.gpu).memory_gb:
+            search["gpu_ram"] = {"gte": int(REPORTED_SHARE_MIN * size_gb * MB_PER_GB)}
+        return search
+
+    def _offer(self, one: _Offer) -> Offer:
+        disk = one.storage_cost * self.spec.disk_gb / rest.HOURS_PER_MONTH
+        bid = round(max(one.min_bid * BID_FACTOR, 0.001), 3) if self.spec.options.get("interruptible") else None
+        # The total should include the disk that was asked for. The limit must hold even if it does not.
+        price = max(one.dph_total, one.dph_base + disk) if bid is None else bid + disk
+        return Offer(
+            str(one.id), quoted(one.gpu_name), one.num_gpus, round(price, rest.PRICE_DIGITS), str(one.machine_id),
+            cpus=one.cpu_cores_effective, memory_gb=one.cpu_ram and round(one.cpu_ram / MB_PER_GB, 1),
+            vram_gb=_vram_gb(one), location=quoted(one.geolocation or ""), bid_per_hour=bid,
+        )  # fmt: skip
+
+    async def _instances(self) -> list[_Instance]:
+        """The account's whole list, because a label can be matched only exactly.
+
+        The pages are cut by id, so a deletion between two of them skips nothing.
+        """
+        query = {
+            "limit": str(PAGE_SIZE),
+            "order_by": json.dumps([{"col": "id", "dir": "asc"}]),
+            "select_cols": json.dumps(_Instance.__struct_fields__),
+        }
+        found: dict[int, _Instance] = {}
+        while True:
+            page = await self._page(query)
+            found |= {one.id: one for one in page.instances}
+            if not page.success or (not page.next_token and len(found) < page.total_instances):
+                raise self.api.unusable(f"its list ended after {len(found)} of {page.total_instances} machines")
+            if not page.next_token:
+                return list(found.values())
+            query["after_token"] = page.next_token
+            await asyncio.sleep(PAGE_INTERVAL_S)
+
+    async def _page(self, query: dict[str, str]) -> _Page:
+        answer = await self.api.send("GET", "/api/v1/instances/", query=query)
+        for _ in range(PAGE_TRIES - 1):
+            if answer.status == 429:
+                await asyncio.sleep(PAGE_INTERVAL_S)
+                answer = await self.api.send("GET", "/api/v1/instances/", query=query)
+        return self.api.decoded(answer, _Page)
+
+
+def _vram_gb(offer: _Offer) -> float:
+    return round(offer.gpu_ram / MB_PER_GB)
+
+
+def _machine(one: _Instance) -> Machine:
+    reason = STOPPED.get("stopped" if one.intended_status == "stopped" else one.actual_status or "")
+    phase = Phase.STOPPED if reason else Phase.RUNNING if one.actual_status == "running" else Phase.STARTING
+    said = "" if phase is Phase.RUNNING else quoted(one.status_msg or "")
+    price = round(one.dph_total, rest.PRICE_DIGITS) if one.dph_total else None
+    detail = "; ".join(filter(None, (reason, said)))
+    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail)
