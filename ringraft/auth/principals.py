@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 from ringraft.auth.problems import Problem
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
-from ringraft.client.tokens import TOKEN_PREFIX, digest_of
-from ringraft.state.records import TokenRecord
+from ringraft.client.tokens import digest_of, id_of
+from ringraft.state.records import JOIN, TokenRecord
 
 """A longer ``Authorization`` value is rejected without being hashed."""
 
@@ -133,12 +133,11 @@ class Credentials:
         return found or self._of_log(token, digest)
 
     def _of_log(self, token: str, digest: bytes) -> Principal | None:
-        prefix, _, rest = token.partition("_")
-        record = self._logged.token(rest.partition("_")[0]) if self._logged and prefix == TOKEN_PREFIX else None
+        record = self._logged.token(id_of(token)) if self._logged else None
         if record is None or not hmac.compare_digest(record.sha256, digest):
             return None
         assert self._logged is not None
-        if record.expires_wall_ms is not None and record.expires_wall_ms <= self._logged.wall_ms():
+        if record.role == JOIN or not record.is_valid(self._logged.wall_ms()):
             return None
         # A replacement token has the same principal, so idempotency keys survive a rotation.
         name = f"{record.role}:{record.node_id or record.name or record.token_id}"

@@ -20,3 +20,9 @@ def make_token(token_id: str) -> str:
 def digest_of(token: str) -> bytes:
     """The digest that the Raft log stores in place of the token."""
     return hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()
+
+
+def id_of(token: str) -> str:
+    """The id in a token; empty if the text is not a token."""
+    prefix, _, rest = token.partition("_")
+    return rest.partition("_")[0] if prefix == TOKEN_PREFIX else ""

@@ -276,14 +276,28 @@ class CreateToken:
     name: str = ""
     ttl_ms: int | None = None
     by: str = ""
+    uses: Annotated[int | None, Since(7)] = None
+    """How many workers a join token may enrol; None for any number."""
 
 
 @record
 class RevokeToken:
-    """Revoke an API token. Result: ``{status: revoked, token_id}``."""
+    """Revoke an API token. Result: ``{status: revoked, token_id}``, and ``workers`` with ``with_workers``."""
 
     token_id: str
     by: str = ""
+    with_workers: Annotated[bool, Since(7)] = False
+    """Also revoke the tokens of the workers that enrolled with this join token."""
+
+
+@record
+class Enrol:
+    """Register the token that a worker made for itself. Result: ``{status: enrolled, node_id, token_id}``."""
+
+    join_id: str
+    join_sha256: bytes
+    node_id: str
+    sha256: bytes
 
 
 @record
@@ -754,7 +768,7 @@ VOTER_CHANGES = (FormVoters, AdmitVoter, AddLearner, RemoveVoter)
 Op = (
     Add | AddBatch | Record | Claim | Start | Renew | Complete | CompleteBatch | Fail | Release | Cancel | Retry
     | SetPriority | PauseType | ResumeType | SetWeights | SetShares | SetNodeLimits | LiftQuarantine
-    | DrainNode | UndrainNode | CreateToken | RevokeToken | Audit | ResetQueue | PinFile | UnpinFile
+    | DrainNode | UndrainNode | CreateToken | RevokeToken | Enrol | Audit | ResetQueue | PinFile | UnpinFile
     | SetMode | SetMembership | LockRequest | LockRenew | LockRelease | LocalRefused | Tick
     | RegisterNode | NodeStatus | Begin | Configure | ChangeLimits
     | FormVoters | AnnounceVoter | AdmitVoter | AddLearner | RemoveVoter

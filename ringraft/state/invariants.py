@@ -11,8 +11,9 @@ from typing import Any
 from ringraft.state.datasets import Totals, listed
 from ringraft.state.decide.audit import AUDIT_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
-from ringraft.state.decide.credential import TOKENS_MAX
+from ringraft.state.decide.credential import TOKENS_MAX, kind_of
 from ringraft.state.decide.drain import DRAINED_MAX
+from ringraft.state.decide.enrolment import ENROLLED_MAX, JOIN_TOKENS_MAX
 from ringraft.state.decide.failing_workers import ITEMS_MAX, WORKER_FAULTS_MAX
 from ringraft.state.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
@@ -200,7 +201,9 @@ def check_record_tables(tables: Tables) -> None:
                 f"the {kind} record {record} is stored under {name}"
             )
     assert len(tables.drained) <= DRAINED_MAX, "too many drained nodes"
-    assert len(tables.tokens) <= TOKENS_MAX, "too many tokens"
+    kinds = [kind_of(one) for one in tables.tokens.values()]
+    for kind, limit in (("api", TOKENS_MAX), ("join", JOIN_TOKENS_MAX), ("enrolled", ENROLLED_MAX)):
+        assert kinds.count(kind) <= limit, f"too many {kind} tokens"
     assert len(tables.pins) <= PINS_MAX, "too many pins"
     assert len(tables.lineages) <= LINEAGES_MAX, "too many variants with models"
     assert all(0 < len(one.models) <= MODEL_HISTORY_MAX for one in tables.lineages.values()), (

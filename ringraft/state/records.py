@@ -953,6 +953,10 @@ class WorkerFaultRecord:
     """For display only."""
 
 
+JOIN = "join"
+"""The role of a token that can only enrol workers."""
+
+
 @record
 class TokenRecord:
     """An API token. The state holds only its hash."""
@@ -962,12 +966,29 @@ class TokenRecord:
     """The hash of the whole token."""
     role: str
     node_id: str
-    """The node that a worker token acts for; empty for other roles."""
+    """The node that a worker token acts for, or the only one that a join token enrols; otherwise empty."""
     name: str
     """A label. Tokens with the same role and name are one principal."""
     created_wall_ms: int
     expires_wall_ms: int | None
     by: str
+    uses_max: Annotated[int | None, Since(7)] = None
+    """How many workers a join token may enrol; None for any number."""
+    used: Annotated[int, Since(7)] = 0
+    join_id: Annotated[str, Since(7)] = ""
+    """The join token that this worker enrolled with; empty if an administrator made this token."""
+    is_revoked: Annotated[bool, Since(7)] = False
+    """Only join tokens and enrolled workers' tokens stay after their revocation."""
+
+    @property
+    def is_used_up(self) -> bool:
+        return self.uses_max is not None and self.used >= self.uses_max
+
+    def is_expired(self, wall_ms: int) -> bool:
+        return self.expires_wall_ms is not None and self.expires_wall_ms <= wall_ms
+
+    def is_valid(self, wall_ms: int) -> bool:
+        return not self.is_revoked and not self.is_expired(wall_ms)
 
 
 @record

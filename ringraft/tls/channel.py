@@ -36,6 +36,10 @@ class Channel:
         """Return the current client context, or None for plain HTTP."""
         return None
 
+    def incoming(self) -> Channel:
+        """Return how this node's own port is reached."""
+        return self
+
     def voter(self, certificate: Mapping[str, Any] | None) -> str | None:
         """Return the voter id in a connection's ``peercert``, or None for plain HTTP. Raises NotAVoter."""
         return None

@@ -4,26 +4,31 @@ from __future__ import annotations
 
 import json
 import secrets
+from dataclasses import asdict
 from heapq import nsmallest
 from typing import Any
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
-from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, enum, page, shape
+from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, page, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
+from ringraft.api.server.voters import join_target
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Checker, Choice, Field, Number, Object, String
+from ringraft.base.join_token import JoinToken
+from ringraft.base.schema import NODE_ID, Boolean, Checker, Choice, Field, Integer, Number, Object, String
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.state.commands import CreateToken, Op, RevokeToken
-from ringraft.state.decide.credential import ROLES, is_expired
-from ringraft.state.records import TokenRecord
+from ringraft.state.decide.credential import ROLES
+from ringraft.state.decide.enrolment import has_ended
+from ringraft.state.records import JOIN, TokenRecord
 from ringraft.state.view import rfc3339
 
 EXPIRES_S_MAX = 10 * 366 * 86_400
 NAME_CHARS_MAX = 64
+USES_MAX = 1_000_000
 
 Body = dict[str, Any]
 
@@ -31,8 +36,9 @@ TOKEN_ID = String(32, 1, r"^[A-Za-z0-9][A-Za-z0-9.-]*$", "an id without undersco
 CREATE = Object(
     {
         "role": Field(Choice(ROLES), "The token's role.", required=True),
-        "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, and not "
-                                  "allowed otherwise."),
+        "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, "
+                                  "optional for `join`, and not allowed otherwise."),
+        "uses": Field(Integer(1, USES_MAX), "For the role `join`: how many workers it may enrol. Default: any number."),
         "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
                       "The token's purpose. Tokens with the same role and name are one principal, so a new one can "
                       "replace an old one."),
@@ -44,9 +50,11 @@ CREATE = Object(
     }
 )  # fmt: skip
 _BY_ROLE: tuple[Body, ...] = (
-    {"required": ["node_id"], "properties": {"role": {"const": "worker"}}},
-    {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one != "worker"]}, "node_id": False}},
-)
+    {"required": ["node_id"], "properties": {"role": {"const": "worker"}, "uses": False}},
+    {"required": [], "properties": {"role": {"const": JOIN}}},
+    {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one not in ("worker", JOIN)]},
+                                    "node_id": False, "uses": False}},
+)  # fmt: skip
 _BY_ORIGIN: tuple[Body, ...] = (
     {"required": [], "properties": {"token_id": False, "sha256": False}},
     {"required": ["token_id", "sha256"], "properties": {}},
@@ -59,8 +67,13 @@ FORMS = tuple(
     for by_role in _BY_ROLE
     for by_origin in _BY_ORIGIN
 )
-"""Only a worker token has a node id. A token is generated either by the server or by the client."""
-REVOKE = Object({"token_id": Field(TOKEN_ID, "The id from the token list.", required=True)})
+"""Only worker and join tokens have a node id. A token is generated either by the server or by the client."""
+REVOKE = Object(
+    {
+        "token_id": Field(TOKEN_ID, "The id from the token list.", required=True),
+        "workers": Field(Boolean(), "For a join token: also revoke the tokens of the workers that enrolled with it."),
+    }
+)
 
 
 def _create(body: Body, principal: Principal) -> Op:
@@ -73,11 +86,12 @@ def _create(body: Body, principal: Principal) -> Op:
         name=body.get("name") or "",
         ttl_ms=None if ttl_s is None else max(1, round(ttl_s * 1000)),
         by=principal.name,
+        uses=body.get("uses"),
     )
 
 
 def _revoke(body: Body, principal: Principal) -> Op:
-    return RevokeToken(body["token_id"], principal.name)
+    return RevokeToken(body["token_id"], principal.name, bool(body.get("workers")))
 
 
 CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create)
@@ -86,7 +100,7 @@ REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revok
 
 async def create(call: Call) -> Reply:
     """Generate a token, or register one that the client generated."""
-    if call.service.credentials.is_open:
+    if call.service.credentials.is_open and call.body["role"] != JOIN:
         raise Problem("conflict", "this cluster has no secret, so it does not use tokens; set auth.secret_file first")
     request = call.body
     if ("token_id" in request) != ("sha256" in request):
@@ -116,11 +130,13 @@ async def create(call: Call) -> Reply:
             "role": request["role"],
             "node_id": request.get("node_id"),
             "expires_at": rfc3339(expires_at),
-        }
+        } | ({"join": asdict(join_target(call.node))} if request["role"] == JOIN else {})
     # A retry gets the first token's id, but never the token itself.
     is_first = fields["sha256"] == body["sha256"]
     if not is_first and token is None and not call.is_forwarded:
         raise Problem("idempotency_mismatch", "the idempotency key was used for another token; use a new key")
+    if token is not None and "join" in fields:
+        token = JoinToken.from_answer(fields, token).encode()
     headers = outcome.headers if isinstance(outcome, Reply) else {}
     return Reply({**fields, "token": token if is_first else None}, headers=headers)
 
@@ -136,9 +152,18 @@ async def tokens(call: Call) -> Reply:
     """Return a page of tokens, sorted by id."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     stored = call.node.replica.machine.tables.tokens
-    found = nsmallest(limit + 1, (one for one in stored if cursor is None or one > cursor))
+    wall_ms = call.service.wall_ms()
+    listed = (name for name, one in stored.items() if _is_listed(one, wall_ms))
+    found = nsmallest(limit + 1, (one for one in listed if cursor is None or one > cursor))
     rows = [_view(call, stored[one]) for one in found[:limit]]
     return Reply({"items": rows, "next_cursor": found[limit - 1] if len(found) > limit else None})
+
+
+def _is_listed(one: TokenRecord, wall_ms: int) -> bool:
+    """False for a token that the state keeps only to explain a refusal."""
+    if one.role == JOIN and one.node_id:
+        return not has_ended(one, wall_ms)
+    return one.is_valid(wall_ms) if one.join_id else not one.is_revoked
 
 
 def _view(call: Call, one: TokenRecord) -> Body:
@@ -149,9 +174,9 @@ def _view(call: Call, one: TokenRecord) -> Body:
         "name": one.name or None,
         "created_at": rfc3339(one.created_wall_ms),
         "expires_at": rfc3339(one.expires_wall_ms),
-        "is_expired": is_expired(one, call.service.wall_ms()),
+        "is_expired": one.is_expired(call.service.wall_ms()),
         "by": one.by,
-    }
+    } | ({"uses": one.uses_max, "used": one.used} if one.role == JOIN else {})
 
 
 def routes() -> list[Route]:
@@ -159,26 +184,29 @@ def routes() -> list[Route]:
                "expires_at": TEXT_OR_NULL}  # fmt: skip
     row = {"token_id": TEXT, "role": enum(*ROLES), "node_id": TEXT_OR_NULL, "name": TEXT_OR_NULL, "created_at": TEXT,
            "expires_at": TEXT_OR_NULL, "is_expired": FLAG, "by": TEXT}  # fmt: skip
+    uses = {"uses": {"type": ["integer", "null"]}, "used": COUNT}
+    target = shape({"addresses": array(TEXT), "fingerprints": array(TEXT), "cluster_id": TEXT, "founding_id": TEXT})
     example = {"token_id": "4c1f09ab77", "role": "worker", "node_id": "w1", "name": None, "created_at": AT,
                "expires_at": None, "is_expired": False, "by": "admin"}  # fmt: skip
     return [
         Route("GET", "/admin/tokens", tokens, (Role.ADMIN,), "List tokens", "admin",
-              answers=[Answer(200, "A page, sorted by id. The tokens themselves cannot be read.", page(shape(row)),
-                              {"items": [example], "next_cursor": None})],
+              answers=[Answer(200, "A page, sorted by id. The tokens themselves cannot be read.",
+                              page(shape(row, optional=uses)), {"items": [example], "next_cursor": None})],
               query=PAGING, consistency=Consistency.STALE),
         Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Create a token", "admin", writes=True, body=CREATE,
               body_forms=FORMS,
               answers=[Answer(200, "The token is valid on every node. `token` is returned only once, and is null for "
-                                   "a retry.",
-                              shape(created), {"token_id": "4c1f09ab77", "token": "rrt_4c1f09ab77_…",
-                                               "sha256": "0" * 64,
-                                               "role": "worker",
-                                               "node_id": "w1", "expires_at": None})],
+                                   "a retry. For the role `join` it is the whole join token, and `join` is its public "
+                                   "part.",
+                              shape(created, optional={"join": target}),
+                              {"token_id": "4c1f09ab77", "token": "rrt_4c1f09ab77_…", "sha256": "0" * 64,
+                               "role": "worker", "node_id": "w1", "expires_at": None})],
               problems=("conflict", "idempotency_mismatch", "queue_full"),
               body_example={"role": "worker", "node_id": "w1", "expires_in_s": 2_592_000}),
         Route("POST", "/admin/tokens/revoke", revoke, (Role.ADMIN,), "Revoke a token", "admin", writes=True,
               body=REVOKE,
-              answers=[Answer(200, "The token is revoked.", shape({"status": enum("revoked"), "token_id": TEXT}),
+              answers=[Answer(200, "The token is revoked.",
+                              shape({"status": enum("revoked"), "token_id": TEXT}, optional={"workers": COUNT}),
                               {"status": "revoked", "token_id": "4c1f09ab77"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), body_example={"token_id": "4c1f09ab77"}),
     ]  # fmt: skip

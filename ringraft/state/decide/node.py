@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import islice
+from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide import failing_workers, retries
+from ringraft.state.decide import enrolment, failing_workers, retries
 from ringraft.state.decide.cost import PRICE_MAX
 from ringraft.state.decide.item import lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
@@ -72,25 +73,31 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
     if op.price is not None:
         answer["knows_price"] = True
-    decision = _store_node(tables, record, Done(answer), items, events)
+    decision = _store_node(tables, record, Done(answer), items, events, at)
     if is_new and tables.worker_faults and isinstance(decision, Decision):
         decision.records = {**decision.records, **failing_workers.after_restart(tables, name, at)}
     return decision
 
 
 def _store_node(
-    tables: Tables, record: NodeRecord, answer: Done, items: dict[str, Item | None], events: list[PendingEvent]
+    tables: Tables,
+    record: NodeRecord,
+    answer: Done,
+    items: dict[str, Item | None],
+    events: list[PendingEvent],
+    at: EntryContext,
 ) -> Decision | Rejected:
     """Store a node's record. If the table is full, evict a node that is down."""
     name, limit = record.node_id.lower(), tables.limits.nodes_max
+    token = enrolment.after_return(tables, name, at)
     if name in tables.nodes or len(tables.nodes) < limit:
-        return Decision(answer, items, events, nodes={name: record})
+        return Decision(answer, items, events, nodes={name: record}, records=token)
     gone = _longest_down(tables)
     if gone is None:
         message = f"the limit of {limit} nodes (nodes_max) is reached, and no down node can be evicted: raise the limit"
         return Rejected("queue_full", message)
-    nodes, records, event = _forgotten(tables, gone)
-    return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=records)
+    nodes, records, event = _forgotten(tables, gone, at)
+    return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=records | token)
 
 
 def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
@@ -111,19 +118,23 @@ def _may_forget(tables: Tables, name: str) -> bool:
     return name not in tables.indexes.leases and name not in tables.drained
 
 
-def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None], dict[RecordId, None], PendingEvent]:
-    """The records to remove with a node, and its event."""
-    records: dict[RecordId, None] = {("pace", name): None} if name in tables.paces else {}
+def _forgotten(
+    tables: Tables, name: str, at: EntryContext
+) -> tuple[dict[str, NodeRecord | None], dict[RecordId, Any], PendingEvent]:
+    """The records that change when a node is removed, and its event."""
+    records: dict[RecordId, Any] = {("pace", name): None} if name in tables.paces else {}
     records |= {("worker_fault", key): None for key in failing_workers.keys_of(tables, name)}
+    records |= enrolment.after_forgetting(tables, name, at)
     return {name: None}, records, ("HOST_FORGOTTEN", {"node_id": tables.nodes[name].node_id})
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     """Forget a node that has been down for the retention period. If it has leases or is drained, check again later."""
     record = tables.nodes[name]
-    if record.retire_log_ms is None or not _may_forget(tables, name):
+    is_gone = name not in tables.indexes.leases and enrolment.is_gone_for_good(tables, name, at)
+    if record.retire_log_ms is None or not (is_gone or _may_forget(tables, name)):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})
-    nodes, records, event = _forgotten(tables, name)
+    nodes, records, event = _forgotten(tables, name, at)
     return Decision(Done({}), events=(event,), nodes=nodes, records=records)
 
 
@@ -173,7 +184,7 @@ def node_status(tables: Tables, op: ops.NodeStatus, at: EntryContext) -> Decisio
             return Decision(Done({}), nodes={name: record})
     kind = "HOST_ONLINE" if op.up else "HOST_OFFLINE"
     data = {"node_id": record.node_id, "incarnation": op.incarnation}
-    return _store_node(tables, record, Done({}), {}, [(kind, data)])
+    return _store_node(tables, record, Done({}), {}, [(kind, data)], at)
 
 
 def _was_reported_online(old: NodeRecord | None) -> bool:

@@ -150,6 +150,9 @@ EVERY_OP_SINCE_7 = (
     ops.ChangeLoop("loop-1", b"\x80", b"", ENDLESS),
     ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
     ops.DeleteDataset("nim_2p:a"),
+    ops.CreateToken("j1", bytes(32), "join", uses=3),
+    ops.RevokeToken("j1", "ops", with_workers=True),
+    ops.Enrol("j1", bytes(32), "w1", bytes(range(32))),
     ops.RecallModels("hex8_2p", (bytes(32),)),
     ops.Add(NewItem("training", b"\x80", experiment="a", window=(8, 0, 0))),
 )

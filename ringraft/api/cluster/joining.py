@@ -1,0 +1,82 @@
+"""Routes through which a machine with a join token verifies the cluster and enrols as a worker."""
+
+from __future__ import annotations
+
+from ringraft.api.server.forward import Forwarded
+from ringraft.api.server.leader import ensure_fresh, submit
+from ringraft.api.server.responses import FLAG, TEXT, array, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.voters import voter_addresses
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_rejection
+from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
+from ringraft.base.schema import NODE_ID, Field, Object, String
+from ringraft.client.tokens import digest_of, id_of
+from ringraft.state.commands import Enrol
+from ringraft.state.decide import enrolment
+from ringraft.state.model import Command, Rejected
+from ringraft.tls.trust import authorities_of
+
+PEM_TYPE = "application/x-pem-file"
+ENROL = Object(
+    {
+        "secret": Field(String(CREDENTIAL_CHARS_MAX, 1), "The credential inside the join token.", required=True),
+        "node_id": Field(NODE_ID, "The worker's node id, which no other node may have.", required=True),
+        "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
+                        "The hash of the token that the worker generated for itself.", required=True),
+    }
+)  # fmt: skip
+
+
+async def authority(call: Call) -> Reply:
+    """Return the certificates of the authorities that this node trusts."""
+    return Reply("".join(authorities_of(call.node.channel)).encode(), content_type=PEM_TYPE)
+
+
+async def enrol(call: Call) -> Reply:
+    """Register a new worker's token. A request that will be refused is not written to the log."""
+    body = call.body
+    if not call.service.has_log:
+        raise Problem("conflict", f"{call.service.node_id} is not a voter; send the request directly to a voter")
+    op = Enrol(id_of(body["secret"]), digest_of(body["secret"]), body["node_id"], bytes.fromhex(body["sha256"]))
+    forwarded = Forwarded("POST", "/join/enrol", {}, body)
+    # This replica may not have a new join token yet, or the revocation of a worker's token.
+    if (reply := await ensure_fresh(call, Consistency.LINEARIZABLE, forwarded)) is not None:
+        return reply
+    tables, wall_ms = call.node.replica.machine.tables, call.service.wall_ms()
+    if not enrolment.is_enrolled(tables, op, wall_ms):
+        if isinstance(refused := enrolment.refusal(tables, op, wall_ms), Rejected):
+            raise problem_from_rejection(refused)
+        if isinstance(outcome := await submit(call, Command(op), forwarded), Reply):
+            return outcome
+    return Reply(
+        {
+            "status": "enrolled",
+            "node_id": op.node_id,
+            "token_id": enrolment.token_id_of(op.node_id),
+            "needs_token": not call.service.credentials.is_open,
+            "voters": voter_addresses(call.node),
+            "authorities": authorities_of(call.node.channel),
+        }
+    )
+
+
+def routes() -> list[Route]:
+    enrolled = shape({"status": enum("enrolled"), "node_id": TEXT, "token_id": TEXT, "needs_token": FLAG,
+                      "voters": array(TEXT), "authorities": array(TEXT)})  # fmt: skip
+    example = {"status": "enrolled", "node_id": "gpu-5f2a9c", "token_id": enrolment.token_id_of("gpu-5f2a9c"),
+               "needs_token": True, "voters": ["10.0.0.1:8770"], "authorities": []}  # fmt: skip
+    return [
+        Route("GET", "/join/authority", authority, (Role.OPEN,), "Get the cluster's certificate authorities", "nodes",
+              answers=[Answer(200, "Certificates as PEM; empty without TLS. Trust only those whose SHA-256 is in the "
+                                   "join token.", TEXT, "-----BEGIN CERTIFICATE-----\n…", PEM_TYPE)],
+              is_local=True),
+        Route("POST", "/join/enrol", enrol, (Role.OPEN,), "Enrol a worker with a join token", "nodes", writes=True,
+              body=ENROL, is_local=True, problems=("forbidden", "conflict", "queue_full"),
+              answers=[Answer(200, "The worker's token `rrt_ID_…`, with `token_id` as its id, is valid.", enrolled,
+                              example)],
+              body_example={"secret": "rrt_4c1f09ab77_…", "node_id": "gpu-5f2a9c", "sha256": "0" * 64},
+              doc="A repeat with the same `node_id` and `sha256` changes nothing and uses no join token. A refusal has "
+                  "the member `reason`: `wrong`, `expired`, `revoked`, `used_up`, `other_node`, `node_id_taken`, "
+                  "`worker_revoked` or `full`."),
+    ]  # fmt: skip
