@@ -13,7 +13,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import echo_err, format_duration, plural, print_json
+from ringraft.cli.support.output import echo_err, format_dollars, format_duration, plural, print_json
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Rows, post_command
 from ringraft.cli.training import plans
@@ -28,6 +28,7 @@ EXAMPLE_ID = "loop-3f9c2a71b0d4"
 SAME = "same as the best"
 ACTIVITIES = {"play": "self-play", "train": "self-play", "judge": "training", "promote": "evaluation"}
 """The activity for each value of ``step`` in a loop's status. ``step`` names the step that runs next."""
+HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 
 
@@ -78,9 +79,15 @@ def _record(final: Report) -> str:
     return f"won {final['wins']}, drew {final['draws']} and lost {final['losses']}"
 
 
+def _cost(report: Report) -> str:
+    unpriced = report["unpriced_share"]
+    without = f", without the {max(unpriced, 0.01):.0%} of its run time on machines that have no price"
+    return format_dollars(report["dollars"]) + (without if unpriced else "")
+
+
 def _shown(report: Report) -> Report:
     """A status as people read it."""
-    hidden = ("changes", "first_generation", "generation", "verdict")
+    hidden = ("changes", "first_generation", "generation", "verdict", "dollars", "unpriced_share")
     shown = {key: value for key, value in report.items() if key not in hidden}
     own = ("requirements", "stage_requirements", *report.get("changes", ()))
     final, verdict = report.get("final"), report.get("verdict")
@@ -92,6 +99,7 @@ def _shown(report: Report) -> Report:
         },
         "final": final and {"result": _record(final), "score": final["score"]["value"], "errors": final["errors"]},
         "stronger": verdict and _verdict(verdict),
+        "cost": None if report.get("dollars") is None else _cost(report),
     }
 
 
@@ -115,6 +123,10 @@ def _summary(report: Report) -> list[str]:
             f"It took {format_duration(took.total_seconds())} and played {report['games']:,} games of self-play."
         )
         lines.append(f"Run time of its items, uploads included: {costs}.")
+        if report.get("dollars") is not None:
+            lines.append(f"It cost {_cost(report)}.")
+        elif report.get("unpriced_share"):
+            lines.append(HOW_TO_PRICE)
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:
