@@ -9,12 +9,14 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from ringraft.archive.row import ArchiveRow, item_of
+import msgpack
+
+from ringraft.archive.row import ArchiveRow, item_of, render_body
 from ringraft.archive.store import backfill
 from ringraft.state.datasets import SEPARATOR, key_of
 from ringraft.state.loops import generation_of
 from ringraft.state.records import Item
-from ringraft.state.training import games_played, sha256_of, trained_model, unpacked, unpacked_map
+from ringraft.state.training import MATCH_PREFIX, games_played, sha256_of, trained_model, unpacked, unpacked_map
 from ringraft.training.ratings.results import GAMES_MAX
 
 SCHEMA: Final = """
@@ -108,6 +110,18 @@ def origins(connection: sqlite3.Connection, variant: str) -> dict[str, str]:
     """For each model of a variant, the key of the variant or the experiment that trained it first."""
     sql = "SELECT model, config FROM trained WHERE config = ? OR (config > ? AND config < ?) ORDER BY at_wall_ms DESC"
     return dict(connection.execute(sql, (variant, variant + SEPARATOR, variant + chr(ord(SEPARATOR) + 1))).fetchall())
+
+
+def newest_matches(connection: sqlite3.Connection, variant: str, limit: int) -> list[dict[str, Any]]:
+    """The first step of each of the newest matches between a variant's experiments, as the API shows an item."""
+    # The plus signs make SQLite use the range of keys, and not the index of all plans.
+    sql = (
+        "SELECT body FROM item WHERE key > ? AND key < ? AND +grp = key AND +work_type = 'plan' AND instr(body, ?) "
+        "ORDER BY +finished_wall_ms DESC LIMIT ?"
+    )
+    marker = msgpack.packb("variant") + msgpack.packb(variant)
+    rows = connection.execute(sql, (MATCH_PREFIX, MATCH_PREFIX + "~", marker, limit))
+    return [render_body(body) for (body,) in rows]
 
 
 def last_activity(connection: sqlite3.Connection) -> dict[str, int]:

@@ -132,7 +132,7 @@ class Loops(plans.Plans):
 
     def _changes(self, tables: Tables, record: LoopRecord, body: Body) -> Body:
         """The fields of the loop's config that a request changes. None removes a field. Raises Problem."""
-        given, before = {key: value for key, value in body.items() if key != "id"}, _settings(record)
+        given, before = {key: value for key, value in body.items() if key != "id"}, settings_of(record)
         if not given:
             raise problem_from_faults([Fault("", f"changes nothing; give any of {', '.join(CHANGEABLE)}")])
         if faults := CHANGES.faults(given):
@@ -172,7 +172,7 @@ class Loops(plans.Plans):
         return rows + [plans.scalars(await self._view(call, one)) for one in others]
 
     async def _view(self, call: Call, record: LoopRecord) -> Body:
-        tables, config = call.node.replica.machine.tables, _settings(record)
+        tables, config = call.node.replica.machine.tables, settings_of(record)
         usage, has_failed = tables.loop_usage[record.loop_id], record.state == FAILED
         report = _endless_report(tables, record) if record.order else await self._step_report(call, record)
         if record.state != ACTIVE:
@@ -247,7 +247,7 @@ def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     return why or (None if eligible_workers(tables, needs) else "every worker that can run them is down or drained")
 
 
-def _settings(record: LoopRecord) -> Body:
+def settings_of(record: LoopRecord) -> Body:
     return loop.changed(unpacked_map(record.settings), unpacked_map(record.changes))
 
 

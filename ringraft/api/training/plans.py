@@ -80,8 +80,10 @@ class Kind:
 class Plans:
     """The handlers that start, list and report on one kind of multi-step run, such as tournaments."""
 
-    def __init__(self, kind: Kind) -> None:
+    def __init__(self, kind: Kind, prefix: str = "") -> None:
+        """``prefix`` starts each id, in place of the kind's name."""
         self._kind = kind
+        self._prefix = prefix or f"{kind.name}-"
         self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
 
     async def start(self, call: Call) -> Reply:
@@ -91,20 +93,25 @@ class Plans:
         """
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
-        name_of_game = call.body.get("board_type", self._kind.default_game)
         if self._needs_leader(call.body):
             elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
                 return elsewhere
-        config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
+        body = await self._request(call)
+        name_of_game = body.get("board_type", self._kind.default_game or "")
+        config = self._config(call.node.replica.machine.tables, name_of_game, body)
         ensure_key(call, forwarded)
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
-        name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
+        name = self._prefix + digest[:ID_DIGITS]
         op = await self._first_op(call, name, config)
         outcome = await submit(call, call.command(self._verb, op), forwarded, self._verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
+
+    async def _request(self, call: Call) -> Body:
+        """The fields that the run is started with. Raises Problem."""
+        return dict(call.body)
 
     def _needs_leader(self, body: dict[str, Any]) -> bool:
         """Only the leader is sure to know a registered game's newest version, and the workers."""
@@ -282,14 +289,16 @@ def with_needs(own: Object) -> Object:
     return replace(own, fields={**own.fields, **NEEDS})
 
 
+GAUNTLET = Kind("gauntlet", with_needs(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",))
 KINDS = (
-    Kind("gauntlet", with_needs(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
+    GAUNTLET,
     Kind("cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
     Kind(
         "tournament", with_needs(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
         catalog.TOURNAMENT_GAME,
     ),
 )  # fmt: skip
+STARTED = shape({"status": enum("started"), "id": TEXT, "warnings": array(TEXT)})
 SUMMARIES = {
     "gauntlet": ("Evaluate a candidate against baselines", "Get a gauntlet's results"),
     "cmaes": ("Tune a vector of weights with CMA-ES", "Get the progress of a CMA-ES search"),
@@ -310,7 +319,6 @@ def routes() -> list[Route]:
 
 def routes_of(plans: Plans, kind: Kind, more: tuple[str, ...] = (), problems: tuple[str, ...] = ()) -> list[Route]:
     """``more`` are further fields of a status, and ``problems`` further reasons to refuse a start."""
-    started = shape({"status": enum("started"), "id": TEXT, "warnings": array(TEXT)})
     starts, reads = SUMMARIES[kind.name]
     name = f"{kind.name}-0123456789ab"
     done = kind.report(name, EXAMPLES[kind.name], {})
@@ -343,7 +351,7 @@ def routes_of(plans: Plans, kind: Kind, more: tuple[str, ...] = (), problems: tu
                               {"items": [example], "next_cursor": None})],
               problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
         Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
-              answers=[Answer(200, "The run was started.", started,
+              answers=[Answer(200, "The run was started.", STARTED,
                               {"status": "started", "id": name, "warnings": []})],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", *problems), body=kind.body,
               body_example=EXAMPLES[kind.name], writes=True),

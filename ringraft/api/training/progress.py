@@ -7,6 +7,7 @@ import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from ringraft.api.server.responses import (
@@ -87,29 +88,55 @@ class Line:
 
 
 async def line_of(call: Call, key: str) -> Line:
-    node, (variant, _, experiment) = call.node, key.partition(SEPARATOR)
+    return (await lines_of(call, key.partition(SEPARATOR)[0], [key]))[0]
+
+
+async def lines_of(call: Call, variant: str, keys: Sequence[str]) -> list[Line]:
+    """The lines of a variant or of its experiments, with the same ratings. Raises Problem."""
+    node = call.node
     assert node.results is not None, "only voters serve this route"
     await node.replica.wait_archived()
     try:
-        trained, older = await node.archive.read(lambda connection: trained_models(connection, key, MODELS_MAX))
-        foreign = await node.archive.read(lambda connection: models_of_experiments(connection, variant))
+        trained = [await node.archive.read(partial(trained_models, config=key, limit=MODELS_MAX)) for key in keys]
+        foreign = await node.archive.read(partial(models_of_experiments, variant=variant)) if variant in keys else set()
         async with asyncio.timeout(RATINGS_WAIT_S):
             ratings = await node.results.ratings(variant)
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
         raise Problem("rate_limited", "the ratings are still being computed; try again shortly") from None
-    configs = node.replica.machine.tables.configs
-    record = configs.get(key)
+    configs, now_ms = dict(node.replica.machine.tables.configs), node.clock.wall_ms()
+
+    def build() -> list[Line]:
+        named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
+        others, rated = foreign.union(*map(_bests, named)), _by_simulations(ratings.rows)
+        return [
+            _line(key, configs.get(key), models, others, ratings, rated, now_ms)
+            for key, models in zip(keys, trained, strict=True)
+        ]
+
+    return await asyncio.to_thread(build)
+
+
+def _line(
+    key: str,
+    record: ConfigRecord | None,
+    models: tuple[list[dict[str, Any]], list[str]],
+    foreign: set[str],
+    ratings: Ratings,
+    by_simulations: Mapping[int | None, dict[str, Rating]],
+    now_ms: int,
+) -> Line:
+    """``foreign`` are the models of all experiments."""
+    (trained, older), experiment = models, key.partition(SEPARATOR)[2]
     best = record.model.hex() if record and record.model else None
-    simulations, rated = _comparable(ratings.rows, best)
+    simulations, rated = _comparable(by_simulations, best, {row["model"] for row in trained})
     # Models that were trained elsewhere count too: an experiment's if they were its best, the variant's if rated.
-    foreign |= {model for name, one in configs.items() if name.startswith(variant + SEPARATOR) for model in _bests(one)}
     own = _bests(record) if record else set()
     hashes = {one.model: model for model, one in rated.items() if model in own or not (experiment or model in foreign)}
     known = {hashes[agent]: at_ms for agent, at_ms in ratings.first_seen.items() if agent in hashes}
     if record is not None and best is not None:
-        promoted_ms = record.promoted_wall_ms or node.clock.wall_ms()
+        promoted_ms = record.promoted_wall_ms or now_ms
         known[best] = min(known.get(best, promoted_ms), promoted_ms) if experiment else known.get(best, promoted_ms)
     for model in older:
         known.pop(model, None)
@@ -172,18 +199,28 @@ async def progress(call: Call) -> Reply:
     )
 
 
-def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None, dict[str, Rating]]:
-    """Choose one simulation count, and return it with each model's rating at that count.
-
-    Ratings at different counts of search simulations are not comparable. The count at which ``best`` is rated is
-    preferred, then the one with the most models.
-    """
+def _by_simulations(ratings: Sequence[Rating]) -> dict[int | None, dict[str, Rating]]:
     by_simulations: dict[int | None, dict[str, Rating]] = {}
     for rating in ratings:
         model, simulations = model_of(rating.model)
         if model is not None:
             by_simulations.setdefault(simulations, {})[model] = rating
-    return max(by_simulations.items(), key=lambda pair: (best in pair[1], len(pair[1])), default=(None, {}))
+    return by_simulations
+
+
+def _comparable(
+    by_simulations: Mapping[int | None, dict[str, Rating]], best: str | None, own: set[str]
+) -> tuple[int | None, dict[str, Rating]]:
+    """Choose one simulation count, and return it with each model's rating at that count.
+
+    Ratings at different counts of search simulations are not comparable. The count at which ``best`` is rated is
+    preferred, then the one with the most of the line's ``own`` models, then the one with the most models.
+    """
+    return max(
+        by_simulations.items(),
+        key=lambda pair: (best in pair[1], len(own & pair[1].keys()), len(pair[1])),
+        default=(None, {}),
+    )
 
 
 def _oldest_first(trained: list[dict[str, Any]], known: Mapping[str, int]) -> list[dict[str, Any]]:

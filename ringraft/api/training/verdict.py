@@ -65,5 +65,16 @@ def _sentences(found: Verdict, generations: Mapping[str, int], best: str | None)
     return sentences + kept
 
 
+def between(first: str, second: str, lead: Interval) -> dict[str, Any]:
+    """The verdict on two experiments. ``lead`` is the Elo of the first over the second."""
+    if lead.value < 0:
+        first, second, lead = second, first, Interval(-lead.value, -lead.high, -lead.low)
+    elo = f"{round(lead.value):,} Elo ({round(lead.low):+,} to {round(lead.high):+,})"
+    if lead.low > 0:
+        return {"state": "clear", "answer": f"{first} is stronger", "detail": f"It leads {second} by {elo}."}
+    detail = f"The lead of {first} over {second}, {elo}, could be luck. More games narrow the interval."
+    return {"state": "unclear", "answer": "Not clear", "detail": detail}
+
+
 def _elo(gain: Interval) -> str:
     return f"{round(gain.value):+,} ± {round(gain.high - gain.value):,} Elo"

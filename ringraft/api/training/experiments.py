@@ -1,0 +1,203 @@
+"""Routes that compare the experiments of a variant: their ratings by what each took, their settings, and matches."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any, Final
+
+from ringraft.api.server.responses import (
+    COUNT,
+    COUNT_OR_NULL,
+    FLAG,
+    MAP,
+    NUMBER,
+    NUMBER_OR_NULL,
+    TEXT,
+    TEXT_OR_NULL,
+    array,
+    enum,
+    shape,
+)
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.training import matches, setups
+from ringraft.api.training.progress import Line, lines_of
+from ringraft.api.training.verdict import INTERVAL_OR_NULL, between
+from ringraft.auth.principals import Role
+from ringraft.base.schema import NAME, Array, Field
+from ringraft.state.datasets import SEPARATOR, Totals
+from ringraft.state.decide.cost import MODEL_PREFIX_BYTES, running_ms
+from ringraft.state.records import CostRecord, Milestone
+from ringraft.state.tables import Tables
+from ringraft.state.view import cost_view, dollars
+from ringraft.training.ratings.elo import Rating
+
+Body = dict[str, Any]
+
+EXPERIMENTS_MAX: Final = 12
+"""The most experiments in one comparison. More lines cannot be told apart."""
+POINTS_MAX: Final = 200
+HOUR_MS: Final = 3_600_000
+AXES: Final = ("generation", "elo", "error", "games", "hours", "dollars")
+
+
+async def compare(call: Call) -> Reply:
+    await call.node.replica.wait_archived()
+    tables = call.node.replica.machine.tables
+    variant = setups.variant_of(tables, call.query["config"])
+    known = setups.keys_of(tables, variant)
+    named = [setups.key_of_name(tables, variant, name) for name in call.query.get("names", ())]
+    keys = sorted(set(named or known[:EXPERIMENTS_MAX]))
+    lines = await lines_of(call, variant, keys)
+    rows = [
+        _totals(tables, key) | await setups.setup_of(call, key, line) for key, line in zip(keys, lines, strict=True)
+    ]
+    marks = [tables.lineages[key].milestones if key in tables.lineages else () for key in keys]
+    verdict = await asyncio.to_thread(_rate, rows, lines, marks)
+    pinned = [one.model for line in lines[:1] for one in line.ratings.rows if one.is_pinned]
+    return Reply(
+        {
+            "config": variant,
+            "anchor": next(iter(pinned), None),
+            "verdict": verdict,
+            "experiments": rows,
+            "differences": {part: setups.differing([row[part] for row in rows]) for part in ("params", "settings")},
+            "others": [setups.name_of(key) for key in known if key not in keys],
+            "matches": await matches.MATCHES.newest(call, variant),
+        }
+    )
+
+
+def _totals(tables: Tables, key: str) -> Body:
+    cost, dataset = tables.costs.get(key) or CostRecord(key, 0), tables.datasets.get(key)
+    return {
+        "name": setups.name_of(key),
+        "config": key,
+        "games": Totals(*dataset.totals).games if dataset else 0,
+        "hours": _hours(running_ms(cost, tables.log_ms)),
+        **cost_view(cost.cost),
+    }
+
+
+def _hours(duration_ms: int) -> float:
+    return round(duration_ms / HOUR_MS, 5)
+
+
+def _rate(rows: list[Body], lines: Sequence[Line], marks: Sequence[Sequence[Milestone]]) -> Body:
+    """Add the ratings to ``rows``, and say which experiment leads."""
+    rated: list[tuple[Body, Rating]] = []
+    for row, line, own in zip(rows, lines, marks, strict=True):
+        measured = [model for model in line.generations if model in line.rated and not line.rated[model].is_provisional]
+        # A new best model has no rating games yet. Until it has, its newest measured predecessor stands in.
+        newest = line.generations.get(line.best or "", max(line.generations.values(), default=0))
+        model = next((one for one in reversed(measured) if line.generations[one] <= newest), None)
+        rating = line.rated.get(model or "")
+        row |= {
+            "generations": max(line.generations.values(), default=0),
+            "best": line.best,
+            "best_generation": line.generations.get(line.best or ""),
+            "rated_generation": line.generations.get(model or ""),
+            "simulations": line.simulations,
+            "elo": rating and rating.elo,
+            "error": rating and rating.error,
+            "is_anchored": rating is not None and rating.is_anchored,
+            "difference": None,
+            "curve": _curve(line, measured, own, is_priced=row["dollars"] is not None),
+        }
+        if rating is not None:
+            rated.append((row, rating))
+    rated.sort(key=lambda pair: (not pair[1].is_anchored, -pair[1].elo))
+    if len(rated) < 2:
+        detail = "Fewer than two experiments have a model with rating games."
+        return {"state": "too_early", "answer": "Too early", "detail": detail, "leader": None}
+    (leader, top), ratings = rated[0], lines[0].ratings
+    for row, rating in rated[1:]:
+        row["difference"] = (gap := ratings.difference(rating.model, top.model)) and asdict(gap)
+    unlinked = [row for row, _ in rated[1:] if row["difference"] is None]
+    if unlinked:
+        detail = (
+            f"No rating games link {setups.label(leader['name'])} with "
+            f"{', '.join(setups.label(row['name']) for row in unlinked)}, so their Elo is not on one scale. "
+            "A match between them links them."
+        )
+        return {"state": "unlinked", "answer": "Not comparable", "detail": detail, "leader": None}
+    # The closest rival is the one whose interval reaches highest, which need not be the second.
+    rival, rating = max(rated[1:], key=lambda pair: pair[0]["difference"]["high"])
+    lead = ratings.difference(top.model, rating.model)
+    assert lead is not None
+    found = between(setups.label(leader["name"]), setups.label(rival["name"]), lead)
+    return found | {"leader": leader["name"] if found["state"] == "clear" else None}
+
+
+def _curve(line: Line, models: Sequence[str], marks: Sequence[Milestone], *, is_priced: bool) -> list[Body]:
+    """At most ``POINTS_MAX`` evenly spread models, with the first and the last."""
+    # If two trainings gave the same model, the earlier one counts.
+    took = {mark[0].hex(): mark for mark in reversed(marks)}
+    if len(models) > POINTS_MAX:
+        marked = [one for one in models if one[: 2 * MODEL_PREFIX_BYTES] in took]
+        models = list(dict.fromkeys((models[0], *marked, models[-1]))) if len(marked) >= POINTS_MAX else models
+        models = [models[at * (len(models) - 1) // (POINTS_MAX - 1)] for at in range(POINTS_MAX)]
+    points = []
+    for model in models:
+        rating, mark = line.rated[model], took.get(model[: 2 * MODEL_PREFIX_BYTES])
+        spent = (mark[1], _hours(mark[2]), dollars(mark[3]) if is_priced else None) if mark else (None, None, None)
+        points.append(dict(zip(AXES, (line.generations[model], rating.elo, rating.error, *spent), strict=True)))
+    return points
+
+
+POINT: Final = shape(
+    {"generation": COUNT, "elo": NUMBER, "error": NUMBER, "games": COUNT_OR_NULL, "hours": NUMBER_OR_NULL,
+     "dollars": NUMBER_OR_NULL}
+)  # fmt: skip
+EXPERIMENT: Final = shape(
+    {
+        "name": TEXT, "config": TEXT, "loop": TEXT_OR_NULL, "state": TEXT_OR_NULL, "params": MAP, "settings": MAP,
+        "generations": COUNT, "games": COUNT, "hours": NUMBER, "dollars": NUMBER_OR_NULL, "unpriced_share": NUMBER,
+        "best": TEXT_OR_NULL, "best_generation": COUNT_OR_NULL, "rated_generation": COUNT_OR_NULL,
+        "simulations": COUNT_OR_NULL, "elo": NUMBER_OR_NULL, "error": NUMBER_OR_NULL, "is_anchored": FLAG,
+        "difference": INTERVAL_OR_NULL, "curve": array(POINT),
+    }
+)  # fmt: skip
+COMPARISON: Final = shape(
+    {
+        "config": TEXT, "anchor": TEXT_OR_NULL, "experiments": array(EXPERIMENT), "others": array(TEXT),
+        "verdict": shape({"state": enum("too_early", "unlinked", "unclear", "clear"), "answer": TEXT, "detail": TEXT,
+                          "leader": TEXT_OR_NULL}),
+        "differences": shape({"params": array(TEXT), "settings": array(TEXT)}), "matches": array(matches.MATCH),
+    }
+)  # fmt: skip
+
+
+def routes() -> list[Route]:
+    spent = {"games": 200, "hours": 0.5, "dollars": 0.2}
+    row: Mapping[str, Any] = {
+        "name": "wide", "config": f"hex8_2p{SEPARATOR}wide", "loop": "loop-0123456789ab", "state": "running",
+        "params": {"channels": 64}, "settings": {"num_games": 200}, "generations": 1, **spent, "unpriced_share": 0,
+        "best": "0f" * 32, "best_generation": 1, "rated_generation": 1, "simulations": None, "elo": 704.5,
+        "error": 61.2, "is_anchored": True, "difference": None,
+        "curve": [{"generation": 1, "elo": 704.5, "error": 61.2, **spent}],
+    }  # fmt: skip
+    example = {
+        "config": "hex8_2p", "anchor": "random", "experiments": [row], "others": [], "matches": [],
+        "verdict": {"state": "too_early", "answer": "Too early", "leader": None,
+                    "detail": "Fewer than two experiments have a model with rating games."},
+        "differences": {"params": [], "settings": []},
+    }  # fmt: skip
+    return [
+        Route("GET", "/training/experiments", compare, (Role.READER,), "Compare the experiments of a game", "training",
+              problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
+              doc="`elo` is the rating of `rated_generation`: the best model, or until that has rating games the "
+                  "newest older one that has. `error` is half of its 95 % interval, and `difference` is its Elo over "
+                  "the highest rated experiment, or null if no rating games link the two. `curve` has at most "
+                  f"{POINTS_MAX} models with rating games, and what it took to get each. `hours` is the time in which "
+                  "the experiment had an item on a machine. `dollars` is null if none had `node.cost_per_hour`, and "
+                  "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
+                  "loop, and `differences` names those that differ. `others` are the experiments left out.",
+              query={"config": Field(NAME, "A game or a variant.", required=True),
+                     "names": Field(Array(setups.EXPERIMENT, EXPERIMENTS_MAX),
+                                    f"{setups.WHAT} Default: the {EXPERIMENTS_MAX} most recently active.",
+                                    refers=True)},
+              answers=[Answer(200, "The experiments, sorted by name.", COMPARISON, example)]),
+        *matches.routes(),
+    ]  # fmt: skip
