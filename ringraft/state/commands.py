@@ -312,6 +312,64 @@ class Audit:
 
 
 @record
+class SetReceiver:
+    """Add a receiver of notifications, or change its topics. Result: ``{status: added|updated, id, topics}``."""
+
+    receiver_id: str
+    sealed: tuple[bytes, ...]
+    topics: tuple[str, ...]
+    by: str = ""
+
+
+@record
+class RemoveReceiver:
+    """Remove a receiver of notifications. Result: ``{status: removed, id}``."""
+
+    receiver_id: str
+
+
+@record
+class ResealReceiver:
+    """Replace a receiver's encrypted URL ``basis`` after the cluster secret changed. Result: ``{}``."""
+
+    receiver_id: str
+    basis: tuple[bytes, ...]
+    sealed: tuple[bytes, ...]
+
+
+@record
+class RecordDelivery:
+    """Record that a receiver has got the notices up to ``through``, or why it has not. Result: ``{}``."""
+
+    receiver_id: str
+    born: int
+    through: int = 0
+    error: str = ""
+
+
+@record
+class AddNotice:
+    """Add a notice about lasting conditions or about groups. Result: ``{}``."""
+
+    topic: str
+    title: str
+    text: str
+    page: str
+    conditions: tuple[str, ...] = ()
+    groups: tuple[tuple[str, int, int, int, int], ...] = ()
+    """(name, its notices so far, and the completed, failed and cancelled items to take off its tally)."""
+
+
+@record
+class ForgetNoticed:
+    """Forget conditions that have ended, and the tallies of quiet groups. Result: ``{}``."""
+
+    conditions: tuple[str, ...] = ()
+    groups: tuple[tuple[str, int], ...] = ()
+    """(name, ``changed_log_ms``). A tally that has changed since then is kept."""
+
+
+@record
 class ResetQueue:
     """Cancel the next page of unfinished items. Result: ``{count, after_seq}``; ``after_seq`` is None at the end."""
 
@@ -769,6 +827,7 @@ Op = (
     Add | AddBatch | Record | Claim | Start | Renew | Complete | CompleteBatch | Fail | Release | Cancel | Retry
     | SetPriority | PauseType | ResumeType | SetWeights | SetShares | SetNodeLimits | LiftQuarantine
     | DrainNode | UndrainNode | CreateToken | RevokeToken | Enrol | Audit | ResetQueue | PinFile | UnpinFile
+    | SetReceiver | RemoveReceiver | ResealReceiver | RecordDelivery | AddNotice | ForgetNoticed
     | SetMode | SetMembership | LockRequest | LockRenew | LockRelease | LocalRefused | Tick
     | RegisterNode | NodeStatus | Begin | Configure | ChangeLimits
     | FormVoters | AnnounceVoter | AdmitVoter | AddLearner | RemoveVoter

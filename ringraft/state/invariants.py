@@ -18,6 +18,7 @@ from ringraft.state.decide.failing_workers import ITEMS_MAX, WORKER_FAULTS_MAX
 from ringraft.state.decide.file import LINEAGES_MAX, MODEL_HISTORY_MAX, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
 from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
+from ringraft.state.decide.notice import NOTICES_MAX
 from ringraft.state.decide.promotion import CONFIGS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
 from ringraft.state.decide.retries import FAILURES_MAX, GIVEN_BACK_MAX, RETRIES_SINCE
@@ -51,6 +52,7 @@ def check(machine: StateMachine) -> None:
     check_voters(tables)
     check_campaigns(tables)
     check_loops(tables)
+    check_notices(tables)
     check_meters(tables)
     check_configs(tables)
     check_datasets(tables)
@@ -268,6 +270,17 @@ def check_meters(tables: Tables) -> None:
         assert meter.holdings and all(one[0] in leased for one in meter.holdings), f"{node_id} meters an ended lease"
     held = Counter(one[1] for meter in tables.meters.values() for one in meter.holdings)
     assert held == Counter({key: one.holdings for key, one in tables.costs.items()}), "meters and costs do not match"
+
+
+def check_notices(tables: Tables) -> None:
+    numbers = list(tables.notices)
+    newest = numbers[-1] if numbers else 0
+    assert numbers == list(range(max(0, newest - NOTICES_MAX) + 1, newest + 1)), "the notices have a gap"
+    assert tables.receivers or not (numbers or tables.conditions or tables.group_tallies), "notices without a receiver"
+    for name, receiver in tables.receivers.items():
+        assert receiver.delivered <= newest, f"{name} has got a notice that does not exist"
+    for name, tally in tables.group_tallies.items():
+        assert tally.failed or (not tally.errors and tally.failing_log_ms is None), f"{name} has errors, but no failure"
 
 
 def check_loops(tables: Tables) -> None:

@@ -27,6 +27,7 @@ from ringraft.state.decide import (
     lock,
     loop,
     node,
+    notice,
     preempt,
     time,
 )
@@ -216,9 +217,10 @@ class StateMachine:
         tables = self._tables
         indexes = tables.indexes
         finished: list[str] = []
-        ended_or_retried: list[campaign.Change] = []
+        ended_or_retried: list[tuple[Item, Item]] = []
         of_loops: dict[str, list[campaign.Change]] = {}
         metered: list[tuple[Item | None, Item]] = []
+        is_followed = tables.campaigns or tables.receivers
         for work_id, new in decision.items.items():
             old = tables.items.swap(work_id, new)
             if new is old:
@@ -227,7 +229,7 @@ class StateMachine:
             if new is not None:
                 if old is None and new.spec.new.span is not None and new.end is None:
                     self._put_records(dataset.with_training(tables, new.spec.new))
-                if tables.campaigns and old is not None and (old.end is None) != (new.end is None):
+                if is_followed and old is not None and (old.end is None) != (new.end is None):
                     ended_or_retried.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
@@ -259,13 +261,25 @@ class StateMachine:
         self._emit(decision.events, at)
         if metered and isinstance(charged := self._guarded(cost.follow, metered, at), Decision):
             self._put_records(charged.records)
-        if ended_or_retried:
+        if tables.receivers:
+            self._follow_for_receivers(ended_or_retried, decision.events, at)
+        if ended_or_retried and tables.campaigns:
             followed = self._guarded(campaign.follow, ended_or_retried, at)
             if not isinstance(followed, Rejected):
                 self._install(followed, at)
         for loop_id, changes in of_loops.items():
             if isinstance(followed := self._guarded(loop.follow, loop_id, changes, at), Decision):
                 self._install(followed, at)
+
+    def _follow_for_receivers(
+        self, changes: list[tuple[Item, Item]], events: Iterable[PendingEvent], at: EntryContext
+    ) -> None:
+        if changes and isinstance(counted := self._guarded(notice.follow_items, changes, at), Decision):
+            self._put_records(counted.records)
+        for event in events:
+            if event[0] in ("LOOP_FAILED", "LOOP_FINISHED"):
+                if isinstance(noticed := self._guarded(notice.follow_loop, event, at), Decision):
+                    self._put_records(noticed.records)
 
     def _put_records(self, records: Mapping[RecordId, Any]) -> None:
         tables = self._tables

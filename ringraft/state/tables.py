@@ -22,6 +22,7 @@ from ringraft.state.records import (
     CampaignRecord,
     ClassKey,
     ClassRecord,
+    ConditionRecord,
     ConfigKey,
     ConfigRecord,
     ConfiguredRecord,
@@ -33,6 +34,7 @@ from ringraft.state.records import (
     GameRecord,
     GamesPageRecord,
     GatheringRecord,
+    GroupTallyRecord,
     HeldRecord,
     Item,
     ItemSpec,
@@ -44,10 +46,12 @@ from ringraft.state.records import (
     MeterRecord,
     NodeLimitRecord,
     NodeRecord,
+    NoticeRecord,
     PaceRecord,
     PausedRecord,
     PinRecord,
     PlaceRecord,
+    ReceiverRecord,
     RestRecord,
     ScheduleRecord,
     ShapeKey,
@@ -98,6 +102,10 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     MeterRecord: lambda one: ("meter", one.node_id),
     LoopRecord: lambda one: ("loop", one.loop_id),
     UsageRecord: lambda one: ("usage", one.loop_id),
+    ReceiverRecord: lambda one: ("receiver", one.receiver_id),
+    NoticeRecord: lambda one: ("notice", one.number),
+    ConditionRecord: lambda one: ("condition", one.key),
+    GroupTallyRecord: lambda one: ("group_tally", one.name),
 }
 """The id of each record type that is installed through ``Decision.records`` and stored in ``Tables.by_kind``."""
 
@@ -125,6 +133,7 @@ class Tables:
         "campaigns",
         "classes",
         "clock",
+        "conditions",
         "configs",
         "configured",
         "costs",
@@ -138,6 +147,7 @@ class Tables:
         "games",
         "gang_cooldowns",
         "gang_reservations",
+        "group_tallies",
         "held",
         "index",
         "indexes",
@@ -155,11 +165,13 @@ class Tables:
         "mode",
         "node_limits",
         "nodes",
+        "notices",
         "offers",
         "paces",
         "paused",
         "pins",
         "preempt_reservations",
+        "receivers",
         "satisfiable",
         "schedules",
         "shares",
@@ -238,6 +250,7 @@ class Tables:
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, from version 5 on."""
         self._init_training()
+        self._init_notifications()
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
         """The final items whose dependents have not been re-evaluated, oldest first."""
@@ -254,6 +267,13 @@ class Tables:
         self.meters: dict[str, MeterRecord] = {}
         self.loops: dict[str, LoopRecord] = {}
         self.loop_usage: dict[str, UsageRecord] = {}
+
+    def _init_notifications(self) -> None:
+        self.receivers: dict[str, ReceiverRecord] = {}
+        self.notices: dict[int, NoticeRecord] = {}
+        """By number, oldest first."""
+        self.conditions: dict[str, ConditionRecord] = {}
+        self.group_tallies: dict[str, GroupTallyRecord] = {}
 
     def forget_matches(self) -> None:
         """Clear the cached matches of items to workers, after nodes or games changed. They are not replicated."""
@@ -294,6 +314,10 @@ class Tables:
             "meter": self.meters,
             "loop": self.loops,
             "usage": self.loop_usage,
+            "receiver": self.receivers,
+            "notice": self.notices,
+            "condition": self.conditions,
+            "group_tally": self.group_tallies,
         }
 
     def dismantle(self) -> Iterator[None]:

@@ -45,6 +45,7 @@ from ringraft.state.records import (
     CampaignRecord,
     Checkpoint,
     ClassRecord,
+    ConditionRecord,
     ConfigRecord,
     ConfiguredRecord,
     CostRecord,
@@ -57,6 +58,7 @@ from ringraft.state.records import (
     GamesPageRecord,
     GatheringRecord,
     Grant,
+    GroupTallyRecord,
     HeldRecord,
     Item,
     ItemSpec,
@@ -68,10 +70,12 @@ from ringraft.state.records import (
     MeterRecord,
     NodeLimitRecord,
     NodeRecord,
+    NoticeRecord,
     PaceRecord,
     PausedRecord,
     PinRecord,
     PlaceRecord,
+    ReceiverRecord,
     RestRecord,
     Retries,
     ScheduleRecord,
@@ -200,6 +204,10 @@ KINDS: dict[str, type[Any]] = {
     "meter": MeterRecord,
     "loop": LoopRecord,
     "usage": UsageRecord,
+    "receiver": ReceiverRecord,
+    "notice": NoticeRecord,
+    "condition": ConditionRecord,
+    "group_tally": GroupTallyRecord,
 }
 """Every record type except ``ItemSpec`` and ``Item``, by the tag that starts its encoding."""
 NESTED = frozenset({"campaign", "schedule", "loop"})
@@ -212,6 +220,7 @@ Record = (
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
     | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord | LoopRecord | UsageRecord
+    | ConditionRecord | GroupTallyRecord | NoticeRecord | ReceiverRecord
     | WorkerFaultRecord | CostRecord | MeterRecord
 )  # fmt: skip
 

@@ -150,6 +150,12 @@ EVERY_OP_SINCE_7 = (
     ops.ChangeLoop("loop-1", b"\x80", b"", ENDLESS),
     ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
     ops.DeleteDataset("nim_2p:a"),
+    ops.SetReceiver("json-1", (b"sealed",), ("loop_failed",), "ada"),
+    ops.RemoveReceiver("json-1"),
+    ops.ResealReceiver("json-1", (b"old",), (b"old", b"new")),
+    ops.RecordDelivery("json-1", 5, 2, "refused"),
+    ops.AddNotice("group_failed", "title", "text", "work", ("voter:n1",), (("sweep", 0, 1, 2, 3),)),
+    ops.ForgetNoticed(("voter:n1",), (("sweep", 5),)),
     ops.CreateToken("j1", bytes(32), "join", uses=3),
     ops.RevokeToken("j1", "ops", with_workers=True),
     ops.Enrol("j1", bytes(32), "w1", bytes(range(32))),
@@ -361,6 +367,13 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     machine = every_record(COMMAND_VERSION, LOG_SINCE_6)
     start = Command(ops.StartLoop("loop-1", b"\x80", ENDLESS))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (start,)))
+    noticed = (
+        ops.SetReceiver("json-1", (b"sealed",), ("voter_down",)),
+        ops.AddNotice("voter_down", "title", "text", "cluster", ("voter_down:n1",)),
+        ops.Add(NewItem("sweep", b"\x80", group="sweep")),
+        ops.Cancel(group="sweep"),
+    )
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (*map(Command, noticed),)))
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.by_kind.values()), "the log does not create every record type"
