@@ -36,7 +36,7 @@ from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
 from ringraft.api.training import datasets, elo, games, loops, models, plans, priorities, progress
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, groups, locks, offline, output, output_sync, policy, schedules, search
+from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
@@ -62,6 +62,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *output_sync.routes(),
         *archive_sync.routes(),
         *groups.routes(),
+        *compare.routes(),
         *policy.routes(),
         *campaigns.routes(submission),
         *models.routes(),

@@ -31,6 +31,12 @@ def retired_group(connection: sqlite3.Connection, group: str, recent: Container[
     return found
 
 
+def newest_keys(connection: sqlite3.Connection, group: str, limit: int) -> list[str]:
+    """The ids of a group's finished items in lower case, the last to finish first."""
+    sql = "SELECT key FROM item WHERE grp = ? ORDER BY finished_wall_ms DESC, key DESC LIMIT ?"
+    return [key for (key,) in connection.execute(sql, (group, limit))]
+
+
 def retryable_keys(connection: sqlite3.Connection, group: str) -> list[str]:
     """The ids of a group's FAILED and CANCELLED items in lower case, the first to finish first."""
     sql = f"SELECT key FROM item WHERE grp = ? AND {RETRYABLE} ORDER BY finished_wall_ms, key"

@@ -1,8 +1,9 @@
-"""Joins the metric points of an item's attempts into one curve."""
+"""Joins the metric points of an item's attempts into one curve, and finds where it diverged."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ from ringraft.data.output import Point
 
 X_FIELDS: Final = ("step", "global_step", "iteration", "iter", "epoch")
 """The fields that count a program's progress, in order of preference."""
+NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 
 
 def x_field(point: Mapping[str, Any]) -> str | None:
@@ -33,3 +35,27 @@ def join(attempts: Sequence[Sequence[Point]]) -> list[dict[str, Any]]:
             if x is not None:
                 resumed_at[kind] = min(point[x], resumed_at.get(kind, point[x]))
     return [point for points in reversed(joined) for point in points]
+
+
+def divergences(points: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
+    """For each metric whose last value is not finite: the ``value`` with which it stopped being finite, and where.
+
+    ``at`` is that point's value of the field ``x``. If ``x`` is None, it is the point's number in the metric, from 1.
+    """
+    found: dict[str, dict[str, Any]] = {}
+    counts = Counter[str]()
+    for point in points:
+        for name, value in point.items():
+            if type(value) in (int, float):
+                counts[name] += 1
+                found.pop(name, None)
+            elif value in NOT_FINITE:
+                counts[name] += 1
+                x = x_field(point)
+                found.setdefault(name, {"value": value, "x": x, "at": counts[name] if x is None else point[x]})
+    return found
+
+
+def only(points: Sequence[Mapping[str, Any]], name: str) -> list[dict[str, Any]]:
+    """The points of one metric, with nothing else but their step."""
+    return [{key: one[key] for key in (x_field(one), name) if key is not None} for one in points if name in one]

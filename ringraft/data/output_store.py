@@ -19,7 +19,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, Point, Position, Update, kept_ranges, tail_start
+from ringraft.data.output import (
+    HEAD_BYTES,
+    METRICS_BYTES_MAX,
+    SERIES_MAX,
+    Point,
+    Position,
+    Update,
+    kept_ranges,
+    tail_start,
+)
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +62,15 @@ CREATE TABLE IF NOT EXISTS cursors (node_id TEXT PRIMARY KEY, store_id TEXT NOT 
 OWN: Final = ""
 """The key of the row in ``cursors`` that holds this store's own id and its change counter."""
 COLUMNS: Final = "id, work_id, created_at, token, node_id, rank, size, points, is_closed, strides, updated_s, seq"
+LAST_POINTS: Final = f"""
+WITH series (n) AS (VALUES {", ".join(f"({number})" for number in range(SERIES_MAX))})
+SELECT work_id, created_at, text FROM streams CROSS JOIN series CROSS JOIN points
+WHERE work_id IN ({{}}) AND rank = 0 AND n <= length(strides) - length(replace(strides, ',', ''))
+AND stream = id AND points.series = n
+AND place = (SELECT max(place) FROM points AS last WHERE last.stream = id AND last.series = n)
+ORDER BY token, number
+"""
+"""Costs two index lookups for each series, whatever its length. ``strides`` has one number for each series."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +263,13 @@ class OutputStore:
         points = [Point(*row) for row in self._select(query, stream.id, start.points)] if with_points else []
         data = b"".join(parts)
         return stream, Update(work_id, token, stream.node_id, stream.rank, start, end, data, points, stream.strides)
+
+    def last_points(self, work_ids: Sequence[str]) -> dict[tuple[str, str], list[str]]:
+        """The last point of each series and attempt, oldest first, by the item's id in lower case and creation time."""
+        found: dict[tuple[str, str], list[str]] = {}
+        for work_id, created_at, text in self._select(LAST_POINTS.format(", ".join("?" * len(work_ids))), *work_ids):
+            found.setdefault((work_id, created_at), []).append(text)
+        return found
 
     def points(self, streams: Sequence[Stream]) -> list[list[Point]]:
         """Return each stream's points, downsampled to fit ``CURVE_POINTS_MAX`` and ``CURVE_BYTES_MAX`` in total."""

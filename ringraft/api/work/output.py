@@ -26,9 +26,9 @@ from ringraft.api.work.routes import ITEM_ID, find_item
 from ringraft.api.work.worker_log import FOLLOW_S_MAX, TEXT_TYPE, local_log, worker_log
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import Boolean, Field, Integer, Number
+from ringraft.base.schema import Boolean, Field, Integer, Number, String
 from ringraft.data import curve
-from ringraft.data.output import Position, with_gap_marked
+from ringraft.data.output import POINT_BYTES_MAX, Position, with_gap_marked
 from ringraft.data.output_store import Stream
 from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
 
@@ -211,9 +211,16 @@ async def metrics(call: Call) -> Reply:
     if (attempt := _chosen(call, item, found)) is not None and "attempt" in call.query:
         found = [attempt]
     streams = [one.streams[rank] for one in found if rank in one.streams]
-    points = await sync.on_disk(lambda: curve.join(sync.store.points(streams)))
-    x = next(filter(None, map(curve.x_field, points)), None)
-    return Reply({"items": points, "x": x, "total": sum(stream.position.points for stream in streams)})
+
+    def read() -> dict[str, Any]:
+        points = curve.join(sync.store.points(streams))
+        if "name" in call.query:
+            points = curve.only(points, call.query["name"])
+        x = next(filter(None, map(curve.x_field, points)), None)
+        total = sum(stream.position.points for stream in streams)
+        return {"items": points, "x": x, "total": total, "diverged": curve.divergences(points)}
+
+    return Reply(await sync.on_disk(read))
 
 
 def routes() -> list[Route]:
@@ -244,8 +251,11 @@ def routes() -> list[Route]:
                               {"attempt": 1, "attempts": 1, "token": 8192, "node_id": "w1", "state": "RUNNING",
                                "text": "game 1 of 1000\n", "next_offset": 15, "is_complete": False})]),
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
-              query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank},
+              query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank,
+                     "name": Field(String(POINT_BYTES_MAX, 1), "Only this metric.")},
+              doc="`diverged` has an entry for each metric whose last value is NaN or infinite: the first such "
+                  "`value` after the last finite one, and its step `at` in the field `x`.",
               answers=[Answer(200, "The points, their step field `x`, and their number before downsampling.",
-                              shape({"items": array(MAP), "x": ANY, "total": COUNT}),
-                              {"items": [{"step": 10, "loss": 0.4}], "x": "step", "total": 1})]),
+                              shape({"items": array(MAP), "x": ANY, "total": COUNT, "diverged": MAP}),
+                              {"items": [{"step": 10, "loss": 0.4}], "x": "step", "total": 1, "diverged": {}})]),
     ]  # fmt: skip

@@ -1,0 +1,231 @@
+"""``GET /work/compare``: items side by side, with their parameters, results and last metrics.
+
+The table is built for each request, from this voter's state, archive and stored metrics. The databases are read in
+batches on their own threads, and the rest runs on the event loop in time slices.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from ringraft.api.server.bodies import WORK_TYPE_ALIASES
+from ringraft.api.server.query import PAGE_DEFAULT
+from ringraft.api.server.responses import COUNT, COUNTS, MAP, TEXT, TEXT_OR_NULL, array, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.work.output_sync import OUTPUT_SYNC
+from ringraft.api.work.routes import FILTERS
+from ringraft.archive.retired import bodies, newest_keys
+from ringraft.archive.row import item_of
+from ringraft.archive.store import ArchiveBusy
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.run_config import RUN_TYPE
+from ringraft.base.schema import ID, NAME, Array, Boolean, Field, Integer, String
+from ringraft.base.timeslice import in_slices
+from ringraft.data.comparison import fields
+from ringraft.data.comparison.order import UnknownColumn, default_order, order_of, rank, unsigned
+from ringraft.data.comparison.table import FIXED, Builder, Kind, Table
+from ringraft.state.model import WorkState
+from ringraft.state.records import Item
+from ringraft.state.training import unpacked, unpacked_map
+from ringraft.state.view import rfc3339
+
+ROWS_MAX: Final = 50_000
+"""The most items in a table. Of a larger group, such as that of an endless loop, the newest are compared."""
+IDS_MAX: Final = 100
+"""So many ids fit in a URL."""
+PAGE_BYTES_MAX: Final = 16 << 20
+BATCH_ITEMS: Final = 250
+BATCH_BYTES_MAX: Final = 64 << 20
+"""More than a batch of items has at the default ``queue.payload_bytes_max``."""
+WAITING_MAX: Final = 8
+"""One table is built at a time, which bounds the memory. So many requests may wait for their turn."""
+SLICE_MS: Final = 4
+ERROR_CHARS_MAX: Final = 200
+
+
+class Comparisons:
+    """The handler of ``/work/compare``."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+        self._waiting = 0
+
+    async def __call__(self, call: Call) -> Reply:
+        if ("group" in call.query) == ("ids" in call.query):
+            raise Problem("invalid_field", "give either group or ids")
+        if self._waiting > WAITING_MAX:
+            raise Problem("rate_limited", f"{WAITING_MAX} comparisons are waiting on this node; try again shortly")
+        self._waiting += 1
+        try:
+            await asyncio.gather(call.node.replica.wait_archived(), call.request.app[OUTPUT_SYNC].refresh())
+            async with self._turn:
+                return await _page(call, *await _table(call))
+        except ArchiveBusy as error:
+            raise Problem("rate_limited", str(error)) from None
+        finally:
+            self._waiting -= 1
+
+
+async def _keys(call: Call) -> list[str]:
+    """The ids to compare, in lower case and oldest first. There is one too many if some are left out."""
+    if "ids" in call.query:
+        return list(dict.fromkeys(work_id.lower() for work_id in call.query["ids"]))
+    # The state is read first, so that an item that is retired meanwhile is found in the archive.
+    recent = call.node.replica.machine.tables.indexes.groups.get(call.query["group"], {}).copy()
+    archived = await call.node.archive.read(partial(newest_keys, group=call.query["group"], limit=ROWS_MAX + 1))
+    return [*(key for key in reversed(archived) if key not in recent), *recent][-ROWS_MAX - 1 :]
+
+
+async def _table(call: Call) -> tuple[Table, list[str]]:
+    """The table, and a sentence for each way in which it is incomplete."""
+    keys, notes = await _keys(call), []
+    if len(keys) > ROWS_MAX:
+        del keys[0]
+        notes.append(f"only the newest {ROWS_MAX:,} items of the group are compared")
+    if call.node.archive.is_lacking:
+        notes.append(f"rows may be missing: {call.service.node_id} is still copying older items from other voters")
+    builder, sync = Builder(len(keys), unsigned(call.query.get("sort", ""))), call.request.app[OUTPUT_SYNC]
+    for start in range(0, len(keys), BATCH_ITEMS):
+        batch = keys[start : start + BATCH_ITEMS]
+        items = await _items(call, batch)
+        try:
+            points = await sync.on_disk(sync.store.last_points, batch)
+        except Problem as problem:
+            points = {}
+            notes.append(f"metrics are missing: {problem}")
+        await in_slices(_add(builder, items, points), call.node.clock, SLICE_MS)
+    if not builder.table.work_ids:
+        of_type = f" of the type {call.query['work_type']}" if "work_type" in call.query else ""
+        where = f" in group {call.query['group']}" if "group" in call.query else " among these ids"
+        raise Problem("not_found", f"there are no items{of_type}{where}")
+    await in_slices(builder.finish(), call.node.clock, SLICE_MS)
+    if builder.table.is_cut:
+        notes.append(
+            f"columns are left out: this table has room for {builder.columns_max} each of parameters, results and "
+            "metrics; to see another one, sort by it"
+        )
+    return builder.table, list(dict.fromkeys(notes))
+
+
+async def _items(call: Call, keys: Sequence[str]) -> list[Item]:
+    """The items that match the query, from the state or else from the archive."""
+    query, recent = call.query, call.node.replica.machine.tables.items
+    found = {key: item for key in keys if (item := recent.get(key)) is not None}
+
+    def unpack(packed: list[bytes]) -> Iterator[None]:
+        for item in map(item_of, packed):
+            found[item.spec.id] = item
+            yield
+
+    missing = [key for key in keys if key not in found]
+    while missing:
+        read = partial(bodies, keys=missing, bytes_max=BATCH_BYTES_MAX, only_retryable=False)
+        packed, count = await call.node.archive.read(read)
+        await in_slices(unpack(packed), call.node.clock, SLICE_MS)
+        missing = missing[count:]
+    if unknown := [work_id for work_id in query.get("ids", ()) if work_id.lower() not in found]:
+        raise Problem("not_found", f"there is no item {unknown[0]}")
+    group, work_type = query.get("group"), WORK_TYPE_ALIASES.get(query.get("work_type", ""), query.get("work_type"))
+    items = (found[key] for key in keys if key in found)
+    return [one for one in items if group in (None, one.spec.new.group) and work_type in (None, one.spec.new.work_type)]
+
+
+def _add(builder: Builder, items: Sequence[Item], points: Mapping[tuple[str, str], list[str]]) -> Iterator[None]:
+    for item in items:
+        spec, is_run = item.spec, item.spec.new.work_type == RUN_TYPE
+        config = unpacked_map(spec.new.config)
+        parameters = fields.run_parameters(config) if is_run else fields.config_parameters(config)
+        results = {} if item.end is None else fields.numbers(unpacked(item.end.result))
+        metrics: dict[str, fields.Cell] = {}
+        for text in points.get((spec.id, rfc3339(spec.created_wall_ms)), ()) if points else ():
+            metrics |= fields.numbers(msgspec.json.decode(text))
+        error = item.error.partition("\n")[0][:ERROR_CHARS_MAX] if item.error else None
+        parameters = {"work_type": spec.new.work_type} | parameters
+        builder.add(spec.work_id, item.state.value, error, parameters, results, metrics, is_text=is_run)
+        yield
+
+
+async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
+    query, offset = call.query, int(call.query.get("cursor", 0))
+    try:
+        order = order_of(table, query["sort"]) if "sort" in query else default_order(table)
+    except UnknownColumn as error:
+        raise Problem("invalid_field", f"sort: {error}") from None
+    rows = [row for row, state in enumerate(table.states) if query.get("state", state) == state]
+    if "diverged" in query:
+        rows = [row for row in rows if (row in table.diverged) == query["diverged"]]
+    if order is not None:
+        await in_slices(rank(table, order, rows), call.node.clock, SLICE_MS)
+    encoded: list[msgspec.Raw] = []
+
+    def encode() -> Iterator[None]:
+        size = 0
+        for row in rows[offset : offset + query.get("limit", PAGE_DEFAULT)]:
+            encoded.append(msgspec.Raw(msgspec.json.encode(table.row(row))))
+            if (size := size + len(encoded[-1])) > PAGE_BYTES_MAX:
+                return
+            yield
+
+    await in_slices(encode(), call.node.clock, SLICE_MS)
+    by_state, end = Counter(table.states), offset + len(encoded)
+    answer = {
+        "columns": [{"name": one.name, "kind": one.kind, "better": one.better} for one in table.columns],
+        "sort": order and str(order),
+        "total": len(rows),
+        "by_state": {state.value: by_state[state] for state in WorkState if state in by_state},
+        "diverged": len(table.diverged),
+        "metrics": table.curves,
+        "notes": notes,
+        "items": encoded,
+        "next_cursor": str(end) if end < len(rows) else None,
+    }
+    return Reply(msgspec.json.encode(answer))
+
+
+def routes() -> list[Route]:
+    query = {
+        "group": Field(NAME, "Compare the items of this group."),
+        "ids": Field(Array(ID, IDS_MAX, 1), "Compare these items instead."),
+        "work_type": FILTERS["work_type"],
+        "state": FILTERS["state"],
+        "diverged": Field(Boolean(), "true: only the rows that diverged; false: only the others."),
+        "sort": Field(
+            String(2 * fields.NAME_CHARS_MAX, 1),
+            "A column for lowest first, or `-` and a column for highest first. Default: the best row first.",
+        ),
+        "limit": Field(Integer(1, ROWS_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
+        "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "`next_cursor` from the previous page."),
+    }
+    column = shape({"name": TEXT, "kind": enum(*Kind), "better": TEXT_OR_NULL})
+    found = shape(
+        {
+            "columns": array(column), "sort": TEXT_OR_NULL, "total": COUNT, "by_state": COUNTS, "diverged": COUNT,
+            "metrics": array(TEXT), "notes": array(TEXT), "items": array(MAP), "next_cursor": TEXT_OR_NULL,
+        }
+    )  # fmt: skip
+    example: dict[str, Any] = {
+        "columns": [{"name": "lr", "kind": "param", "better": None},
+                    {"name": "loss", "kind": "result", "better": "lower"}],
+        "sort": "loss", "total": 2, "by_state": {"COMPLETED": 2}, "diverged": 1, "metrics": ["loss"], "notes": [],
+        "items": [{"work_id": "s-1", "state": "COMPLETED", "lr": 0.01, "loss": 0.2, "diverged": False, "error": None}],
+        "next_cursor": "1",
+    }  # fmt: skip
+    return [
+        Route(
+            "GET", "/work/compare", Comparisons(), (Role.READER,), "Compare items' parameters and results", "work",
+            answers=[Answer(200, "A page of the table.", found, example)], query=query, consistency=Consistency.STALE,
+            problems=("not_found", "rate_limited"),
+            doc=f"A row has the fields {', '.join(f'`{name}`' for name in FIXED)}, and one for each of the `columns`: "
+                "the parameters that vary, the numbers in the results, and the last value of each metric. "
+                "NaN and the infinities are strings, and sort after all numbers in both directions. "
+                "`total` counts the rows that match `state` and `diverged`; the other counts ignore these two. "
+                "`metrics` names the curves, and `notes` says what is left out. Archived items are included.",
+        )
+    ]  # fmt: skip
