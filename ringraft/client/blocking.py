@@ -52,6 +52,8 @@ class SyncQueue:
     attempts = _blocking(Queue.attempts)
     logs = _blocking(Queue.logs)
     metrics = _blocking(Queue.metrics)
+    metrics_many = _blocking(Queue.metrics_many)
+    compare = _blocking(Queue.compare)
     put_file = _blocking(Queue.put_file)
     get_file = _blocking(Queue.get_file)
     download = _blocking(Queue.download)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Unpack
 
 from ringraft.base.rows import Commas
-from ringraft.client import artifacts, batches, output, runs, transfer
+from ringraft.client import artifacts, batches, comparison, output, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
 from ringraft.client.transfer import Progress
@@ -145,6 +146,35 @@ class Queue:
         """Return the metric points of one attempt, or by default those of all attempts as one series."""
         answer = await self.client.get(f"/work/item/{work_id}/metrics", params=output.selection(attempt, rank))
         return list(answer["items"])
+
+    async def metrics_many(
+        self, work_ids: Sequence[str] | None = None, *, group: str | None = None, sort: str | None = None,
+        limit: int | None = None, progress: Progress | None = None,
+    ) -> dict[str, list[dict[str, Any]]]:  # fmt: skip
+        """Return the metric points of several items by their ids, or those of a group in the order of ``compare``.
+
+        ``sort`` and ``limit`` choose among a group's items. ``progress`` is called with the items read and the total.
+        """
+        if group is not None or not work_ids or isinstance(work_ids, str):
+            work_ids = [row["work_id"] for row in await self.compare(group, work_ids=work_ids, sort=sort, limit=limit)]
+        answers = await comparison.read_metrics(self.client, work_ids, {}, progress)
+        return {work_id: answer["items"] for work_id, answer in answers.items()}
+
+    async def compare(
+        self, group: str | None = None, *, work_ids: Sequence[str] | None = None, sort: str | None = None,
+        state: str | None = None, limit: int | None = None,
+    ) -> list[dict[str, Any]]:  # fmt: skip
+        """Return the rows of ``ringraft work compare``: each item's parameters, results and last metrics.
+
+        ``sort`` is a column for lowest first, or ``-`` and a column for highest first; by default the best row comes
+        first. Failed items follow the others. NaN, which is a float here, and None come last. A row also has
+        ``work_id``, ``state``, ``diverged`` and ``error``. Warns with ``warnings`` if rows or columns are left out.
+        """
+        query = comparison.chosen(group, work_ids) | {"sort": sort, "state": state}
+        table = await comparison.read_table(self.client, query, limit)
+        for note in table["notes"]:
+            warnings.warn(note, stacklevel=2)
+        return comparison.with_floats(table)
 
     async def put_file(self, path: str | Path, *, progress: Progress | None = None) -> str:
         """Upload a file and return its SHA-256 once other nodes have copies. An interrupted upload resumes.

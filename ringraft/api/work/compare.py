@@ -144,10 +144,10 @@ def _add(builder: Builder, items: Sequence[Item], points: Mapping[tuple[str, str
         parameters = fields.run_parameters(config) if is_run else fields.config_parameters(config)
         results = {} if item.end is None else fields.numbers(unpacked(item.end.result))
         metrics: dict[str, fields.Cell] = {}
-        for text in points.get((spec.id, rfc3339(spec.created_wall_ms)), ()) if points else ():
+        for text in points.get((spec.id, str(rfc3339(spec.created_wall_ms))), ()) if points else ():
             metrics |= fields.numbers(msgspec.json.decode(text))
         error = item.error.partition("\n")[0][:ERROR_CHARS_MAX] if item.error else None
-        parameters = {"work_type": spec.new.work_type} | parameters
+        parameters = {"work_type": spec.new.work_type, **parameters}
         builder.add(spec.work_id, item.state.value, error, parameters, results, metrics, is_text=is_run)
         yield
 

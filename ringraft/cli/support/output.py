@@ -44,6 +44,8 @@ class OutputFormat(StrEnum):
     YAML = "yaml"
     ID = "id"
     """The first column only, for use as the arguments of another command."""
+    CSV = "csv"
+    """Only for the commands that are marked ``with_csv``."""
 
 
 @dataclass(slots=True)
@@ -68,6 +70,12 @@ def output_format() -> OutputFormat:
     return output_options().format
 
 
+def with_csv(function: Command) -> Command:
+    """Mark a command that can print ``-o csv``. Put it below the decorator that adds the output options."""
+    vars(function)["has_csv"] = True
+    return function
+
+
 def with_output_options(function: Command) -> Command:
     """Add ``-o``, ``--json`` and ``--no-header``. ``function`` receives ``as_json``: true for JSON and for YAML."""
 
@@ -80,9 +88,12 @@ def with_output_options(function: Command) -> Command:
         chosen.has_headings = not no_header and chosen.format is not OutputFormat.ID
         return function(as_json=chosen.is_document, **given)
 
+    has_csv = "has_csv" in vars(function)
+    formats = [one.value for one in OutputFormat if has_csv or one is not OutputFormat.CSV]
     output_option = click.option(
-        "-o", "--output", type=click.Choice([one.value for one in OutputFormat]), metavar="FORMAT",
-        help="table (default), wide (nothing hidden or shortened), id (first column only), json or yaml.",
+        "-o", "--output", type=click.Choice(formats), metavar="FORMAT",
+        help="table (default), wide (nothing hidden or shortened), id (first column only), "
+             f"{'csv, ' * has_csv}json or yaml.",
     )  # fmt: skip
     json_option = click.option("--json", "is_json", is_flag=True, help="Same as -o json.")
     header_option = click.option("--no-header", is_flag=True, help="Omit table headings.")

@@ -25,7 +25,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringraft.cli.support.output import (
     OutputFormat,
@@ -54,6 +54,20 @@ STATE_COLOURS = {
 }
 
 
+class Heading(NamedTuple):
+    """A heading with its markers apart, for a name that comes from users and may contain such characters."""
+
+    text: str
+    markers: str = ""
+
+    @classmethod
+    def of(cls, spec: str | Heading) -> Heading:
+        if isinstance(spec, Heading):
+            return spec
+        text = spec.lstrip("+!?").rstrip("#~")
+        return cls(text, spec.replace(text, "", 1))
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class _Column:
     heading: str
@@ -77,33 +91,34 @@ class _Column:
 class Table:
     """A table that the rich library can print. ``None`` is shown as ``-``, and a boolean as ``yes`` or ``no``."""
 
-    def __init__(self, columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+    def __init__(self, columns: Sequence[str | Heading], rows: Iterable[Sequence[Any]]) -> None:
         options = output_options()
         self._has_headings = options.has_headings
         self._rows = list(rows)
         shown = [0] if options.format is OutputFormat.ID else range(len(columns))
+        headings = list(map(Heading.of, columns))
         self._columns = [
-            self._column(columns[index], index)
+            self._column(headings[index], index)
             for index in shown
-            if options.format is OutputFormat.WIDE or not columns[index].startswith("+")
+            if options.format is OutputFormat.WIDE or "+" not in headings[index].markers
         ]
 
     def __len__(self) -> int:
         return len(self._rows)
 
-    def _column(self, spec: str, index: int) -> _Column:
+    def _column(self, spec: Heading, index: int) -> _Column:
         from rich.cells import cell_len
 
-        heading = spec.lstrip("+!?").rstrip("#~")
-        cells = [_cell(row[index], is_text=spec.endswith("~")) for row in self._rows]
+        heading = escape_controls(spec.text)
+        cells = [_cell(row[index], is_text="~" in spec.markers) for row in self._rows]
         return _Column(
             heading,
             cells,
             width=max(map(cell_len, [heading, *cells])),
-            is_number=spec.endswith("#"),
-            is_text=spec.endswith("~"),
-            is_required=index == 0 or heading == "STATE" or spec.startswith("!"),
-            is_minor=spec.startswith("?"),
+            is_number="#" in spec.markers,
+            is_text="~" in spec.markers,
+            is_required=index == 0 or heading == "STATE" or "!" in spec.markers,
+            is_minor="?" in spec.markers,
         )
 
     def _fit(self, width: int) -> dict[_Column, int]:
@@ -170,7 +185,7 @@ def _pad(text: str, column: _Column, width: int) -> str:
     return " " * spare + text if column.is_number else text + " " * spare
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, empty: str | None = None) -> None:
+def print_table(columns: Sequence[str | Heading], rows: Iterable[Sequence[Any]], *, empty: str | None = None) -> None:
     """Print a table on stdout. If there are no rows, a terminal gets the message ``empty`` instead."""
     table = Table(columns, rows)
     if not table and empty is not None and is_terminal():

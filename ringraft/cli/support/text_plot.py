@@ -1,48 +1,96 @@
-"""Draws one curve in a terminal. Braille characters give each cell 2 by 4 dots.
+"""Draws curves in a terminal. Braille characters give each cell 2 by 4 dots.
 
-Terminal plotting libraries bring colours, legends and global state that one curve does not need.
+Terminal plotting libraries bring global state and dependencies that a few curves do not need.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Callable, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from rich.text import Text
 
 ROWS: Final = 10
 BRAILLE: Final = 0x2800
 DOTS: Final = ((0x01, 0x02, 0x04, 0x40), (0x08, 0x10, 0x20, 0x80))
 """The bit of each dot of a cell, by column and row."""
+COLOURS: Final = ("cyan", "yellow", "green", "magenta", "blue", "default")
+CURVES_MAX: Final = 26
+"""Each of several curves has a letter, so that they can be told apart without colours."""
 
 
-def text_plot(points: Sequence[tuple[float, float]], x_name: str, columns: int) -> list[str]:
-    """The lines of a plot of finite (x, y) points, with labelled axes. Empty without points."""
-    if not points:
+class Curve(NamedTuple):
+    """Finite (x, y) points, and the x from which the values are not finite."""
+
+    points: Sequence[tuple[float, float]]
+    diverged_at: float | None = None
+
+
+def marker(number: int) -> Text:
+    """The letter of a curve, in its colour."""
+    from rich.text import Text
+
+    return Text.assemble((chr(ord("A") + number), f"bold {COLOURS[number % len(COLOURS)]}"))
+
+
+def text_plot(curves: Sequence[Curve], x_name: str, columns: int, *, is_log: bool = False) -> list[Text]:
+    """The lines of a plot with labelled axes. Empty without points. With ``is_log``, every y must be positive.
+
+    A cross on the x axis marks where a curve diverged. Such a curve does not stretch the y axis of the others.
+    """
+    from rich.text import Text
+
+    sound = [curve for curve in curves if curve.points and curve.diverged_at is None] or curves
+    if not (ys := [y for curve in sound for _, y in curve.points]):
         return []
-    xs, ys = [x for x, _ in points], [y for _, y in points]
+    crosses = [curve.diverged_at for curve in curves if curve.diverged_at is not None]
+    xs = [x for curve in curves for x, _ in curve.points] + crosses
     labels = {0: f"{max(ys):.4g}", ROWS - 1: f"{min(ys):.4g}"}
     margin = max(map(len, labels.values()))
     width = max(20, columns - margin - 3)
-    dots = list(zip(_scaled(xs, 2 * width), (4 * ROWS - 1 - y for y in _scaled(ys, 4 * ROWS)), strict=True))
-    cells = [[0] * width for _ in range(ROWS)]
-    for (x0, y0), (x1, y1) in pairwise([dots[0], *dots]):
-        steps = max(abs(x1 - x0), abs(y1 - y0), 1)
-        for step in range(steps + 1):
-            x, y = round(x0 + (x1 - x0) * step / steps), round(y0 + (y1 - y0) * step / steps)
-            cells[y // 4][x // 2] |= DOTS[x % 2][y % 4]
-    lines = []
-    for number, row in enumerate(cells):
-        drawn = "".join(chr(BRAILLE + cell) if cell else " " for cell in row).rstrip()
-        lines.append(f"{labels.get(number, ''):>{margin}} {'┤' if number in labels else '│'}{drawn}")
+    height: Callable[[float], float] = math.log if is_log else float
+    across, up = _scale(min(xs), max(xs), 2 * width), _scale(height(min(ys)), height(max(ys)), 4 * ROWS)
+    cells = _cells([[(across(x), 4 * ROWS - 1 - up(height(y))) for x, y in one.points] for one in curves], width)
+    lines = [
+        Text.assemble(f"{labels.get(number, ''):>{margin}} {'┤' if number in labels else '│'}", *row)
+        for number, row in enumerate(cells)
+    ]
+    for line in lines:
+        line.rstrip()
+    crossed = {across(x) // 2 for x in crosses}
+    axis = Text.assemble(f"{'':{margin}} └", *(("x", "bold red") if at in crossed else "─" for at in range(width)))
     first, last = f"{min(xs):.10g}", f"{max(xs):.10g}"
     x_labels = first + x_name.center(max(0, width - len(first) - len(last))) + last
-    return [*lines, f"{'':{margin}} └{'─' * width}", f"{'':{margin}}  {x_labels}"]
+    return [*lines, axis, Text(f"{'':{margin}}  {x_labels}")]
 
 
-def _scaled(values: Sequence[float], count: int) -> list[int]:
-    """Scale the values to dot positions from 0 to ``count - 1``.
+def _cells(curves: Sequence[Sequence[tuple[int, int]]], width: int) -> list[list[Text | str | tuple[str, str]]]:
+    """Join each curve's dots with lines. Where curves meet, a cell has the colour of the first."""
+    bits = [[0] * width for _ in range(ROWS)]
+    cells: list[list[Text | str | tuple[str, str]]] = [[" "] * width for _ in range(ROWS)]
+    for number, dots in reversed(list(enumerate(curves))):
+        colour = COLOURS[number % len(COLOURS)] if len(curves) > 1 else ""
+        for (x0, y0), (x1, y1) in pairwise([*dots[:1], *dots]):
+            steps = max(abs(x1 - x0), abs(y1 - y0), 1)
+            for step in range(steps + 1):
+                x, y = round(x0 + (x1 - x0) * step / steps), round(y0 + (y1 - y0) * step / steps)
+                bits[y // 4][x // 2] |= DOTS[x % 2][y % 4]
+                cells[y // 4][x // 2] = chr(BRAILLE + bits[y // 4][x // 2]), colour
+    lettered = set()
+    for number, dots in enumerate(curves if len(curves) > 1 else ()):
+        # The letter goes to the last point whose cell has none yet.
+        if free := next(((y // 4, x // 2) for x, y in reversed(dots) if (y // 4, x // 2) not in lettered), None):
+            lettered.add(free)
+            cells[free[0]][free[1]] = marker(number)
+    return cells
 
-    They are halved first, so their range cannot overflow.
-    """
-    low, high = min(values) / 2, max(values) / 2
-    return [round((value / 2 - low) / (high - low) * (count - 1)) if high > low else count // 2 for value in values]
+
+def _scale(low: float, high: float, count: int) -> Callable[[float], int]:
+    """Map values to dot positions from 0 to ``count - 1``. They are halved first, so their range cannot overflow."""
+    span = high / 2 - low / 2
+    if span <= 0:
+        return lambda value: count // 2
+    return lambda value: round((min(max(value, low), high) / 2 - low / 2) / span * (count - 1))

@@ -12,6 +12,7 @@ from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural, print_json
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.work import from_file
+from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.warnings import warn_of_missing_models
@@ -85,7 +86,8 @@ async def add(
         echo_err(f"added {work_ids[0] if len(work_ids) == 1 else plural(len(work_ids), 'item')}, waiting")
         async with items.explaining_delay(client, work_ids):
             found = [await items.wait_final(client, work_id) for work_id in work_ids]
-    items.print_outcomes(found, as_json=target.as_json)
+    if not await print_if_comparable(target, found):
+        items.print_outcomes(found, as_json=target.as_json)
     return items.exit_code_of(found)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
@@ -34,7 +35,9 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import arrays, policy
 from ringraft.cli.work.add import add
-from ringraft.cli.work.output import logs, metrics
+from ringraft.cli.work.compare import compare, print_if_comparable
+from ringraft.cli.work.metrics import metrics
+from ringraft.cli.work.output import logs
 
 NO_WORKER_CODES = frozenset({"NoMatchingWorker", "Unsatisfiable"})
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
@@ -48,6 +51,7 @@ SECTIONS = {
         "show",
         "logs",
         "metrics",
+        "compare",
         "why",
         "wait",
         "watch",
@@ -76,6 +80,7 @@ def work() -> None:
 work.add_command(add)
 work.add_command(logs)
 work.add_command(metrics)
+work.add_command(compare)
 work.add_command(transfer.download)
 work.add_command(policy.pause)
 work.add_command(reset_queue)
@@ -164,6 +169,8 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
             arrays.print_arrays(groups)
         if len(found) == limit and is_terminal():
             echo_err(f"showing the first {plural(limit, 'item')}; use --limit for more")
+        if "group" in params and len(found) > 1 and is_terminal() and not quiet:
+            echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(params['group'])}")
     return ExitCode.OK
 
 
@@ -292,7 +299,8 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
                     found = await wait_all(client, group, full_ids, progress)
             else:
                 found = [await items.wait_final(client, work_id) for work_id in full_ids]
-    items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
+    if quiet or not await print_if_comparable(target, found):
+        items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
     return items.exit_code_of(found)
 
 

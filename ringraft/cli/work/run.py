@@ -31,6 +31,7 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.work import from_file
+from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
 
@@ -114,7 +115,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     if target.as_json:
         print_json({"group": job.group, "items": found} | ({} if download is None else {"files": files}))
     else:
-        _print_outcome(job, found, is_followed=follow)
+        await _print_outcome(target, job, found, is_followed=follow)
     return items.exit_code_of(found)
 
 
@@ -248,17 +249,20 @@ async def _download(queue: Queue, job: Job, found: list[items.Item], to: Path) -
     return [str(artifact.path) for artifact in saved]
 
 
-def _print_outcome(job: Job, found: list[items.Item], *, is_followed: bool) -> None:
+async def _print_outcome(target: Target, job: Job, found: list[items.Item], *, is_followed: bool) -> None:
     """Print the results of the job's items.
 
     After ``--follow`` only stderr is used, so stdout has just the programs' output.
     """
     failed = [item for item in found if item["state"] != "COMPLETED"]
-    if not is_followed and len(found) <= ROWS_SHOWN:
+    is_compared = not is_followed and await print_if_comparable(target, found)
+    if not is_followed and not is_compared and len(found) <= ROWS_SHOWN:
         items.print_outcomes(found, as_json=False)
     else:
         for item in failed[:FAILURES_SHOWN]:
             echo_err(f"{item['work_id']} {item['state']}" + (f": {item['error']}" if item["error"] else ""))
-    if job.is_array:
+    if is_compared and failed:
+        echo_err(f"to try again: ringraft work retry {_selector(job)}")
+    elif job.is_array and not is_compared:
         counts = ", ".join(f"{count} {state}" for state, count in Counter(item["state"] for item in found).items())
         echo_err(f"{job.group}: {counts}" + (f"; to try again: ringraft work retry {_selector(job)}" if failed else ""))

@@ -25,10 +25,10 @@ def better(name: str) -> Direction | None:
     return "higher" if words.isdisjoint(LOWER) else "lower"
 
 
-def preference(name: str) -> tuple[bool, bool, int]:
+def preference(name: str) -> tuple[bool, bool, int, bool]:
     """A sort key that puts ``val_loss`` before ``loss``, that before ``policy_loss``, and ``train_loss`` last."""
     words = _words(name)
-    return words.isdisjoint(HELD_OUT), "train" in words, len(words)
+    return words.isdisjoint(HELD_OUT), "train" in words, len(words), "loss" not in words
 
 
 def _words(name: str) -> set[str]:

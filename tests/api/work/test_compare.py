@@ -102,7 +102,7 @@ async def test_a_name_that_is_taken_gets_its_kind_and_an_echoed_parameter_is_one
     )
     await report(api, "g0", {"lr": 0.001})
     found = await table(api)
-    assert names(found) == ["param.loss", "lr", "param.state", "clip", "result.error", "loss", "metric.lr"]
+    assert names(found) == ["param.loss", "lr", "param.state", "result.error", "loss", "clip", "metric.lr"]
     assert (found["sort"], found["diverged"]) == ("loss", 0)
     assert column(await table(api, sort="-param.lr"), "lr") == [0.2, 0.1]
     status, problem, _ = await api.get("/work/compare?group=g&sort=-los")

@@ -1,0 +1,36 @@
+"""``-o csv``: rows that a spreadsheet opens without running anything."""
+
+from __future__ import annotations
+
+import csv
+import re
+import sys
+import unicodedata
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from ringraft.cli.support.output import as_text, escape_controls, output_options
+
+FORMULA_STARTS: Final = ("=", "+", "-", "@")
+NEGATIVE: Final = re.compile(r"-([0-9]+|Infinity)")
+"""The negative numbers that the API sends as text."""
+AFTER_SEMICOLON: Final = re.compile(r"(?<=;)(?=[\s\"]*[-=+@\uff1d\uff0b\uff0d\uff20])")
+"""In some languages a spreadsheet splits lines at semicolons, so a cell may begin there."""
+
+
+def cell(value: Any) -> str:
+    """A value as a cell. Text that a spreadsheet would read as a formula gets an apostrophe before it."""
+    if not isinstance(value, str):
+        return "" if value is None else cell(as_text(value)) if isinstance(value, list | dict) else as_text(value)
+    text = AFTER_SEMICOLON.sub("'", escape_controls(value))
+    is_formula = unicodedata.normalize("NFKC", text).lstrip(' "').startswith(FORMULA_STARTS)
+    return f"'{text}" if is_formula and not NEGATIVE.fullmatch(text) else text
+
+
+def print_csv(headings: Sequence[str], rows: Iterable[Iterable[Any]]) -> None:
+    """Print a table on stdout. Numbers keep all their digits, and a missing value is an empty cell."""
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    if output_options().has_headings:
+        writer.writerow(map(cell, headings))
+    writer.writerows(map(cell, row) for row in rows)
+    sys.stdout.flush()

@@ -1,0 +1,220 @@
+"""``ringraft work metrics``: plots the metrics of one item, of several, or of the best of a group."""
+
+from __future__ import annotations
+
+import math
+import shutil
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.support import completion, items
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import (
+    OutputFormat,
+    count_bar,
+    echo,
+    echo_err,
+    escape_controls,
+    output_format,
+    plural,
+    print_json,
+    stdout_console,
+    with_csv,
+)
+from ringraft.cli.support.text_plot import CURVES_MAX, Curve, marker, text_plot
+from ringraft.cli.work import compare
+from ringraft.cli.work.output import RANK
+from ringraft.client import ApiError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+PLOTS_MAX = 12
+PLOT_COLUMNS_MAX = 120
+GROUP_CURVES = 5
+"""A terminal has too few dots to tell more curves apart."""
+
+Answers = dict[str, dict[str, Any]]
+"""The answer of ``GET /work/item/{id}/metrics`` for each id."""
+
+
+@click.command()
+@click.argument("words", nargs=-1, metavar="[WORK_ID]… [NAME]…", shell_complete=completion.work_ids)
+@click.option("--group", help="The first items of this group, in the order of work compare.")
+@compare.SORT
+@click.option(
+    "--limit", type=click.IntRange(1), help=f"How many items of the group. Default: {GROUP_CURVES} in a plot, else all."
+)
+@click.option("--log", "is_log", is_flag=True, help="Use a logarithmic scale.")
+@click.option("--attempt", type=click.IntRange(1), metavar="N", help="Only the Nth attempt; default all.")
+@RANK
+@cluster_command
+@with_csv
+async def metrics(
+    target: Target, words: tuple[str, ...], group: str | None, sort: str | None, limit: int | None, is_log: bool,
+    attempt: int | None, rank: int,
+) -> int:  # fmt: skip
+    """Plot the metrics that items' programs have written.
+
+    Each numeric field, or each NAME, gets a plot with one curve for each item. A program appends JSON lines such as
+    {"step": 10, "loss": 0.4} to the file named by RINGRAFT_METRICS_FILE.
+
+    \b
+    Examples:
+      ringraft work metrics train-1
+      ringraft work metrics train-1 train-2 loss --log
+      ringraft work metrics --group sweep loss -o csv
+    """
+    from ringraft.client.comparison import read_metrics
+    from ringraft.client.output import selection
+
+    if group is None and (not words or sort or limit):
+        raise click.UsageError("--sort and --limit need --group" if words else "give work ids or --group")
+    is_plot = not target.as_json and output_format() is not OutputFormat.CSV
+    params, names = selection(attempt, rank), list(words)
+    async with target.client() as client:
+        if group is None:
+            answers, names = await _named(client, words, params)
+        else:
+            table = await compare.read(client, group, (), {"sort": sort}, limit or (GROUP_CURVES if is_plot else None))
+            with count_bar("reading") as progress:
+                answers = await read_metrics(client, [row["work_id"] for row in table["items"]], params, progress)
+            if is_plot:
+                _announce(table)
+    subject = f"group {group}" if group else ", ".join(answers)
+    known = _names(answers.values())
+    for name in names:
+        if name not in known:
+            also = "" if group else ", and no item has that id"
+            detail = f"{subject} has no metric {name!r}{also}; it has: {', '.join(known) or 'none'}"
+            raise CommandFailed(ExitCode.NOT_FOUND, detail)
+    if is_plot:
+        _plot_all(answers, names, subject, is_log=is_log)
+    else:
+        _print_points({work_id: _only(one, names) for work_id, one in answers.items()}, is_group=group is not None)
+    return ExitCode.OK
+
+
+async def _named(client: Client, words: Sequence[str], params: Mapping[str, Any]) -> tuple[Answers, list[str]]:
+    """Tell the ids from the names. The first word is an id. Another is a name if an item has such a metric."""
+    from ringraft.base.schema import ID, Checker
+
+    answers: Answers = {}
+    names = []
+    for word in words:
+        if word in _names(answers.values()) or (answers and not Checker(ID).accepts(word)):
+            names.append(word)
+            continue
+        try:
+            work_id = (await items.read(client, word))["work_id"]
+        except ApiError as error:
+            if not answers or error.code != "not_found":
+                raise
+            names.append(word)
+        else:
+            answers[work_id] = await client.get(f"/work/item/{work_id}/metrics", params=params)
+    return answers, names
+
+
+def _announce(table: Mapping[str, Any]) -> None:
+    shown = len(table["items"])
+    if shown < table["total"]:
+        diverged = f"; {table['diverged']} of all diverged" if table["diverged"] else ""
+        echo_err(f"{shown} of {table['total']} items, {compare.describe_order(table)}{diverged}; --limit shows more")
+
+
+def _number(value: Any) -> float | None:
+    """Return a metric value as a float, or None if it is not numeric. The API sends NaN and infinity as strings."""
+    return float(value) if type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity") else None
+
+
+def _names(answers: Iterable[Mapping[str, Any]]) -> dict[str, None]:
+    points = (point for answer in answers for point in answer["items"])
+    return dict.fromkeys(name for point in points for name, value in point.items() if _number(value) is not None)
+
+
+def _only(answer: dict[str, Any], names: Sequence[str]) -> dict[str, Any]:
+    if not names:
+        return answer
+    chosen = [point for point in answer["items"] if point.keys() & names]
+    kept = (answer["x"], *names)
+    return answer | {"items": [{key: value for key, value in one.items() if key in kept} for one in chosen]}
+
+
+def _print_points(answers: Answers, *, is_group: bool) -> None:
+    if output_format() is OutputFormat.CSV:
+        from ringraft.cli.support.spreadsheet import print_csv
+
+        points = [(work_id, point) for work_id, answer in answers.items() for point in answer["items"]]
+        names = list(dict.fromkeys(name for _, point in points for name in point))
+        print_csv(["work_id", *names], ([work_id, *map(point.get, names)] for work_id, point in points))
+    elif len(answers) == 1 and not is_group:
+        print_json(*answers.values())
+    else:
+        print_json({"items": [{"work_id": work_id, **answer} for work_id, answer in answers.items()]})
+
+
+def _plot_all(answers: Answers, names: Sequence[str], subject: str, *, is_log: bool) -> None:
+    if len(answers) > CURVES_MAX:
+        raise click.UsageError(f"a plot has at most {CURVES_MAX} curves, not {len(answers)}; -o csv prints any number")
+    known, steps = _names(answers.values()), {answer["x"] for answer in answers.values()}
+    shown = list(names) or [name for name in known if name not in steps] or list(known)
+    if not shown:
+        echo_err(f"{subject} has no metrics; a program can append JSON lines to $RINGRAFT_METRICS_FILE")
+    for name in shown[:PLOTS_MAX]:
+        _plot(name, answers, is_log=is_log)
+    if len(shown) > PLOTS_MAX:
+        echo_err(f"not shown: {', '.join(shown[PLOTS_MAX:])}; name them to plot them")
+
+
+def _plot(name: str, answers: Answers, *, is_log: bool) -> None:
+    found = {work_id: _points(name, answer) for work_id, answer in answers.items()}
+    title, width = escape_controls(name), max(map(len, answers))
+    if len(answers) > 1:
+        echo(title)
+    curves = []
+    for number, (work_id, (x_name, points)) in enumerate(found.items()):
+        diverged = answers[work_id].get("diverged", {}).get(name)
+        facts = _facts(points, diverged, is_log=is_log)
+        if len(answers) > 1:
+            stdout_console().print(marker(number).append(f" {work_id:<{width}}  {facts}"))
+        else:
+            echo(f"{title}: {facts}")
+        drawn = [(at, value) for at, value in points if math.isfinite(value) and (value > 0 or not is_log)]
+        curves.append(Curve(drawn, diverged["at"] if diverged and (diverged["x"] or "point") == x_name else None))
+    x_names = " or ".join(dict.fromkeys(x_name for x_name, points in found.values() if points))
+    columns = min(shutil.get_terminal_size().columns, PLOT_COLUMNS_MAX)
+    for line in text_plot(curves, x_names, columns, is_log=is_log):
+        stdout_console().print(line)
+    echo()
+
+
+def _points(name: str, answer: Mapping[str, Any]) -> tuple[str, list[tuple[float, float]]]:
+    """The name of the x axis, and the metric's points."""
+    x = answer["x"] or ""
+    rows = [(point.get(x), value) for point in answer["items"] if (value := _number(point.get(name))) is not None]
+    if all(type(at) in (int, float) for at, _ in rows):
+        return x, rows
+    return "point", [(number, value) for number, (_, value) in enumerate(rows, 1)]
+
+
+def _facts(points: Sequence[tuple[float, float]], diverged: Mapping[str, Any] | None, *, is_log: bool) -> str:
+    if not points:
+        return "no points"
+    finite = [value for _, value in points if math.isfinite(value)]
+    if diverged:
+        facts = [f"diverged, {diverged['value']} from {diverged['x'] or 'point'} {diverged['at']:.10g}"]
+        facts += [f"last finite {value:.6g}" for value in finite[-1:]]
+    else:
+        facts = [f"last {points[-1][1]:.6g}"]
+    if finite:
+        facts += [f"min {min(finite):.6g}"] + [f"max {max(finite):.6g}"] * (not diverged)
+    if len(finite) < len(points) and not diverged:
+        first = next(at for at, value in points if not math.isfinite(value))
+        facts.append(f"{plural(len(points) - len(finite), 'point')} not finite (the first at {first:.10g})")
+    if is_log and (hidden := sum(value <= 0 for value in finite)):
+        facts.append(f"{plural(hidden, 'point')} not positive")
+    return ", ".join(facts)

@@ -1,0 +1,79 @@
+"""Reads the table that compares items, and the metrics of several items."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from ringraft.client.cluster import Client
+from ringraft.client.errors import ApiError
+from ringraft.client.transfer import Progress
+
+ROWS_MAX: Final = 50_000
+IDS_MAX: Final = 100
+"""The most rows that the API compares, and the most that can be named by their ids."""
+READS_AT_ONCE: Final = 8
+NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+
+
+def chosen(group: str | None, work_ids: Sequence[str] | None) -> dict[str, str]:
+    """The query parameter that selects a group or items. Raises ValueError."""
+    if (group is None) == (not work_ids):
+        raise ValueError("give either work ids or a group")
+    if isinstance(work_ids, str):
+        raise ValueError(f"work_ids is a list; write [{work_ids!r}]")
+    if work_ids and len(work_ids) > IDS_MAX:
+        raise ValueError(f"{len(work_ids)} ids are given, the limit is {IDS_MAX}; compare their group instead")
+    return {"ids": ",".join(work_ids or ())} if group is None else {"group": group}
+
+
+async def read_table(client: Client, query: Mapping[str, str | None], limit: int | None) -> dict[str, Any]:
+    """The answer of ``GET /work/compare`` with the first ``limit`` rows, or all. None in ``query`` is left out."""
+    params = {name: value for name, value in query.items() if value is not None}
+    params["limit"] = str(ROWS_MAX if limit is None else min(limit, ROWS_MAX))
+    try:
+        table: dict[str, Any] = await client.get("/work/compare", params=params)
+    except ApiError as error:
+        if error.code == "not_found" and error.detail.startswith("unknown path"):
+            detail = "this node runs an earlier release, which cannot compare items; upgrade it, or ask another voter"
+            raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"}) from None
+        raise
+    rows = {row["work_id"]: row for row in table["items"]}
+    while (cursor := table.pop("next_cursor")) is not None and (limit is None or len(rows) < limit):
+        page = await client.get("/work/compare", params=params | {"cursor": cursor})
+        # Rows of a running sweep may move between two pages.
+        rows |= {row["work_id"]: row for row in page["items"]}
+        table["next_cursor"] = page["next_cursor"]
+    return table | {"items": list(rows.values())[:limit]}
+
+
+def with_floats(table: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """The table's rows, with the reported NaN and infinities as floats instead of strings."""
+    reported = [column["name"] for column in table["columns"] if column["kind"] != "param"]
+    return [
+        row | {name: float(row[name]) for name in reported if row.get(name) in NOT_FINITE} for row in table["items"]
+    ]
+
+
+async def read_metrics(
+    client: Client, work_ids: Sequence[str], params: Mapping[str, Any], progress: Progress | None = None
+) -> dict[str, dict[str, Any]]:
+    """The answer of ``GET /work/item/{id}/metrics`` for each id, in the order of the ids."""
+    found: dict[str, dict[str, Any]] = {}
+    waiting = iter(work_ids)
+
+    async def read_next() -> None:
+        for work_id in waiting:
+            found[work_id] = await client.get(f"/work/item/{work_id}/metrics", params=params)
+            if progress is not None:
+                progress(len(found), len(work_ids))
+
+    readers = [asyncio.create_task(read_next()) for _ in range(READS_AT_ONCE)]
+    try:
+        await asyncio.gather(*readers)
+    finally:
+        for reader in readers:
+            reader.cancel()
+        await asyncio.gather(*readers, return_exceptions=True)
+    return {work_id: found[work_id] for work_id in work_ids}
