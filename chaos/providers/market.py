@@ -1,0 +1,175 @@
+"""What both stand-ins share: the GPUs for rent, the rented machines and their processes, and the faults."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import random
+import secrets
+import signal
+import subprocess
+import sys
+import time
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from ringraft.pools.providers.rest import STAND_IN_KEY_PREFIX
+
+GPU_LIBRARY = Path(__file__).parent / "gpus"
+PASSED_VARIABLES = ("PATH", "LANG", "PIP_", "SSL_CERT_", "REQUESTS_CA_BUNDLE")
+"""Prefixes of the variables that a machine inherits, so that it finds Python and its package index."""
+
+
+class Model(NamedTuple):
+    """A GPU for rent."""
+
+    driver_name: str
+    vast_name: str
+    runpod_name: str
+    vram_gb: int
+    price: float
+    """Of one GPU for an hour, on the cheapest host."""
+
+
+MODELS = (
+    Model("NVIDIA GeForce RTX 3090", "RTX 3090", "RTX 3090", 24, 0.15),
+    Model("NVIDIA GeForce RTX 4090", "RTX 4090", "RTX 4090", 24, 0.30),
+    Model("NVIDIA GeForce RTX 5090", "RTX 5090", "RTX 5090", 32, 0.50),
+    Model("NVIDIA A100-SXM4-80GB", "A100 SXM4", "A100 SXM", 80, 1.00),
+    Model("NVIDIA H100 80GB HBM3", "H100 SXM", "H100 SXM", 80, 2.00),
+)
+
+
+class Fault(StrEnum):
+    """What goes wrong with one request. ``_AFTER`` means that the request has had its effect."""
+
+    HANG = "hang"
+    HANG_AFTER = "hang_after"
+    BAD_GATEWAY = "502"
+    BAD_GATEWAY_AFTER = "502_after"
+    DROP_AFTER = "drop_after"
+    """The connection is closed without an answer."""
+    EMPTY_AFTER = "empty_after"
+    """The answer is 200 with ``{}``."""
+    RATE_LIMIT = "429"
+    NO_CREDIT = "no_credit"
+    REDIRECT = "redirect"
+    IGNORE = "ignore"
+    """A deletion is acknowledged and not done."""
+
+
+RANDOM_FAULTS = (Fault.BAD_GATEWAY, Fault.BAD_GATEWAY_AFTER, Fault.DROP_AFTER, Fault.RATE_LIMIT)
+
+
+@dataclass
+class Rental:
+    """A rented machine."""
+
+    id: int
+    label: str
+    model: Model
+    gpu_count: int
+    price: float
+    """For an hour, without the disk."""
+    disk_gb: float = 8
+    image: str = ""
+    host: int = 0
+    is_stopped: bool = False
+    key: str = field(default_factory=lambda: secrets.token_hex(16))
+    """The key with which it may delete itself."""
+    made_s: float = field(default_factory=time.monotonic)
+    process: subprocess.Popen[bytes] | None = None
+
+
+class Market:
+    """One account at a provider. A test may change the attributes at any time."""
+
+    def __init__(self, directory: Path | None) -> None:
+        """Each machine gets a folder in ``directory``. Without one, machines run nothing."""
+        self.directory = directory
+        self.key = f"{STAND_IN_KEY_PREFIX}-{secrets.token_hex(16)}"
+        self.rentals: dict[int, Rental] = {}
+        self.history: list[Rental] = []
+        """Every machine that was ever made."""
+        self.peak = 0
+        """The most machines at one time."""
+        self.list_delay_s = 0.0
+        self.page_size = 25
+        self.price_factor = 1.0
+        self.surcharge = 0.0
+        """What a new machine is billed above its offer."""
+        self.is_sold_out = False
+        self.fault_rate = 0.0
+        self.random = random.Random(0)
+        self.environment: dict[str, str] = {}
+        """More variables of every machine."""
+        self._faults: defaultdict[str, deque[Fault | None]] = defaultdict(deque)
+        self._ids = itertools.count(7001)
+
+    def fail(self, call: str, *faults: Fault | None) -> None:
+        """Spoil the next requests of one kind: offers, create, list or delete. None lets one pass."""
+        self._faults[call].extend(faults)
+
+    def next_fault(self, call: str) -> Fault | None:
+        if self._faults[call]:
+            return self._faults[call].popleft()
+        return self.random.choice(RANDOM_FAULTS) if self.random.random() < self.fault_rate else None
+
+    def rent(self, label: str, model: Model = MODELS[1], gpu_count: int = 1, price: float = 0.3) -> Rental:
+        """Add a machine that runs nothing yet."""
+        rental = Rental(next(self._ids), label, model, gpu_count, price + self.surcharge)
+        self.rentals[rental.id] = rental
+        self.history.append(rental)
+        self.peak = max(self.peak, len(self.rentals))
+        return rental
+
+    def boot(self, rental: Rental, words: Sequence[str], variables: Mapping[str, str]) -> None:
+        """Run a machine's start command in a home directory of its own, with its output in ``output.log`` there."""
+        if self.directory is None:
+            return
+        home = self.directory / str(rental.id)
+        home.mkdir(parents=True)
+        environment = {name: value for name, value in os.environ.items() if name.startswith(PASSED_VARIABLES)}
+        environment |= {"HOME": str(home), **gpu_variables(rental.model, rental.gpu_count)}
+        environment["PATH"] = f"{Path(sys.executable).parent}:{environment.get('PATH', os.defpath)}"
+        with (home / "output.log").open("wb") as log:
+            rental.process = subprocess.Popen(
+                words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=home, start_new_session=True,
+                env={**environment, **self.environment, **variables},
+            )  # fmt: skip
+
+    def listed(self) -> list[Rental]:
+        return [one for one in list(self.rentals.values()) if time.monotonic() - one.made_s >= self.list_delay_s]
+
+    def stop(self, rental: Rental) -> None:
+        """Stop a machine without warning, as when it is outbid. It stays in the list."""
+        rental.is_stopped = True
+        process, rental.process = rental.process, None
+        if process is None or process.poll() is not None:
+            return
+        with contextlib.suppress(psutil.Error):
+            # A worker's programs have sessions of their own.
+            children = psutil.Process(process.pid).children(recursive=True)
+            os.killpg(process.pid, signal.SIGKILL)
+            for child in children:
+                with contextlib.suppress(psutil.Error):
+                    child.kill()
+        process.wait()
+
+    def remove(self, rental: Rental) -> None:
+        """Delete a machine, or lose it."""
+        self.rentals.pop(rental.id, None)
+        self.stop(rental)
+
+
+def gpu_variables(model: Model, count: int) -> dict[str, str]:
+    """The environment in which a worker finds these GPUs."""
+    return {"PYTHONPATH": str(GPU_LIBRARY), "STAND_IN_GPUS": json.dumps([[model.driver_name, model.vram_gb]] * count)}

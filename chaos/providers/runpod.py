@@ -1,0 +1,92 @@
+"""The routes of RunPod that ringraft calls."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from http import HTTPStatus
+from typing import Any
+
+from aiohttp import web
+
+from chaos.providers.market import MODELS, Market, Model, Rental
+
+CLOUD_FACTORS = {"secure": 1.3, "community": 1.0}
+GPUS_MAX = 8
+CUDA = (13, 0)
+
+
+class RunPodRoutes:
+    """A pod's id is its machine's number."""
+
+    def __init__(self, market: Market) -> None:
+        self.market = market
+        self.routes = [
+            ("offers", web.get("/v2/catalog/gpus", self.catalog)),
+            ("create", web.post("/v2/pods", self.create)),
+            ("list", web.get("/v2/pods", self.pods)),
+            ("delete", web.delete(r"/v2/pods/{id:\d+}", self.delete)),
+        ]
+
+    def refusal(self, call: str, status: int, text: str) -> web.Response:
+        body = {"title": HTTPStatus(status).phrase, "status": status, "detail": text}
+        headers = {"Retry-After": "2"} if status == 429 else {}
+        return web.json_response(body, status=status, headers=headers, content_type="application/problem+json")
+
+    def deleted(self) -> web.Response:
+        return web.Response(status=204)
+
+    async def catalog(self, request: web.Request) -> web.Response:
+        cuda = tuple(map(int, request.query.get("minCudaVersion", "0").split(".")))
+        stock = "NONE" if self.market.is_sold_out or cuda > CUDA else "HIGH"
+        gpus = [
+            {
+                "id": model.driver_name, "name": model.runpod_name, "pool": None, "manufacturer": "NVIDIA",
+                "memory": model.vram_gb, "secure": True, "community": True,
+                "price": {cloud: self._price(model, cloud) for cloud in CLOUD_FACTORS},
+                "maxCount": dict.fromkeys(CLOUD_FACTORS, GPUS_MAX),
+                **({"availability": stock} if "include" in request.query else {}),
+            }
+            for model in MODELS
+        ]  # fmt: skip
+        return web.json_response({"gpus": gpus})
+
+    async def create(self, request: web.Request) -> web.Response:
+        body = await request.json()
+        model = next((model for model in MODELS if model.driver_name == body["gpu"]["id"]), None)
+        if model is None or self.market.is_sold_out:
+            return self.refusal("create", 400, "no machine has this GPU free")
+        count = body["gpu"].get("count", 1)
+        price = count * self._price(model, body.get("cloud", "SECURE").lower())
+        rental = self.market.rent(body["name"], model, count, price)
+        rental.disk_gb, rental.image = body.get("disk", 20), body["image"]
+        text = body.get("args", "")
+        given = json.loads(text) if text.startswith("{") else {"cmd": shlex.split(text)}
+        # Like many images, this one has an entrypoint that ignores its arguments.
+        words = [*given.get("entrypoint", ["true"]), *given.get("cmd", [])]
+        self.market.boot(rental, words, {"RUNPOD_POD_ID": str(rental.id), "RUNPOD_API_KEY": rental.key})
+        return web.json_response(_pod(rental) | {"status": "PROVISIONING"}, status=201)
+
+    async def pods(self, request: web.Request) -> web.Response:
+        return web.json_response({"pods": [_pod(rental) for rental in self.market.listed()]})
+
+    async def delete(self, request: web.Request) -> web.Response:
+        rental = self.market.rentals.get(int(request.match_info["id"]))
+        if rental is None:
+            return self.refusal("delete", 404, "no such pod")
+        self.market.remove(rental)
+        return self.deleted()
+
+    def _price(self, model: Model, cloud: str) -> float:
+        return round(self.market.price_factor * CLOUD_FACTORS[cloud] * model.price, 6)
+
+
+def _pod(rental: Rental) -> dict[str, Any]:
+    return {
+        "id": str(rental.id), "name": rental.label, "status": "EXITED" if rental.is_stopped else "RUNNING",
+        "cost": 0.0 if rental.is_stopped else rental.price, "disk": int(rental.disk_gb), "image": rental.image,
+        "gpu": {"id": rental.model.driver_name, "count": rental.gpu_count}, "actions": ["terminate"], "args": "",
+        "mounts": {}, "ports": [], "env": {}, "registry": None, "cloud": "SECURE", "dataCenterId": None,
+        "cudaVersion": "13.0", "ssh": {"proxy": None, "direct": None}, "template": None, "locked": False,
+        "runtime": None, "createdAt": "2026-01-01T00:00:00Z", "startedAt": None, "globalNetworking": {"enabled": False},
+    }  # fmt: skip

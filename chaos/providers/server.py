@@ -1,0 +1,130 @@
+"""Serves a stand-in on loopback from a thread, checks keys, injects the faults and records what was said."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import threading
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from chaos.providers.market import Fault, Market
+from chaos.providers.runpod import RunPodRoutes
+from chaos.providers.vast import VastRoutes
+
+EXCHANGES_MAX = 10_000
+
+
+@dataclass
+class Exchange:
+    """A request, and the answer unless it was spoilt."""
+
+    call: str
+    method: str
+    route: str
+    query: Mapping[str, str]
+    body: Any
+    status: int | None = None
+    answer: Any = None
+
+
+class StandIn:
+    """A running stand-in."""
+
+    def __init__(self, provider: str, market: Market, key_file: Path) -> None:
+        self.provider, self.market, self.key_file = provider, market, key_file
+        self.url = ""
+        self.exchanges: list[Exchange] = []
+        self._api = VastRoutes(market) if provider == "vast" else RunPodRoutes(market)
+        self._calls = {route.handler: call for call, route in self._api.routes}
+
+    @property
+    def flags(self) -> list[str]:
+        """The flags that point a voter at it."""
+        key, url = (f"{self.provider}={value}" for value in (self.key_file, self.url))
+        return ["--set", f"scaling.credentials={key}", "--set", f"scaling.endpoints={url}"]
+
+    def count(self, call: str) -> int:
+        return sum(exchange.call == call for exchange in self.exchanges)
+
+    async def listen(self, port: int) -> web.AppRunner:
+        app = web.Application(middlewares=[self._serve])
+        app.add_routes(route for _, route in self._api.routes)
+        runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
+        await runner.setup()
+        await web.TCPSite(runner, "127.0.0.1", port).start()
+        self.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+        return runner
+
+    @web.middleware
+    async def _serve(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        call, resource = self._calls.get(request.match_info.handler, "other"), request.match_info.route.resource
+        route = resource.canonical if resource else request.path
+        exchange = Exchange(
+            call, request.method, route, dict(request.query), json.loads(await request.read() or "null")
+        )
+        self.exchanges = [*self.exchanges[-EXCHANGES_MAX:], exchange]
+        if not self._is_allowed(request, call):
+            answer: web.StreamResponse = self._api.refusal(call, 401, "the key is not valid")
+        elif (fault := self.market.next_fault(call)) is None:
+            answer = await handler(request)
+        elif fault in (Fault.RATE_LIMIT, Fault.NO_CREDIT):
+            status, text = (429, "too many requests") if fault is Fault.RATE_LIMIT else (402, "insufficient balance")
+            answer = self._api.refusal(call, status, text)
+        else:
+            if fault.endswith("_after"):
+                await handler(request)
+            return await self._spoilt(request, fault)
+        assert isinstance(answer, web.Response)
+        exchange.status, exchange.answer = answer.status, json.loads(answer.text or "null")
+        return answer
+
+    def _is_allowed(self, request: web.Request, call: str) -> bool:
+        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        own = self.market.rentals.get(int(request.match_info["id"])) if call == "delete" else None
+        return key == self.market.key or (own is not None and key == own.key)
+
+    async def _spoilt(self, request: web.Request, fault: Fault) -> web.Response:
+        match fault:
+            case Fault.HANG | Fault.HANG_AFTER:
+                await asyncio.Event().wait()
+            case Fault.DROP_AFTER if request.transport is not None:
+                request.transport.close()
+            case Fault.EMPTY_AFTER:
+                return web.json_response({})
+            case Fault.REDIRECT:
+                return web.Response(status=307, headers={"Location": f"{self.url}/elsewhere"})
+            case Fault.IGNORE:
+                return self._api.deleted()
+        return web.Response(status=502, text="<html>Bad Gateway</html>", content_type="text/html")
+
+
+@contextlib.contextmanager
+def stand_in(provider: str, directory: Path, *, boots: bool = True, port: int = 0) -> Iterator[StandIn]:
+    """Run a stand-in for ``vast`` or ``runpod``. Its machines end with it; without ``boots`` they run nothing."""
+    market = Market(directory / "machines" if boots else None)
+    directory.mkdir(parents=True, exist_ok=True)
+    server = StandIn(provider, market, directory / f"{provider}.key")
+    # Whoever has the key can run commands as this user.
+    server.key_file.touch(mode=0o600)
+    server.key_file.write_text(market.key + "\n")
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        thread = threading.Thread(target=loop.run_forever, name="stand-in", daemon=True)
+        thread.start()
+        try:
+            runner = asyncio.run_coroutine_threadsafe(server.listen(port), loop).result()
+            try:
+                yield server
+            finally:
+                asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result()
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            for rental in market.history:
+                market.stop(rental)
