@@ -106,7 +106,7 @@ async def test_a_name_that_is_taken_gets_its_kind_and_an_echoed_parameter_is_one
     assert (found["sort"], found["diverged"]) == ("loss", 0)
     assert column(await table(api, sort="-param.lr"), "lr") == [0.2, 0.1]
     status, problem, _ = await api.get("/work/compare?group=g&sort=-los")
-    assert status == 422 and "did you mean loss?" in problem["detail"] and "lr, param.loss," in problem["detail"]
+    assert status == 422 and "did you mean loss?" in problem["detail"] and "param.loss, lr," in problem["detail"]
 
 
 async def test_an_item_without_a_result_is_compared_by_its_last_metrics(api):
