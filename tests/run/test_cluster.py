@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -522,3 +523,32 @@ def test_every_rank_finds_the_shards_of_all_and_its_own_first(queue, tmp_path):
     """
     ran(queue, ["sh", "-c", "trap '' TERM;" + script], nodes=2)
     assert [(tmp_path / f"seen.{rank}").read_text() for rank in (0, 1)] == ["0 0 1\n", "1 0 1\n"]
+
+
+TENSORBOARD_PROGRAM = """
+import importlib, os, sys, time
+writer = importlib.import_module(sys.argv[1]).SummaryWriter()
+for step in range(3):
+    writer.add_scalar("train/loss", 1 / 2**step, step)
+writer.flush()
+while not os.path.exists(sys.argv[2]):
+    time.sleep(0.05)
+writer.add_scalar("train/loss", float("nan"), 3)
+writer.close()
+"""
+
+
+@pytest.mark.parametrize("module", ["tensorboardX", pytest.param("torch.utils.tensorboard", marks=pytest.mark.long)])
+def test_tensorboard_scalars_are_metrics_while_the_program_runs(cluster, queue, tmp_path, module):
+    python = sys.executable if module == "tensorboardX" else shutil.which("python3")
+    if module != "tensorboardX" and subprocess.run([python, "-c", f"import {module}"], check=False).returncode:
+        pytest.skip("the python3 on PATH has no torch or no tensorboard")
+    work_id = queue.run([python, "-c", TENSORBOARD_PROGRAM, module, str(tmp_path / "go")]).ids[0]
+
+    def losses():
+        return [point["train/loss"] for point in cluster.get("n1", f"/work/item/{work_id}/metrics").ok()["items"]]
+
+    eventually(lambda: losses() == [1, 0.5, 0.25], END_S)
+    (tmp_path / "go").touch()
+    assert cluster.final(work_id)["status"] == "completed"
+    assert losses() == [1, 0.5, 0.25, "NaN"]

@@ -8,6 +8,7 @@ import errno
 import logging
 import os
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -68,6 +69,7 @@ from ringraft.worker.reporting.logs import Logs
 from ringraft.worker.reporting.metrics import MetricsReader
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
+from ringraft.worker.reporting.tensorboard import EventFiles
 from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
 
 logger = logging.getLogger(__name__)
@@ -439,12 +441,16 @@ class Attempt:
     async def _spawn(self) -> None:
         self._services.staging.release_fetched()
         program = Program(self._executor, self._item, self._context, self._log, self._gpus)
+        self._spawned_wall_s = time.time()
         self._process = await program.start(self._services.processes, self._resolved.surroundings)
 
     async def _wait_for_exit(self) -> Exited:
         process, checkpoints, context = self._process, self._checkpoints, self._context
         assert process is not None
-        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor)
+        roots = [process.context.scratch, context.checkpoint_dir, *([context.output] if context.collects else [])]
+        roots += [] if self._trainer_state is None else [self._trainer_state.directory]
+        events = EventFiles(roots, context.uid, self._spawned_wall_s)
+        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events)
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)
@@ -459,6 +465,8 @@ class Attempt:
         self._services.gpus.end_loan(self.token)
         checkpoints.cancel_periodic()
         self._log.flush()
+        # Before artifacts are moved, and before a warm process writes the events of its next item.
+        await self._capture.finish_metrics()
         level = logging.DEBUG if self._is_short and not code else logging.INFO
         message = "the program ended action=run_ended work_id=%s token=%d code=%d"
         logger.log(level, message, self.work_id, self.token, code)
@@ -554,7 +562,6 @@ class Attempt:
     async def _report(self) -> None:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
         services, capture, verb = self._services, self._capture, self.state.outcome.verb
-        await capture.finish_metrics()
         self._close()
         if verb == "fail" and os.strerror(errno.ENOSPC) in self.state.outcome.body.get("error", ""):
             await asyncio.to_thread(services.cache.clear)

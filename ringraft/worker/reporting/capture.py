@@ -53,6 +53,7 @@ class Capture:
         self._is_closed = False
         self._metrics: MetricsReader | None = None
         self._warn: Callable[[str], None] | None = None
+        self._warned: set[str] = set()
         self._reading: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -66,7 +67,7 @@ class Capture:
         self._uploader.notice(self)
 
     def follow_metrics(self, reader: MetricsReader, warn: Callable[[str], None]) -> None:
-        """Read the program's metrics file until ``finish_metrics``. ``warn`` writes a line into the output."""
+        """Read the program's metrics until ``finish_metrics``. ``warn`` writes a line into the output."""
         self._metrics, self._warn = reader, warn
         self._timer = asyncio.get_running_loop().call_later(UPLOAD_S, self._poll_metrics, reader)
 
@@ -77,9 +78,10 @@ class Capture:
 
     async def _read_metrics(self, reader: MetricsReader, *, is_last: bool) -> None:
         await asyncio.to_thread(reader.read, is_last=is_last)
-        if reader.first_error is not None and self._warn is not None:
-            self._warn(f"ringraft: warning: a line of RINGRAFT_METRICS_FILE is ignored: {reader.first_error}")
-            self._warn = None
+        for warning in reader.warnings:
+            if warning not in self._warned and self._warn is not None:
+                self._warned.add(warning)
+                self._warn(f"ringraft: warning: {warning}")
         self._uploader.notice(self)
 
     def stop_following(self) -> None:
@@ -87,7 +89,7 @@ class Capture:
             self._timer.cancel()
 
     async def finish_metrics(self) -> None:
-        """Read the last lines of the metrics file. Call it before the attempt's output stream is closed."""
+        """Read the last metrics. Call it before the attempt's output stream is closed."""
         self.stop_following()
         if self._reading is not None:
             await self._reading

@@ -1,4 +1,4 @@
-"""Reads the metrics file of a running program and keeps a bounded, evenly downsampled set of its points."""
+"""Reads a running program's metrics file and event files, and keeps a bounded, evenly downsampled set of points."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from ringraft.data.output import (
 )
 from ringraft.data.store import NoSuchFile, open_plain
 from ringraft.worker.reporting.redaction import Redactor
+from ringraft.worker.reporting.tensorboard import TAGS_MAX, EventFiles
 
 READ_BYTES: Final = 1 << 16
 BACKLOG_BYTES_MAX: Final = 128 << 20
@@ -45,10 +46,13 @@ class _Series:
 
 
 class MetricsReader:
-    """Follows one metrics file. ``read`` blocks, and must not be called concurrently."""
+    """Follows the metrics of one attempt. ``read`` blocks, and must not be called concurrently."""
 
-    def __init__(self, path: Path, uid: int | None, redactor: Redactor) -> None:
+    def __init__(self, path: Path, uid: int | None, redactor: Redactor, events: EventFiles | None = None) -> None:
         self._path = path
+        self._events = events
+        self._own_names: set[str] = set()
+        """The metrics file's fields. A program that also writes them for TensorBoard has each only once."""
         self._uid = uid
         self._redactor = redactor
         self._offset = 0
@@ -61,8 +65,17 @@ class MetricsReader:
         self.first_error: str | None = None
         """The reason why the first ignored line was ignored."""
 
+    @property
+    def warnings(self) -> list[str]:
+        """The first fault of the metrics file, and that of the event files."""
+        own = self.first_error and f"a line of RINGRAFT_METRICS_FILE is ignored: {self.first_error}"
+        return [text for text in (own, self._events and self._events.first_error) if text]
+
     def has_new_data(self, *, is_last: bool) -> bool:
-        """Whether ``read`` would find new data. Costs one ``stat``."""
+        """Whether ``read`` may find new data. Quick enough for the event loop."""
+        return self._has_new_lines(is_last=is_last) or (self._events is not None and self._events.may_have_data())
+
+    def _has_new_lines(self, *, is_last: bool) -> bool:
         try:
             return os.lstat(self._path).st_size != self._offset or (is_last and bool(self._rest))
         except OSError:
@@ -70,14 +83,22 @@ class MetricsReader:
 
     def read(self, *, is_last: bool) -> None:
         """Parse the new lines and update ``sample``. With ``is_last``, the final line needs no line break."""
-        try:
-            with open_plain(self._path, self._uid) as file:
-                self._read_lines(file)
-        except (NoSuchFile, OSError) as error:
-            self.first_error = self.first_error or str(error)
+        total = self._total
+        if self._has_new_lines(is_last=is_last):
+            try:
+                with open_plain(self._path, self._uid) as file:
+                    self._read_lines(file)
+            except (NoSuchFile, OSError) as error:
+                self.first_error = self.first_error or str(error)
         if is_last:
-            self._add(self._rest)
+            self._add_line(self._rest)
             self._rest = b""
+        for scalars in () if self._events is None else self._events.read(is_last=is_last):
+            value = {name: one for name, one in scalars.items() if name == "step" or name not in self._own_names}
+            if len(value) > 1:
+                self._add(value)
+        if self._total == total:
+            return
         points = [point for series in self._series for point in series.points]
         for number, series in enumerate(self._series):
             if series.last is not None and (text := self._text(series.last[2])) is not None:
@@ -93,14 +114,14 @@ class MetricsReader:
             *lines, rest = (self._rest + block).split(b"\n")
             self._rest = rest[: POINT_BYTES_MAX + 1]
             for line in lines:
-                self._add(line)
+                self._add_line(line)
             if size - file.tell() > BACKLOG_BYTES_MAX:
                 file.seek(size - BACKLOG_BYTES_MAX)
                 file.readline(POINT_BYTES_MAX)
                 self._rest = b""
             self._offset = file.tell()
 
-    def _add(self, line: bytes) -> None:
+    def _add_line(self, line: bytes) -> None:
         if not (line := line.removeprefix(codecs.BOM_UTF8).strip()):
             return
         try:
@@ -108,6 +129,11 @@ class MetricsReader:
         except ValueError as error:
             self.first_error = self.first_error or str(error)
             return
+        if len(self._own_names) < TAGS_MAX:
+            self._own_names.update(value)
+        self._add(value)
+
+    def _add(self, value: dict[str, Any]) -> None:
         number = self._numbers.get(kind := frozenset(value), min(len(self._series), SERIES_MAX - 1))
         if number == len(self._series):
             self._numbers[kind] = number
