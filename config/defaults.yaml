@@ -184,6 +184,13 @@ worker:
 events:
   ring_size: 10000         # newest events kept in memory for /events; a reader that is further behind gets a "lost" marker
 
+notify:
+  dashboard_url: null      # the dashboard's address as your browser reaches it, for the links in messages; null: the leader's own
+  idle_s: 900              # GPUs with a node.cost_per_hour are told of after being idle for this long
+  stuck_s: 900             # a loop is told of after it could not go on for this long, for lack of a worker or a file
+  voter_down_s: 30         # a voter is told of after it has counted as down for this long
+  clear_s: 600             # a condition is told again only after it has been gone for this long
+
 data:
   copies: 3                # replicas of each file; made before its item completes if enough nodes take them, else later, and restored when a node is lost
   file_bytes_max: 17179869184 # 16 GiB; largest file

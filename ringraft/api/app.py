@@ -6,7 +6,7 @@ import asyncio
 
 from aiohttp import web
 
-from ringraft.api.admin import archive_sync, audit, backup, config, tokens
+from ringraft.api.admin import archive_sync, audit, backup, config, notify, tokens
 from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
 from ringraft.api.cluster import (
@@ -84,6 +84,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *admin.routes(),
         *config.routes(),
         *tokens.routes(),
+        *notify.routes(),
         *audit.routes(),
         *backup.routes(),
         *data.routes(),

@@ -44,6 +44,7 @@ SECTIONS = {
     "Automation": {
         "campaign": ("work.campaign:campaign", "Generate work items until a target is reached."),
         "schedule": ("work.schedule:schedule", "Add work items by cron or at an interval."),
+        "notify": ("cluster.notify:notify", "Send failures and results to chat, phone or mail."),
         "events": ("cluster.events:events", "Print cluster events or post them to a webhook."),
         "lock": ("work.lock:lock", "Run commands under cluster-wide locks."),
         "api": ("admin.api:api", "Send a request to any path of the REST API."),

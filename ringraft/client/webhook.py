@@ -57,13 +57,16 @@ class Webhook:
         self._sleep = sleep
         self._wall_s = wall_s
 
-    async def post(self, event: Mapping[str, Any]) -> bool:
+    async def post(self, event: Mapping[str, Any], link: str | None = None) -> bool:
         """Post an event from ``/events`` until it is accepted. Returns False when it was rejected too often.
 
-        Raises NotWanted. An event always has the same ``webhook-id``, on every retry and from every sender.
+        Raises NotWanted. An event always has the same ``webhook-id``, on every retry and from every sender. The
+        ``link`` may differ between senders, so the id does not depend on it.
         """
         body = json.dumps(event, separators=(",", ":")).encode()
         message_id = f"{event['seq']}-{hashlib.sha256(body).hexdigest()[:16]}"
+        if link is not None:
+            body = json.dumps({**event, "link": link}, separators=(",", ":")).encode()
         refusals = rounds = 0
         while True:
             status, wait_s = await self._post_once(message_id, body)

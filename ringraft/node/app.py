@@ -50,6 +50,7 @@ from ringraft.node.membership import MembershipContext, build_detection, build_m
 from ringraft.node.membership_mode import MembershipModeSelector
 from ringraft.node.modes import lease_of
 from ringraft.node.network import Network
+from ringraft.node.notifications import start_notifications
 from ringraft.node.object_store import open_store, start_store
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
 from ringraft.node.relay import build_outgoing, listening_at
@@ -423,6 +424,7 @@ class Node:
             self.voter.consensus.meter.report_to(self.metrics)
             self.voter.replica.listen(self._rates.applied)
             start_loops(self._app, self.loops)
+            start_notifications(self.voter, self._machines, self.settings, self.url, self.clock, self.loops)
             if self.objects is not None:
                 self.store_upkeep = start_store(
                     self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops

@@ -424,6 +424,17 @@ class EventSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class NotifySettings:
+    """The links in notifications, and how long a condition lasts before it is told. The leader's values apply."""
+
+    dashboard_url: Annotated[str, Shape.URL] | None
+    idle_s: Annotated[float, Range(1, YEAR_S)]
+    stuck_s: Annotated[float, Range(1, YEAR_S)]
+    voter_down_s: Annotated[float, Range(0, YEAR_S)]
+    clear_s: Annotated[float, Range(1, YEAR_S)]
+
+
+@dataclass(frozen=True, slots=True)
 class TracingSettings:
     """Export of trace spans to an OpenTelemetry collector."""
 
@@ -451,6 +462,7 @@ class Settings:
     http: HttpSettings
     worker: WorkerSettings
     events: EventSettings
+    notify: NotifySettings
     data: DataSettings
     backup: BackupSettings
     relay: RelaySettings

@@ -8,9 +8,10 @@ import { isRunning } from "./plans.js";
 const problem = (color, text, target) => ({ color, text, href: target });
 const names = (machines) => someOf(machines.map((machine) => machine.node_id));
 
-export function problems({ health, machines, work, quarantine, campaigns, files, plans }) {
+export function problems({ health, machines, work, quarantine, campaigns, files, plans, notify }) {
   const all = [
     ...clusterProblems(health).filter((one) => !(files?.store?.fault && one.text.endsWith(files.store.fault))),
+    ...loopProblems(plans.filter((plan) => plan.kind === "loop")),
     ...machineProblems(machines.items),
     ...queueProblems(work, quarantine?.items ?? []),
     ...campaigns
@@ -18,15 +19,22 @@ export function problems({ health, machines, work, quarantine, campaigns, files,
       .map((one) =>
         problem("amber", `Campaign ${one.campaign_id} is paused: ${one.why || one.error}`, href("campaigns")),
       ),
-    ...loopProblems(plans.filter((plan) => plan.kind === "loop")),
     ...(files ? fileProblems(files) : []),
+    ...(notify?.failing ?? []).map(({ id, waiting, error }) =>
+      problem(
+        "amber",
+        `The receiver ${id} gets no messages (${count(waiting)} waiting): ${error}. See "ringraft notify list".`,
+        href("cluster"),
+      ),
+    ),
   ];
   return all.filter(Boolean).sort((a, b) => (b.color === "red") - (a.color === "red"));
 }
 
 /** The loops that no worker can run, and the failed ones that no other loop has followed. */
 function loopProblems(loops) {
-  const isFollowed = (one) => loops.some((other) => other.config === one.config && other.created_at > one.created_at);
+  const isFollowed = (one) =>
+    loops.some((other) => other.config === one.config && other.created_at > (one.ended_at ?? one.created_at));
   return loops
     .filter((one) => one.why && (one.state === "failed" ? one.failed_item && !isFollowed(one) : isRunning(one)))
     .map(({ id, state, why }) =>

@@ -26,7 +26,7 @@ LOCAL_S = 1.0
 Stopping a node and starting an election must work without a leader, so they proceed without the entry.
 """
 
-HIDDEN = frozenset({"token", "secret", "sha256"})
+HIDDEN = frozenset({"token", "secret", "sha256", "url", "receiver"})
 
 
 def is_audited(route: Route) -> bool:

@@ -79,6 +79,11 @@ class ServedNode(Protocol):
     def identity(self) -> Identity: ...
 
     @property
+    def url(self) -> str:
+        """The URL at which other nodes reach this one."""
+        ...
+
+    @property
     def replica(self) -> Any: ...
 
     @property

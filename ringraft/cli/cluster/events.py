@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.base.credentials import read_credentials
+from ringraft.base.topics import link, page_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, echo_err, print_json
@@ -123,18 +125,35 @@ async def post(target: Target, url: str, secret_file: Path, position: Path | Non
     from ringraft.client.webhook import NotWanted
 
     wanted = frozenset((*types, LOST)) if types else None
+    dashboard_url = ""
     async with target.client() as client, aiohttp.ClientSession() as session:
         hook = _webhook(session, url, secret_file)
         try:
             async for page in _pages(client, _read_position(position)):
+                dashboard_url = dashboard_url or await _dashboard_url(client)
                 for event in page["items"]:
                     if wanted is None or event["type"] in wanted:
-                        await hook.post(event)
+                        await hook.post(event, _link(dashboard_url, event))
                         _write_position(position, event["seq"])
                 _write_position(position, page["next"])
         except NotWanted as end:
             echo_err(str(end))
     return ExitCode.OK
+
+
+async def _dashboard_url(client: Client) -> str:
+    """The start of links: the cluster's own, or else the first address, because release 0.2 has none."""
+    with suppress(ApiError, Unreachable):
+        return str((await client.get("/notify/status"))["dashboard_url"])
+    return client.addresses[0]
+
+
+def _link(dashboard_url: str, event: dict[str, Any]) -> str | None:
+    """The dashboard's page of the loop or item that an event is about."""
+    data = event["data"]
+    if data.get("loop_id"):
+        return link(dashboard_url, page_of("plan", "loop", data["loop_id"]))
+    return link(dashboard_url, page_of("item", data["work_id"])) if data.get("work_id") else None
 
 
 def _webhook(session: aiohttp.ClientSession, url: str, secret_file: Path) -> Webhook:

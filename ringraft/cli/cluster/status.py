@@ -77,6 +77,7 @@ async def collect(client: Client) -> Answer:
     own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
     seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
     loops = await _ask(client, cluster.get("url"), f"/loop/list?limit={LOOPS_READ}")
+    notify = await _ask(client, cluster.get("url"), "/notify/status")
     return seen | {
         "failed_checks": [
             {"node_id": row["node_id"], **check}
@@ -85,6 +86,7 @@ async def collect(client: Client) -> Answer:
             if not check["ok"]
         ],
         "loops": loops["items"] if loops else [],
+        "failing_receivers": notify["failing"] if notify else [],
         "file_problems": await file_problems(client, cluster) or [],
     }
 

@@ -70,7 +70,9 @@ def health(seen: Answer) -> tuple[str, str]:
     if cause:
         return "degraded", cause
     unchecked = f"; {UNCHECKED['detail']}" if UNCHECKED in seen.get("file_problems", ()) else ""
-    return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive{unchecked}"
+    dead = [loop["id"] for loop in _dead_loops(seen.get("loops", ()))]
+    stopped = f"; {names(dead)} failed" if dead else ""
+    return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive{unchecked}{stopped}"
 
 
 def _out_of_service(seen: Answer) -> list[Answer]:
@@ -101,25 +103,38 @@ def view(seen: Answer) -> RenderableType:
     of_files = (one for one in seen.get("file_problems", ()) if one != UNCHECKED)
     parts += [Text(escape_controls(f"files: {one['detail']}; {one['fix']}")) for one in of_files]
     parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
+    parts += [Text(_receiver_problem(one), "yellow") for one in seen.get("failing_receivers", ())[:DEMANDS_SHOWN]]
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
         parts += ["", Table(("WHEN#", "!EVENT", "DETAIL~"), map(_event, newest))]
     return Group(*parts)
 
 
-def _loop_problems(loops: Sequence[Answer]) -> Iterator[Text]:
-    """A line for each loop that no worker can run, and for each failed one that no other loop has followed."""
+def _dead_loops(loops: Sequence[Answer]) -> Iterator[Answer]:
+    """The failed loops that no other loop has followed."""
 
     def line_of(loop: Answer) -> list[Any]:
         return [loop.get(key) for key in ("board_type", "num_players", "name")]
 
     for loop in loops:
-        is_followed = any(line_of(one) == line_of(loop) and one["created_at"] > loop["created_at"] for one in loops)
-        whole = f"ringraft loop status {loop['id']}"
-        if loop.get("failed_item") and not is_followed:
-            yield Text(_shortened(f"{loop['id']} failed: {escape_controls(loop['why'])}", whole), "red")
-        elif loop.get("why") and loop["state"] in ("running", "pending"):
-            yield Text(_shortened(f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}", whole), "yellow")
+        later = (one for one in loops if one["created_at"] > (loop.get("ended_at") or loop["created_at"]))
+        if loop.get("failed_item") and not any(line_of(one) == line_of(loop) for one in later):
+            yield loop
+
+
+def _loop_problems(loops: Sequence[Answer]) -> Iterator[Text]:
+    """A line for each loop that has died, and then for each that no worker can run."""
+    for loop in _dead_loops(loops):
+        line = f"{loop['id']} failed: {escape_controls(loop['why'])}"
+        yield Text(_shortened(line, f"ringraft loop status {loop['id']}"), "red")
+    for loop in loops:
+        if loop.get("why") and loop["state"] in ("running", "pending"):
+            line = f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}"
+            yield Text(_shortened(line, f"ringraft loop status {loop['id']}"), "yellow")
+
+
+def _receiver_problem(one: Answer) -> str:
+    return f"notify: {one['id']} gets no messages ({one['waiting']} waiting): {one['error']}; see ringraft notify list"
 
 
 def _shortened(line: str, whole: str) -> str:

@@ -19,6 +19,7 @@ from ringraft.state.decide.file import TRAINING, model_of, with_directory_model,
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
     check_token,
+    failed_event,
     history_with,
     item_event_data,
     lease_event_data,
@@ -242,7 +243,7 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     data["attempt"] = after.attempt
     faults, events = after_failure(tables, item, error, at)
     is_over = after.state is WorkState.FAILED
-    events.insert(0, ("WORK_FAILED" if is_over else "WORK_RETRY", data))
+    events.insert(0, failed_event(tables, after, data) if is_over else ("WORK_RETRY", data))
     answer = _FAILED if is_over else _retried(after.wake_wall_ms)
     return Decision(answer, effects.items, events + effects.events, records=effects.records | faults)
 

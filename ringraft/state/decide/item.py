@@ -11,6 +11,10 @@ from ringraft.state.scheduling.gang import member_with
 from ringraft.state.scheduling.policy import backoff_ms
 from ringraft.state.tables import EntryContext, PendingEvent, Tables
 
+FAILED_ERROR_SINCE = 7
+"""The command version from which ``WORK_FAILED`` has the error."""
+EVENT_ERROR_CHARS_MAX = 1200
+
 
 def item_event_data(spec: ItemSpec) -> dict[str, Any]:
     """The data of every event about an item."""
@@ -26,6 +30,21 @@ def lease_event_data(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
     if new.group is None:
         return {"work_id": spec.work_id, "work_type": new.work_type, "node_id": grant.node_id, "token": grant.token}
     return {**item_event_data(spec), "node_id": grant.node_id, "token": grant.token}
+
+
+def failed_event(tables: Tables, failed: Item, data: dict[str, Any]) -> PendingEvent:
+    """The event of an item that has become FAILED."""
+    if tables.version >= FAILED_ERROR_SINCE:
+        data = data | {"error": shortened(failed.error or "", EVENT_ERROR_CHARS_MAX)}
+    return "WORK_FAILED", data
+
+
+def shortened(text: str, chars_max: int) -> str:
+    """Cut out the middle of a long text, because a traceback has its cause at the end."""
+    if len(text) <= chars_max:
+        return text
+    head = chars_max // 3
+    return f"{text[:head]} … {text[head + 3 - chars_max :]}"
 
 
 def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkState | None]) -> WorkState:

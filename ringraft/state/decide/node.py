@@ -12,7 +12,7 @@ from typing import Any
 from ringraft.state import commands as ops
 from ringraft.state.decide import enrolment, failing_workers, retries
 from ringraft.state.decide.cost import PRICE_MAX
-from ringraft.state.decide.item import lease_event_data, requeued
+from ringraft.state.decide.item import failed_event, lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
 from ringraft.state.matching import capabilities_fault
@@ -164,7 +164,7 @@ def _superseded(tables: Tables, item: Item, node_id: str, at: EntryContext) -> t
     after = retries.after_lost_machine(tables, item, at, "superseded", reason)
     events: list[PendingEvent] = [("WORK_RELEASED", data)]
     if after.state is WorkState.FAILED:
-        events.append(("WORK_FAILED", data))
+        events.append(failed_event(tables, after, data))
     return after, events
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import key_lifetime
+from ringraft.state.decide.item import shortened
 from ringraft.state.decide.promotion import PLAN_TYPE
 from ringraft.state.model import COMPLETED, LOOP_PREFIX, Done, Rejected, WorkState
 from ringraft.state.records import ConditionRecord, GroupTallyRecord, Item, NoticeRecord, ReceiverRecord
@@ -198,11 +199,3 @@ def _counted(tally: GroupTallyRecord, item: Item, step: int, at: EntryContext) -
     return replace(
         tally, failed=failed, errors=kept, failing_log_ms=since_ms if failed else None, changed_log_ms=at.log_ms
     )
-
-
-def shortened(text: str, chars_max: int) -> str:
-    """Cut out the middle of a long text, because a traceback has its cause at the end."""
-    if len(text) <= chars_max:
-        return text
-    head = chars_max // 3
-    return f"{text[:head]} … {text[head + 3 - chars_max :]}"

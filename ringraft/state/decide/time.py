@@ -12,6 +12,7 @@ from ringraft.state.decide.checkpoint import with_save_delay
 from ringraft.state.decide.failing_workers import Effects
 from ringraft.state.decide.item import (
     cancelled,
+    failed_event,
     item_event_data,
     lease_event_data,
     place,
@@ -90,7 +91,7 @@ def _end_overdue_lease(tables: Tables, item: Item, at: EntryContext) -> Decision
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
             effects = Effects(tables, at)
             after = with_save_delay(effects.fail(item, None if item.members else grant.node_id, "timeout", reason), at)
-            ended = _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
+            ended = _ended(tables, item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
             items, events = {**effects.items, **ended.items}, [*ended.events, *effects.events]
             return Decision(Done({}), items, events, records=effects.records)
     reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
@@ -98,7 +99,7 @@ def _end_overdue_lease(tables: Tables, item: Item, at: EntryContext) -> Decision
         after = retries.after_lost_machine(tables, item, at, "expired", reason)
     else:
         after = requeued(item, at, limits, "expired", reason)
-    return _ended(item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
+    return _ended(tables, item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
 
 
 def _expired_holder(item: Item, grant: Grant) -> str:
@@ -109,10 +110,10 @@ def _expired_holder(item: Item, grant: Grant) -> str:
     return grant.node_id
 
 
-def _ended(item: Item, after: Item, kind: str, data: dict[str, object]) -> Decision:
+def _ended(tables: Tables, item: Item, after: Item, kind: str, data: dict[str, object]) -> Decision:
     events: list[PendingEvent] = [(kind, data)]
     if after.state is WorkState.FAILED:
-        events.append(("WORK_FAILED", data))
+        events.append(failed_event(tables, after, data))
     return Decision(Done({}), {item.spec.id: after}, events)
 
 

@@ -55,7 +55,7 @@ export async function load({ params }) {
     const config = params.game || configs[0];
     return { configs, progress: config ? await optional(get("training/progress", { config, ...span })) : null };
   };
-  const [training, machines, failures, work, history, quarantine, campaigns, plans, files] = await Promise.all([
+  const [training, machines, failures, work, history, quarantine, campaigns, plans, files, notify] = await Promise.all([
     loadTraining(),
     get("machines", span),
     get("work/failures", { ...span, limit: ERRORS_SHOWN }),
@@ -66,8 +66,10 @@ export async function load({ params }) {
     listPlans(),
     // Only the leader knows the state of the files. Without a leader, the request would wait.
     session.health?.leader_id ? optional(get("sync/status", { timeout_s: 1 })) : null,
+    optional(get("notify/status")),
   ]);
-  return { ...training, machines, failures, work, history, quarantine, campaigns: campaigns.items, plans, files };
+  const loaded = { machines, failures, work, history, quarantine, plans, files, notify };
+  return { ...training, ...loaded, campaigns: campaigns.items };
 }
 
 export function view(data, { params }) {

@@ -1,0 +1,200 @@
+"""Routes that add, list, remove and test the receivers of notifications.
+
+A URL is a credential. It arrives in a request's body, and leaves only in the list for an administrator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from typing import Any
+
+from ringraft.api.server.forward import Forwarded
+from ringraft.api.server.leader import ensure_fresh, submit
+from ringraft.api.server.responses import AT, COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, shape
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import Array, Boolean, Checker, Choice, Fault, Field, Object, String
+from ringraft.base.topics import DEFAULT_TOPICS, TOPICS, URL_CHARS_MAX, link
+from ringraft.consensus.base import ProposalError
+from ringraft.duties.notify import sending
+from ringraft.duties.notify.delivery import send_to
+from ringraft.duties.notify.sealing import Address, Seal
+from ringraft.state.commands import RecordDelivery, RemoveReceiver, SetReceiver
+from ringraft.state.decide.notice import waiting_for
+from ringraft.state.model import Command
+from ringraft.state.records import ReceiverRecord
+from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
+
+Body = dict[str, Any]
+
+ID_DIGITS = 6
+COMMIT_S = 1.0
+"""The part of a request's time that is kept for the write after Apprise has run."""
+TEST_TEXT = "This receiver works. It gets these topics: {}."
+
+URL = String(URL_CHARS_MAX, 1)
+ADD = Object(
+    {
+        "url": Field(URL, "An Apprise URL.", required=True),
+        "topics": Field(Array(Choice(TOPICS), 64, 1), "Default: all but `item_failed`."),
+    }
+)
+RECEIVER = "The receiver's id, or its URL."
+REMOVE = Object({"receiver": Field(URL, RECEIVER, required=True)})
+TEST = Object({"receiver": Field(URL, f"{RECEIVER} Default: all receivers.")})
+ADDED = Verb("notify/add", Role.ADMIN, True, False, Checker(ADD))
+REMOVED = Verb("notify/remove", Role.ADMIN, True, False, Checker(REMOVE))
+
+
+def _seal(call: Call) -> Seal:
+    return Seal(call.node.settings.auth.keys())
+
+
+def _tables(call: Call) -> Tables:
+    tables: Tables = call.node.replica.machine.tables
+    return tables
+
+
+def _dashboard_url(call: Call) -> str:
+    return call.node.settings.notify.dashboard_url or call.node.url
+
+
+def _find(call: Call, given: str) -> ReceiverRecord | None:
+    seal, receivers = _seal(call), _tables(call).receivers
+    by_url = (one for one in receivers.values() if (address := seal.open(one.sealed)) and address.url == given)
+    return receivers.get(given) or next(by_url, None)
+
+
+async def add(call: Call) -> Reply:
+    """Check a URL on the leader, and store it encrypted. Adding it again changes its topics."""
+    forwarded, url, seal = Forwarded("POST", "/notify/add", {}, call.body), call.body["url"].strip(), _seal(call)
+    if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+        return elsewhere
+    try:
+        masked = await sending.check(url, max(COMMIT_S, call.left_s() - COMMIT_S))
+    except sending.NotSent as refusal:
+        raise problem_from_faults([Fault("/url", str(refusal).removeprefix("the URL "))]) from None
+    except TimeoutError:
+        raise Problem("rate_limited", "the leader is too busy to check the URL in time; raise timeout_s") from None
+    known, digest = _find(call, url), seal.digest(url)
+    name = known.receiver_id if known else f"{re.split(r'[^a-z0-9]', masked)[0]}-{digest[:ID_DIGITS]}"
+    topics = tuple(one for one in TOPICS if one in (call.body.get("topics") or DEFAULT_TOPICS))
+    op = SetReceiver(name, seal.close(Address(url, masked)), topics, call.principal.name)
+    # The idempotency key's record has a plain hash of the body, against which a password could be guessed.
+    outcome = await submit(call, call.command(ADDED, op, {"url": digest, "topics": topics}), forwarded)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def remove(call: Call) -> Reply:
+    forwarded, given = Forwarded("POST", "/notify/remove", {}, call.body), call.body["receiver"]
+    if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+        return elsewhere
+    known = _find(call, given)
+    op = RemoveReceiver(known.receiver_id if known else "")
+    outcome = await submit(call, call.command(REMOVED, op, {"receiver": _seal(call).digest(given)}), forwarded)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def send_test(call: Call) -> Reply:
+    """Send a message from the leader now, and report each receiver's outcome."""
+    forwarded = Forwarded("POST", "/notify/test", {}, call.body)
+    if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+        return elsewhere
+    receivers = list(_tables(call).receivers.values())
+    if given := call.body.get("receiver"):
+        receivers = list(filter(None, [_find(call, given)]))
+        if not receivers:
+            raise Problem("not_found", "there is no such receiver: see ringraft notify list")
+    return Reply({"items": await asyncio.gather(*(_test_one(call, one) for one in receivers))})
+
+
+async def _test_one(call: Call, one: ReceiverRecord) -> Body:
+    part = ("Test message from ringraft", TEST_TEXT.format(", ".join(one.topics)), link(_dashboard_url(call), ""))
+    error = await send_to(one, _seal(call), [part], "info", max(COMMIT_S, call.left_s() - 2 * COMMIT_S))
+    with suppress(ProposalError):
+        op = RecordDelivery(one.receiver_id, one.born, error=error)
+        await call.node.replica.submit(Command(op), deadline_s=COMMIT_S)
+    return {"id": one.receiver_id, "ok": not error, "error": error or None}
+
+
+async def receivers(call: Call) -> Reply:
+    tables, seal, rows = _tables(call), _seal(call), []
+    for name, one in sorted(tables.receivers.items()):
+        address = seal.open(one.sealed)
+        rows.append(
+            {
+                "id": name,
+                "url": address and (address.url if call.query.get("reveal") else address.masked),
+                "topics": list(one.topics),
+                "waiting": len(waiting_for(tables, one)),
+                "dropped": one.missed,
+                "delivered_at": rfc3339(one.delivered_wall_ms),
+                "error": one.error or None,
+                "failing_since": rfc3339(one.failing_wall_ms),
+                "created_at": rfc3339(one.created_wall_ms),
+                "by": one.by,
+            }
+        )
+    return Reply({"items": rows})
+
+
+async def status(call: Call) -> Reply:
+    """What every reader may know: the receivers that fail, and why."""
+    tables = _tables(call)
+    failing = [
+        {
+            "id": name,
+            "error": one.error,
+            "since": rfc3339(one.failing_wall_ms),
+            "waiting": len(waiting_for(tables, one)),
+        }
+        for name, one in sorted(tables.receivers.items())
+        if one.error
+    ]
+    return Reply({"receivers": len(tables.receivers), "failing": failing, "dashboard_url": _dashboard_url(call)})
+
+
+def routes() -> list[Route]:
+    name, admin, error = "json-4c1f09", (Role.ADMIN,), "the connection was refused"
+    row = {"id": TEXT, "url": TEXT_OR_NULL, "topics": array(TEXT), "waiting": COUNT, "dropped": COUNT,
+           **dict.fromkeys(("delivered_at", "error", "failing_since"), TEXT_OR_NULL), "created_at": TEXT,
+           "by": TEXT}  # fmt: skip
+    example = {"id": name, "url": "json://localhost:9000/…", "topics": ["loop_failed"], "waiting": 0, "dropped": 0,
+               "delivered_at": AT, "error": None, "failing_since": None, "created_at": AT, "by": "admin"}  # fmt: skip
+    failing = shape({"id": TEXT, "error": TEXT, "since": TEXT, "waiting": COUNT})
+    keyed = ("idempotency_mismatch", "queue_full", "upgrading")
+    return [
+        Route("GET", "/notify/list", receivers, admin, "List the receivers of notifications", "events",
+              answers=[Answer(200, "`url` is null if it was encrypted with another cluster secret.",
+                              shape({"items": array(shape(row))}), {"items": [example]})],
+              query={"reveal": Field(Boolean(), "Return the whole URLs, with their credentials.")},
+              consistency=Consistency.LINEARIZABLE),
+        Route("GET", "/notify/status", status, (Role.READER,), "List the receivers that fail", "events",
+              answers=[Answer(200, "`dashboard_url` is the start of the links in this node's messages.",
+                              shape({"receivers": COUNT, "failing": array(failing), "dashboard_url": TEXT}),
+                              {"receivers": 1, "failing": [{"id": name, "error": error, "since": AT, "waiting": 2}],
+                               "dashboard_url": "http://localhost:8770"})],
+              consistency=Consistency.STALE),
+        Route("POST", "/notify/add", add, admin, "Add a receiver of notifications", "events", writes=True, body=ADD,
+              answers=[Answer(200, "The receiver is stored. A URL that was known gets the new topics.",
+                              shape({"status": enum("added", "updated"), "id": TEXT, "topics": array(TEXT)}),
+                              {"status": "added", "id": name, "topics": ["loop_failed"]})],
+              problems=("conflict", "rate_limited", *keyed),
+              body_example={"url": "json://localhost:9000/hook", "topics": ["loop_failed"]}),
+        Route("POST", "/notify/remove", remove, admin, "Remove a receiver of notifications", "events", writes=True,
+              body=REMOVE,
+              answers=[Answer(200, "The receiver is removed.", shape({"status": enum("removed"), "id": TEXT}),
+                              {"status": "removed", "id": name})],
+              problems=("not_found", *keyed), body_example={"receiver": name}),
+        Route("POST", "/notify/test", send_test, admin, "Send a test message", "events", writes=True, body=TEST,
+              answers=[Answer(200, "The outcome for each receiver.",
+                              shape({"items": array(shape({"id": TEXT, "ok": FLAG, "error": TEXT_OR_NULL}))}),
+                              {"items": [{"id": name, "ok": False, "error": error}]})],
+              doc="A receiver must answer within the request's `timeout_s`. Each request sends again.",
+              problems=("not_found",), body_example={"receiver": name}),
+    ]  # fmt: skip

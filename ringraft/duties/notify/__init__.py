@@ -1,0 +1,1 @@
+"""Notifications: the leader turns what has happened into notices in the log, and delivers them through Apprise."""

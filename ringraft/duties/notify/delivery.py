@@ -1,0 +1,167 @@
+"""Delivers the notices in the log. The leader has one task for each receiver, so none waits for another.
+
+A delivery is recorded after the receiver has accepted it. A message is therefore never lost, and is repeated only if
+its acceptance does not get into the log: the leader fails in between, or the receiver's answer does not arrive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from ringraft.base.clock import Clock
+from ringraft.base.topics import link
+from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.duties.notify import sending
+from ringraft.duties.notify.sealing import Seal
+from ringraft.replica.replica import Replica
+from ringraft.state.commands import Op, RecordDelivery, ResealReceiver
+from ringraft.state.decide.notice import waiting_for
+from ringraft.state.model import Command
+from ringraft.state.records import NoticeRecord, ReceiverRecord
+from ringraft.state.view import rfc3339
+
+log = logging.getLogger(__name__)
+
+POLL_S: Final = 0.5
+PROPOSE_S: Final = 5.0
+GATHER_S: Final = 2.0
+"""The wait for further notices. A leader that is failing along with the work is gone before it begins to send."""
+PARTS_MAX: Final = 8
+"""The most notices in one message."""
+BURST: Final = 5
+BURST_S: Final = 300.0
+GAP_S: Final = 60.0
+"""After ``BURST`` messages within ``BURST_S``, a receiver gets one in this time."""
+RETRY_FIRST_S: Final = 2.0
+RETRY_MAX_S: Final = 900.0
+LATE_MS: Final = 300_000
+"""A notice that is older than this states its time."""
+UNREADABLE: Final = "its URL was encrypted with another cluster secret: remove it, and add it again"
+
+
+class Delivery:
+    def __init__(
+        self,
+        *,
+        replica: Replica,
+        consensus: Consensus,
+        seal: Seal,
+        dashboard_url: str,
+        clock: Clock,
+        leads: Callable[[], bool],
+    ) -> None:
+        self._replica = replica
+        self._consensus = consensus
+        self._seal = seal
+        self._dashboard_url = dashboard_url
+        self._clock = clock
+        self._leads = leads
+
+    async def run(self) -> None:
+        """Keep a task for each receiver while this node leads. Runs until it is cancelled."""
+        tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                receivers = self._replica.machine.tables.receivers
+                wanted = {(name, one.born) for name, one in receivers.items()} if receivers and self._leads() else set()
+                for key in tasks.keys() - wanted:
+                    tasks.pop(key).cancel()
+                for key in wanted - tasks.keys():
+                    tasks[key] = group.create_task(self._serve(key[0]), name="notify-receiver")
+                await asyncio.sleep(POLL_S)
+
+    async def _serve(self, name: str) -> None:
+        sent_s: deque[float] = deque(maxlen=BURST)
+        retry_s = RETRY_FIRST_S
+        while (receiver := self._receiver(name)) is not None:
+            await self._check_seal(receiver)
+            if not waiting_for(self._replica.machine.tables, receiver):
+                await asyncio.sleep(POLL_S)
+                continue
+            await asyncio.sleep(GATHER_S)
+            if not await self._deliver(name):
+                await self._back_off(name, retry_s)
+                retry_s = min(RETRY_MAX_S, 2 * retry_s)
+                continue
+            retry_s = RETRY_FIRST_S
+            sent_s.append(self._clock.monotonic_s())
+            if len(sent_s) == BURST and sent_s[-1] - sent_s[0] < BURST_S:
+                await asyncio.sleep(GAP_S)
+
+    def _receiver(self, name: str) -> ReceiverRecord | None:
+        return self._replica.machine.tables.receivers.get(name)
+
+    async def _check_seal(self, receiver: ReceiverRecord) -> None:
+        """Follow a rotation of the cluster secret, and report a URL that cannot be read before it is needed."""
+        name, address = receiver.receiver_id, self._seal.open(receiver.sealed)
+        if address is not None and not self._seal.is_current(receiver.sealed):
+            await self._commit(ResealReceiver(name, receiver.sealed, self._seal.close(address)))
+        if address is None and receiver.error != UNREADABLE:
+            await self._commit(RecordDelivery(name, receiver.born, error=UNREADABLE))
+
+    async def _back_off(self, name: str, wait_s: float) -> None:
+        """Wait, but not once a test has succeeded."""
+        until_s = self._clock.monotonic_s() + wait_s
+        while self._clock.monotonic_s() < until_s and (receiver := self._receiver(name)) is not None and receiver.error:
+            await self._check_seal(receiver)
+            await asyncio.sleep(POLL_S)
+
+    async def _deliver(self, name: str) -> bool:
+        """Send a receiver the oldest notices that wait for it. Returns whether it has accepted them."""
+        try:
+            # This applies what earlier leaders have recorded, and fails on a leader that has been replaced.
+            await self._consensus.read_barrier(deadline_s=PROPOSE_S)
+        except ProposalError:
+            return False
+        receiver = self._receiver(name)
+        notices = [] if receiver is None else waiting_for(self._replica.machine.tables, receiver)[:PARTS_MAX]
+        if receiver is None or not notices or not self._leads():
+            return False
+        kind = "success" if all(one.topic.endswith("_finished") for one in notices) else "failure"
+        if error := await send_to(receiver, self._seal, self._parts(receiver, notices), kind):
+            if error != receiver.error:
+                log.warning("a notification failed action=notify_failed receiver=%s reason=%r", name, error)
+                await self._commit(RecordDelivery(name, receiver.born, error=error))
+            return False
+        await self._commit(RecordDelivery(name, receiver.born, notices[-1].number))
+        log.info("sent a notification action=notified receiver=%s notices=%d", name, len(notices))
+        return True
+
+    def _parts(self, receiver: ReceiverRecord, notices: Sequence[NoticeRecord]) -> list[sending.Part]:
+        parts = []
+        for one in notices:
+            late = (
+                f"\nThis was at {rfc3339(one.at_wall_ms)}." if self._clock.wall_ms() - one.at_wall_ms > LATE_MS else ""
+            )
+            parts.append((one.title, one.text + late, link(self._dashboard_url, one.page)))
+        if receiver.missed:
+            text = f"{receiver.missed} older notices were dropped before they could be delivered."
+            parts.append(("Notices were dropped", text, link(self._dashboard_url, "")))
+        return parts
+
+    async def _commit(self, op: Op) -> None:
+        """Propose until the outcome is known. The task is cancelled if this node no longer leads."""
+        while True:
+            with suppress(ProposalError):
+                await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
+                return
+            await asyncio.sleep(POLL_S)
+
+
+async def send_to(
+    receiver: ReceiverRecord, seal: Seal, parts: Sequence[sending.Part], kind: str, limit_s: float = sending.SEND_S
+) -> str:
+    """Send one message. Returns why that failed, or an empty text."""
+    address = seal.open(receiver.sealed)
+    if address is None:
+        return UNREADABLE
+    try:
+        await sending.send(address.url, parts, kind, limit_s)
+    except sending.NotSent as failure:
+        return str(failure)
+    return ""

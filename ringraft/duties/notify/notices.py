@@ -1,0 +1,84 @@
+"""Writes the notices of groups and of lasting conditions to the log. It runs on every voter, and acts on the leader."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from ringraft.base.clock import Clock
+from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.duties.notify import groups
+from ringraft.duties.notify.conditions import Condition, notice_of
+from ringraft.replica.replica import Replica
+from ringraft.settings.tree import NotifySettings
+from ringraft.state.commands import ForgetNoticed, Op
+from ringraft.state.decide.notice import GROUPS_MAX
+from ringraft.state.model import Command
+from ringraft.state.tables import Tables
+
+log = logging.getLogger(__name__)
+
+POLL_S: Final = 1.0
+PROPOSE_S: Final = 5.0
+
+
+class Watch:
+    """Measures how long conditions have lasted, and how long told ones have been gone.
+
+    A new leader measures anew. That can delay a notice, but the log keeps it from repeating one.
+    """
+
+    def __init__(self, clear_s: float) -> None:
+        self._clear_s = clear_s
+        self._since_s: dict[str, float] = {}
+        self._gone_s: dict[str, float] = {}
+
+    def commands(self, tables: Tables, conditions: Iterable[Condition], now_s: float) -> Iterator[Op]:
+        wanted = {topic for one in tables.receivers.values() for topic in one.topics}
+        present = [one for one in conditions if one.topic in wanted]
+        self._since_s = {key: self._since_s.get(key, now_s) for one in present for key in one.keys}
+        self._gone_s = {key: self._gone_s.get(key, now_s) for key in tables.conditions if key not in self._since_s}
+        due: dict[str, list[Condition]] = {}
+        for one in present:
+            if one.keys[-1] not in tables.conditions and now_s - self._since_s[one.keys[-1]] >= one.after_s:
+                due.setdefault(one.topic, []).append(one)
+        yield from map(notice_of, due.values())
+        if over := tuple(key for key, since_s in self._gone_s.items() if now_s - since_s >= self._clear_s):
+            yield ForgetNoticed(over)
+
+
+class Notices:
+    def __init__(
+        self,
+        *,
+        replica: Replica,
+        consensus: Consensus,
+        conditions: Callable[[Tables], Iterable[Condition]],
+        settings: NotifySettings,
+        clock: Clock,
+        leads: Callable[[], bool],
+    ) -> None:
+        self._replica = replica
+        self._consensus = consensus
+        self._conditions = conditions
+        self._settings = settings
+        self._clock = clock
+        self._leads = leads
+        self._watch = Watch(settings.clear_s)
+
+    async def run(self) -> None:
+        """Propose what is due now. What fails is still due in the next round."""
+        tables, now_ms = self._replica.machine.tables, self._replica.log_now_ms()
+        if not tables.receivers or not self._leads():
+            self._watch = Watch(self._settings.clear_s)
+            return
+        due = [*groups.due(tables, now_ms)]
+        commands = [*due, *self._watch.commands(tables, self._conditions(tables), self._clock.monotonic_s())]
+        if quiet := tuple(groups.forgettable(tables, now_ms, is_crowded=len(tables.group_tallies) > GROUPS_MAX // 2)):
+            commands.append(ForgetNoticed(groups=quiet))
+        try:
+            for op in commands:
+                await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
+        except ProposalError as fault:
+            log.info("cannot add a notice yet action=duty_failed fault=%s", fault)

@@ -1,0 +1,229 @@
+"""What becomes a notice, and when: the leader's rules on a real state machine, with a virtual clock."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import msgpack
+
+from ringraft.base.topics import DEFAULT_TOPICS, TOPICS
+from ringraft.duties.notify import conditions, groups
+from ringraft.duties.notify.conditions import Condition
+from ringraft.duties.notify.notices import Watch
+from ringraft.membership.base import MemberState
+from ringraft.membership.machines import GpuUse, Machine
+from ringraft.settings.tree import NotifySettings
+from ringraft.state import commands as ops
+from ringraft.state.decide import notice
+from ringraft.state.model import Command, Limits
+from ringraft.state.records import EndlessOrder, WorkerFaultRecord
+from tests.state.support import Queue, code, create, new_item, order, restored, row
+
+SETTINGS = NotifySettings(None, idle_s=900, stuck_s=900, voter_down_s=30, clear_s=600)
+MINUTE_MS = 60_000
+
+
+class Told(Queue):
+    def __init__(self, topics=DEFAULT_TOPICS, **limits):
+        super().__init__(Limits(**limits))
+        self.done(ops.SetReceiver("r", (b"sealed",), topics))
+        self.watch, self.seen = Watch(SETTINGS.clear_s), 0
+
+    @property
+    def tables(self):
+        return self.machine.tables
+
+    def after(self, step_ms, present=()):
+        """Run the leader's round after some time, and return the new notices."""
+        self.do(ops.Tick(), step_ms)
+        present = [*present, *conditions.of_work(self.tables, SETTINGS)]
+        for op in [
+            *groups.due(self.tables, self.log_ms),
+            *self.watch.commands(self.tables, present, self.log_ms / 1e3),
+        ]:
+            self.done(op)
+            if isinstance(op, ops.AddNotice):
+                assert code(self.do(op)) == "conflict", "two leaders may propose the same notice"
+        new = [one for one in self.tables.notices.values() if one.number > self.seen]
+        self.seen += len(new)
+        return new
+
+    def end(self, *errors, node="n1"):
+        """Claim one item for each error, and fail it. None completes it."""
+        commands = []
+        for error, item in zip(errors, self.claim(node, len(errors)), strict=True):
+            lease = item["work_id"], item["lease"]["token"]
+            commands.append(ops.Complete(*lease) if error is None else ops.Fail(*lease, error, retryable=False))
+        self.apply(tuple(map(Command, commands)))
+
+    def add(self, count, group="sweep"):
+        self.done(ops.AddBatch((new_item(work_type="t", group=group),) * count))
+
+    def start_loop(self):
+        play = order(loop="loop-1", item_units=2, max_attempts=1)
+        train = replace(play, work_type="training", games=4, window=1)
+        self.done(ops.StartLoop("loop-1", b"\x80", EndlessOrder(play, train, b"\x80", b"\x80")))
+
+
+def test_a_thousand_failures_are_one_notice_with_the_commonest_error_also_after_they_are_retired():
+    queue = Told(claim_items_max=1000, retention_ms=1000)
+    queue.add(1000)
+    queue.add(1)
+    queue.end(*(f"out of memory at step {n}" if n % 4 else f"rare {'x' * (n % 11)}" for n in range(1000)))
+    assert queue.after(MINUTE_MS) == [] and len(queue.tables.items) == 1
+    queue.end(None)
+    restored(queue)
+    [one] = queue.after(5000)
+    assert (one.topic, one.title, one.page) == ("group_failed", "Group sweep failed", "work?group=sweep")
+    assert "1000 failed, 1 completed" in one.text and "750 of them" in one.text and "out of memory at" in one.text
+    assert queue.after(100 * MINUTE_MS) == []
+
+
+def test_a_group_that_is_fed_one_item_at_a_time_is_told_ever_more_rarely_but_its_first_failure_at_once():
+    queue, told = Told(retention_ms=1000), []
+    for _ in range(120):
+        queue.add(1)
+        queue.end(None)
+        told += queue.after(MINUTE_MS)
+    assert [one.text.rpartition(": ")[2] for one in told] == [f"{count} completed." for count in (1, 5, 20, 80)]
+    queue.add(1)
+    queue.end("no engine")
+    [one] = queue.after(5000)
+    assert "1 failed, 14 completed" in one.text and "no engine" in one.text
+    queue.after(groups.KEPT_MS)
+    assert [name for name, _ in groups.forgettable(queue.tables, queue.log_ms, is_crowded=False)] == ["sweep"]
+
+
+def test_failures_in_a_group_that_goes_on_are_told_once_and_a_retry_takes_them_back():
+    queue = Told()
+    queue.add(3)
+    queue.end("no engine", None)
+    [one] = queue.after(groups.FAILING_MS)
+    assert one.title == "Group sweep has failed items" and "1 failed, 1 completed, 1 unfinished" in one.text
+    assert queue.after(30 * MINUTE_MS) == []
+    queue.done(ops.Retry(group="sweep"))
+    queue.end(None, None)
+    [one] = queue.after(5000)
+    assert one.topic == "group_finished" and "3 completed" in one.text
+
+
+def test_more_groups_than_have_a_tally_are_one_notice(monkeypatch):
+    monkeypatch.setattr(notice, "GROUPS_MAX", 10)
+    queue = Told()
+    queue.done(ops.AddBatch(tuple(new_item(work_type="t", group=f"g{number}") for number in range(50))))
+    queue.end(*["no engine"] * 50)
+    [one] = queue.after(5000)
+    assert len(queue.tables.group_tallies) == 11 and one.title == "Many groups failed" and "50 failed" in one.text
+
+
+def test_a_cancelled_group_is_not_told_and_items_without_a_group_only_on_request():
+    for topics, titles in ((DEFAULT_TOPICS, []), (TOPICS, ["Items failed"])):
+        queue = Told(topics)
+        queue.add(2)
+        queue.done(ops.Cancel(group="sweep"))
+        queue.add(3, group=None)
+        queue.end("a", "a", None)
+        assert [one.title for one in queue.after(5000)] == titles
+
+
+def test_a_failed_loop_is_one_notice_from_the_entry_that_ends_it():
+    queue = Told(campaign_failures_max=2)
+    queue.start_loop()
+    queue.end("no engine", "no engine")
+    [one] = queue.tables.notices.values()
+    assert (one.topic, one.title, one.page) == ("loop_failed", "Loop loop-1 (hex8_2p) failed", "plan/loop/loop-1")
+    assert one.text.count("no engine") == 1 and queue.after(60 * MINUTE_MS) == [one]
+    assert [data["error"] for name, data in queue.events if name == "WORK_FAILED"] == ["no engine"] * 2
+    queue.done(ops.ControlLoop("loop-1", "resume"))
+    queue.done(ops.ControlLoop("loop-1", "cancel"))
+    assert queue.after(60 * MINUTE_MS) == []
+
+
+def test_a_finished_loop_is_told():
+    queue = Told()
+    config = msgpack.packb({"planner": "loop"})
+    queue.done(ops.Add(new_item("loop-1", work_type="plan", config=config, class_key="hex8_2p", group="loop-1")))
+    [step] = queue.claim()
+    queue.done(ops.Complete("loop-1", step["lease"]["token"], msgpack.packb({"state": "done"})))
+    assert [one.title for one in queue.after(MINUTE_MS)] == ["Loop loop-1 (hex8_2p) finished"]
+
+
+def test_a_loop_in_quarantine_is_told_once_also_by_a_new_leader():
+    queue = Told()
+    queue.start_loop()
+    for node in ("n1", "n2", "n3", "n1", "n2"):
+        queue.end("no engine", node=node)
+    assert queue.after(0) == []
+    [one] = queue.after(5000)
+    assert one.topic == "loop_failed" and "in quarantine" in one.text and "no engine" in one.text
+    queue.watch = Watch(SETTINGS.clear_s)
+    assert queue.after(0) + queue.after(60 * MINUTE_MS) == []
+
+
+def test_a_loop_without_a_worker_and_a_campaign_that_pauses_itself_are_told():
+    queue = Told(campaign_failures_max=1)
+    create(queue, max_attempts=1, class_key="other_2p")
+    queue.end("no engine")
+    queue.start_loop()
+    [paused] = queue.after(0)
+    assert paused.title == "Campaign k is paused" and "no engine" in paused.text
+    queue.done(ops.RegisterNode("w1", 1, ("worker",), ("other",), b"", (), "1"))
+    assert queue.after(0) + queue.after(14 * MINUTE_MS) == []
+    assert [one.title for one in queue.after(MINUTE_MS)] == ["Loop loop-1 (hex8_2p) is stuck"]
+
+
+def test_a_condition_that_flaps_is_told_again_only_after_it_was_gone_for_a_while():
+    queue, down = Told(), [Condition("voter_down", ("n2",), "down", "", "cluster", 30)]
+    steps = [(0, down), (29, down), (1, down), (1, []), (500, []), (1, down), (60, down), (1, []), (600, [])]
+    told = [len(queue.after(1000 * step_s, present)) for step_s, present in [*steps, (1, down), (30, down)]]
+    assert told == [0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1]
+
+
+def machine(name, cost=None, idle_s=(), state=MemberState.ALIVE):
+    gpus = [GpuUse(0, "GPU", {"percent": 0 if each else 90, "idle_s": each}, []) for each in idle_s]
+    return Machine(SimpleNamespace(node_id=name, state=state), cost, 0, gpus)
+
+
+def test_paid_idle_gpus_are_told_again_when_their_number_doubles():
+    queue = Told()
+    unpaid = [machine("own", None, [9999]), machine("gone", 1, [9999], MemberState.DEAD), machine("new", 1, [899])]
+    told = [
+        one.text
+        for count in range(6)
+        for paid in [[machine(f"w{number}", 0.8, [900, 0]) for number in range(count)]]
+        for one in queue.after(1000, conditions.of_gpus(unpaid + paid, SETTINGS))
+    ]
+    assert [text.split("$")[1][:4] for text in told] == ["0.40", "0.80", "1.60"]
+    assert told[1] == "Idle for 15 minutes or more, at $0.80 an hour: w0, w1"
+
+
+def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
+    faults = {(name, "t"): WorkerFaultRecord(name, "t", 1, 1, error="no GPU", suspensions=int(name)) for name in "012"}
+    tables = SimpleNamespace(worker_faults=faults, voters={name: row(name, 7) for name in ("n1", "n2", "n3")})
+    up = [machine("n1"), machine("n2"), machine("n3", state=MemberState.DEAD)]
+    disks = {
+        "problems": [{"code": code, "is_urgent": False, "detail": "d", "fix": "f"} for code in ("disk_filling", "x")],
+        "nodes": [{"node_id": "n1", "is_short": True, "is_up": True, "room_bytes": 1 << 29}],
+    }
+    queue, present = Told(), [*conditions.of_nodes(tables, up, SETTINGS), *conditions.of_disks(disks)]
+    workers, disk, voter = queue.after(0, present) + queue.after(30_000, present)
+    assert workers.title == "Worker 1 is out of service, and 1 more" and workers.text.count("no GPU") == 2
+    assert "A disk is filling up" in disk.text and "n1 is nearly full: It has 0.5 GiB" in disk.text
+    assert voter.title == "Voter n3 is down" and "2 of 3 voters are up. If another" in voter.text
+
+
+def test_the_outbox_is_bounded_and_a_receiver_learns_what_it_missed():
+    queue = Told()
+    queue.apply((Command(ops.AddNotice("disk", "t", "x" * 9999, "")),) * (notice.NOTICES_MAX + 3))
+    queue.done(ops.SetReceiver("late", (b"sealed",), TOPICS))
+    first, late = queue.tables.receivers.values()
+    waiting = notice.waiting_for(queue.tables, first)
+    assert (first.missed, len(waiting), len(waiting[0].text)) == (3, notice.NOTICES_MAX, notice.TEXT_CHARS_MAX)
+    assert notice.waiting_for(queue.tables, late) == []
+    assert code(queue.do(ops.RecordDelivery("r", first.born + 1, 9))) == "not_found"
+    for through in (waiting[-2].number, 9):
+        queue.done(ops.RecordDelivery("r", first.born, through))
+    assert notice.waiting_for(queue.tables, queue.tables.receivers["r"]) == waiting[-1:]
+    restored(queue)
+    for name in ("r", "late"):
+        queue.done(ops.RemoveReceiver(name))
+    assert not queue.tables.notices

@@ -1,0 +1,186 @@
+"""Notifications from real voters to receivers on loopback."""
+
+import json
+import signal
+import socket
+
+import pytest
+
+from tests import forking
+from tests.integration.cluster import eventually, files_containing
+from tests.integration.loops import SECRET, SECURED, WAIT_S, Loops
+from tests.receivers import mailbox, webhook
+
+BROKEN = "echo the engine is missing @everyone >&2; exit 1"
+
+
+@pytest.fixture
+def started(tmp_path):
+    clusters = []
+
+    def start(*flags, voters=3, environment=SECURED):
+        clusters.append(found := Loops(tmp_path, *flags, voters=voters, environment=environment))
+        found.headers = {"Authorization": f"Bearer {SECRET}"}
+        return found.start()
+
+    yield start
+    for one in clusters:
+        one.close()
+
+
+@pytest.fixture
+def hook():
+    with webhook() as found:
+        yield found
+
+
+def add(cluster, url, *topics):
+    body = {"url": url} | ({"topics": topics} if topics else {})
+    return cluster.post(cluster.leader(), "/notify/add?timeout_s=30", body).ok()["id"]
+
+
+def receivers(cluster):
+    return {one["id"]: one for one in cluster.get(cluster.leader(), "/notify/list").ok()["items"]}
+
+
+def delivered(cluster, name):
+    return eventually(lambda: (one := receivers(cluster)[name])["delivered_at"] and not one["waiting"], WAIT_S)
+
+
+def fail_group(cluster, group, count=1):
+    node = cluster.leader()
+    cluster.post(node, "/work/add_batch", {"items": [{"work_type": "t", "group": group}] * count}).ok()
+    for item in cluster.claim("t", node=node, max_items=count):
+        body = {"work_id": item["work_id"], "token": item["lease"]["token"], "error": "no engine", "retryable": False}
+        cluster.post(node, "/work/fail", body).ok()
+
+
+def test_a_loop_that_fails_as_its_leader_is_killed_sends_one_message(started, hook):
+    cluster = started("--set", "notify.dashboard_url=https://gpu.example/", "--set", "notify.voter_down_s=3600")
+    url = f"json://ada:hunter2@{hook.address}/hunter2"
+    name = cluster.cli("notify", "add", url).stdout.strip()
+    voters = ",".join(node.url.partition("//")[2] for node in cluster.nodes.values())
+    cluster.worker("w1", "--join", voters, "--set", "worker.allow_code=true", environment=SECURED)
+    cluster.add_game("dies", train=BROKEN)
+    leader, loop, seq, seen = cluster.leader(), cluster.start_loop("dies", "generations=1"), 0, []
+    while "LOOP_FAILED" not in seen:
+        page = cluster.get(leader, f"/events?since={seq}&wait_s=5").ok()
+        seq, seen = page["next"], [event["type"] for event in page["items"]]
+    cluster.nodes[leader].kill()
+    eventually(lambda: cluster.leader() != leader)
+    delivered(cluster, name)
+    [message] = hook.messages
+    assert (message["title"], message["type"]) == (f"Loop {loop} (dies_2p) failed", "failure")
+    assert "the engine is missing" in message["message"] and "@everyone" not in message["message"]
+    assert message["message"].endswith(f"\nhttps://gpu.example/#/plan/loop/{loop}")
+    assert f"{loop} failed" in cluster.cli("status").stdout
+    assert files_containing(cluster.directory, "hunter2") == []
+
+
+@pytest.mark.long
+def test_receivers_are_managed_by_admins_and_a_dead_one_is_shown_and_delays_nothing(started, hook, tmp_path):
+    cluster = started()
+    with mailbox() as box, webhook() as hanging, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert "no receivers" in cluster.cli("notify", "test", code=1).stderr
+        refused = cluster.cli("notify", "add", "slak://hunter2", code=2).stderr
+        assert "unknown scheme slak://" in refused and "hunter2" not in refused
+        (tmp_path / "url").write_text(f"# the team's mail\n{box.url}\n")
+        mail = cluster.cli("notify", "add", "--url-file", str(tmp_path / "url")).stdout.strip()
+        dead_url = f"json://127.0.0.1:{closed.getsockname()[1]}/hunter2"
+        dead = cluster.post(cluster.followers()[0], "/notify/add?timeout_s=30", {"url": dead_url}).ok()["id"]
+        good = add(cluster, f"json://{hook.address}/hunter2", "voter_down")
+        assert add(cluster, f"json://{hook.address}/hunter2") == good
+        tested = json.loads(cluster.cli("notify", "test", "--json", code=1).stdout)["items"]
+        assert {one["id"]: one["error"] for one in tested} == {
+            mail: None,
+            good: None,
+            dead: "the connection was refused",
+        }
+        add(cluster, f"json://{hanging.address}/hunter2?rto=600")
+        hanging.answers.clear()
+        hook.status = 500
+        fail_group(cluster, "sweep", 20)
+        eventually(lambda: receivers(cluster)[good]["error"] and hanging.requests and box.about("sweep"), WAIT_S)
+        hook.status = 200
+        eventually(lambda: hook.about("sweep"), WAIT_S)
+        for one in (hook, box):
+            [message] = one.about("sweep")
+            assert "20 failed" in message["message"] and "no engine" in message["message"]
+            assert f"{cluster.nodes[cluster.leader()].url}/#/work?group=sweep" in message["message"]
+        status, listed = (cluster.cli(*words).stdout for words in (["status"], ["notify", "list"]))
+        assert f"{dead} gets no messages (1 waiting): the connection was refused" in " ".join(status.split())
+        assert f"{dead}: the connection was refused" in listed and "hunter2" not in status + listed
+        assert dead_url in cluster.cli("notify", "list", "--reveal", "--json").stdout
+        token = cluster.post("n1", "/admin/tokens", {"role": "developer"}).ok()["token"]
+        for node in cluster.nodes:
+            cluster.catch_up(node)
+            other = {"Authorization": f"Bearer {token}"}
+            assert cluster.get(node, "/notify/list", headers=other).status == 403
+            assert cluster.post(node, "/notify/test", {}, headers=other).status == 403
+        cluster.cli("notify", "remove", dead_url)
+        cluster.cli("notify", "remove", dead, code=1)
+        for path in ("/notify/status", "/admin/audit", "/events", "/status", "/raft/log", "/metrics"):
+            assert b"hunter2" not in cluster.get("n1", path).raw
+        assert cluster.nodes[cluster.leader()].terminate() == 0
+        assert files_containing(cluster.directory, "hunter2") == []
+
+
+@pytest.mark.long
+def test_a_message_under_way_is_sent_by_the_next_leader_and_a_voter_that_is_down_is_told_once(started, hook):
+    cluster = started("--set", "notify.voter_down_s=1", "--set", "membership.peer_timeout_s=4")
+    name = add(cluster, f"json://{hook.address}")
+    hook.answers.clear()
+    fail_group(cluster, "sweep")
+    eventually(lambda: hook.requests, WAIT_S)
+    first = cluster.leader()
+    cluster.nodes[first].kill()
+    hook.answers.set()
+    eventually(lambda: hook.about("Group sweep failed") and hook.about(f"Voter {first} is down"), WAIT_S)
+    delivered(cluster, name)
+    second = cluster.leader()
+    assert cluster.nodes[second].terminate() == 0
+    cluster.nodes[second].start().wait_ready()
+    eventually(lambda: cluster.leader())
+    fail_group(cluster, "later")
+    eventually(lambda: hook.about("later"), WAIT_S)
+    assert (len(hook.about("Group sweep failed")), len(hook.about(f"Voter {first} is down"))) == (1, 1)
+
+
+@pytest.mark.long
+def test_a_url_survives_a_rotation_of_the_secret_but_not_its_replacement(started, hook, tmp_path):
+    file = tmp_path / "secret"
+    file.write_text(SECRET)
+    file.chmod(0o600)
+    cluster = started("--set", f"auth.secret_file={file}", voters=1, environment={})
+    name = add(cluster, f"json://{hook.address}")
+    for *others, secret in ((SECRET, "n" * 32), ("n" * 32,), ("x" * 32,)):
+        assert cluster.nodes["n1"].terminate() == 0
+        file.write_text("\n".join([*others, secret]))
+        cluster.headers = {"Authorization": f"Bearer {secret}"}
+        cluster.start()
+        if others:
+            eventually(lambda: b"reseal_receiver" in cluster.get("n1", "/raft/log").raw)
+        if secret != "x" * 32:
+            assert cluster.post("n1", "/notify/test?timeout_s=30", {}).ok()["items"][0]["ok"]
+    assert "another cluster secret" in eventually(lambda: receivers(cluster)[name]["error"])
+
+
+@pytest.mark.long
+def test_the_webhook_of_a_failed_item_has_its_error_and_a_link(started, hook, tmp_path):
+    cluster = started(voters=1)
+    fail_group(cluster, "sweep")
+    (tmp_path / "position").write_text("0")
+    words = ["events", "post", f"http://{hook.address}", "--type", "WORK_FAILED", "--addr", cluster.nodes["n1"].url]
+    words += ["--secret-file", str(tmp_path / "hook"), "--position", str(tmp_path / "position")]
+    with (tmp_path / "errors").open("w") as errors:
+        environment = forking.clean_environment() | {"RINGRAFT_TOKEN": SECRET}
+        poster = forking.start(["ringraft", *words], errors, environment=environment)
+    try:
+        [event] = eventually(lambda: hook.messages)
+    finally:
+        poster.send_signal(signal.SIGKILL)
+        poster.wait()
+        poster.stdout.close()
+    assert event["data"]["error"] == "no engine"
+    assert event["link"] == f"{cluster.nodes['n1'].url}/#/item/{event['data']['work_id']}"
