@@ -28,6 +28,7 @@ from ringraft.settings.derive import (
     PROFILE_RANK,
     Values,
     derive,
+    host_node_id,
 )
 from ringraft.settings.document import Document, read_document, settings_document
 from ringraft.settings.rules import broken_rules
@@ -67,6 +68,7 @@ __all__ = [
     "environment_with",
     "failpoint",
     "inherited_environment",
+    "lists_other_machines",
     "load_settings",
 ]
 
@@ -107,6 +109,8 @@ class _Given:
     origin: str
     rank: int
     is_text: bool = False
+    only_on: str | None = None
+    """The node that it applies to, if it comes from an entry of a host list."""
 
 
 def load_settings(
@@ -127,6 +131,8 @@ def load_settings(
         *_from_environment(environ, values),
         *(_Given(key, raw, "command line", FLAG_RANK, is_text=True) for key, raw in (overrides or {}).items()),
     ]
+    node_id = _node_id(given)
+    given = [one for one in given if one.only_on in (None, node_id)]
     for one in sorted([*_from_defaults(given), *given], key=lambda g: g.rank):
         _take(one, values)
     derive(values)
@@ -136,6 +142,20 @@ def load_settings(
     if faults:
         raise ConfigError(faults)
     return settings
+
+
+def _node_id(given: Sequence[_Given]) -> str:
+    stated = [one.raw for one in sorted(given, key=lambda g: g.rank) if one.key == "node.node_id"]
+    return str(stated[-1]).strip() if stated and stated[-1] is not None else host_node_id()
+
+
+def lists_other_machines(path: Path, overrides: Mapping[str, Any], files: Sequence[Path]) -> bool:
+    """Return True if ``path``, one of ``files``, is a host list that has no entry for the node of these settings."""
+    values = Values()
+    given = [*_from_files(files, values), *_from_aliases(os.environ, []), *_from_environment(os.environ, values)]
+    given += [_Given(key, raw, "command line", FLAG_RANK) for key, raw in overrides.items()]
+    listed = read_document(path).values.get("cluster.nodes")
+    return isinstance(listed, Mapping) and _node_id(given) not in listed
 
 
 def default_files() -> list[Path]:
@@ -225,6 +245,9 @@ def _from_files(paths: Sequence[Path], values: Values) -> Iterator[_Given]:
             values.mark_uncertain(name)
         for key, raw in document.values.items():
             yield _Given(key, raw, f"file {path}", FILE_RANK)
+        for name, own in document.by_host.items():
+            for key, raw in own.items():
+                yield _Given(key, raw, f"its entry in {path}", FILE_RANK, only_on=name)
 
 
 def _from_aliases(environ: Mapping[str, str], warnings: list[str]) -> Iterator[_Given]:

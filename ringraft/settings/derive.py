@@ -11,6 +11,7 @@ from typing import Any
 from ringraft.base.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
 from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.base.schema import NODE_ID_CHARS_MAX
+from ringraft.settings import exposure
 from ringraft.settings.choices import NodeRole
 from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token
 
@@ -94,8 +95,12 @@ def derive(values: Values) -> None:
 
 def _derive_node_id(values: Values) -> None:
     if values.by_key["node.node_id"] is None:
-        host = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname()).lstrip("._-")
-        values.derive("node.node_id", host[:NODE_ID_CHARS_MAX] or "node", "host name")
+        values.derive("node.node_id", host_node_id(), "host name")
+
+
+def host_node_id() -> str:
+    """Return the id of a node on this machine whose settings name none."""
+    return re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname()).lstrip("._-")[:NODE_ID_CHARS_MAX] or "node"
 
 
 def _derive_secrets(values: Values) -> None:
@@ -239,6 +244,8 @@ def _derive_tracing(values: Values) -> None:
 
 def _warn_of_risks(values: Values) -> None:
     voters, node_id, bind = (values.by_key[key] for key in ("cluster.voters", "node.node_id", "node.bind"))
+    if exposure.code_reads_secret(values.by_key, has_secret=values.by_key["auth.secret"] is not None):
+        values.warnings.append(exposure.warning([node_id]))
     if len(voters) > 1 and len(voters) % 2 == 0:
         values.warnings.append(
             f"{len(voters)} voters tolerate no more failures than {len(voters) - 1} voters do; use an odd number"

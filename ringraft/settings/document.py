@@ -2,7 +2,7 @@
 
 A host list has ``voters:`` (a list of names) and ``nodes:`` (a map, in which ``port`` is the SSH port). The legacy form
 has ``p2p_voters:`` and ``hosts:``, with ``ssh_host`` and similar fields. Both become ``cluster.voters`` and
-``cluster.nodes``.
+``cluster.nodes``. An entry's ``settings`` apply to its machine alone.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
+from ringraft.settings import per_host
 from ringraft.settings.convert import Fault, closest, is_note, nearest, node_entry
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, section_names
@@ -31,6 +32,8 @@ class Document:
     """One file's values by ``section.key``, with its errors and warnings."""
 
     values: dict[str, Any] = field(default_factory=dict)
+    by_host: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """The values that entries of the host list give their own machine, by its name."""
     faults: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unread: set[str] = field(default_factory=set)
@@ -121,6 +124,8 @@ def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], do
     if isinstance(entry, Mapping):
         known = {f.name for f in fields(NodeEntry)}
         entry = {RENAMED.get(str(key), key): value for key, value in entry.items()}
+        document.by_host[name], faults = per_host.host_settings(entry.pop(per_host.FIELD, None))
+        document.faults += [f"{form} entry {name}: {fault}" for fault in faults]
         ignored = sorted(str(key) for key in entry if key not in known and not is_note(key))
         if form == "hosts":
             # Legacy files have dozens of unused fields, so typos cannot be detected there.
@@ -132,7 +137,13 @@ def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], do
         return
     if ignored:
         advice = "; prefix custom fields with x- to silence this warning" if form == "nodes" else ""
+        if any(_looks_like_settings(key) for key in ignored):
+            advice = f"; a machine's own settings are written as {per_host.EXAMPLE}"
         document.warnings.append(f"{form} entry {name}: {', '.join(ignored)} not used{advice}")
+
+
+def _looks_like_settings(name: str) -> bool:
+    return name.partition(".")[0] in section_names() or name.lower() in ("setting", "settings", "allow_code")
 
 
 def _voter_addresses(voters: list[Any], nodes: Mapping[str, NodeEntry], document: Document) -> dict[str, str]:
