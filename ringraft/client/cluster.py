@@ -37,6 +37,14 @@ NODE_TIMEOUT_MAX_S: Final = 30.0
 """The largest request timeout that a node accepts."""
 CONNECTIONS_MAX: Final = 256
 PLAIN_HINT: Final = "; a node with certificates needs https:// and --ca-file"
+UNTRUSTED: Final = "its certificate is not trusted"
+UNKNOWN_AUTHORITY_FIX: Final = "pass the cluster's CA with --ca-file"
+CERTIFICATE_FIXES: Final = {
+    9: "check the clock of this machine, and of the one that issued it",
+    10: "renew it with ringraft fleet deploy or ringraft tls cert --replace; ringraft tls show has the dates",
+    **dict.fromkeys((62, 64), "use an address that it names, or issue one for this address with ringraft tls cert"),
+}
+"""By OpenSSL's verification error: not yet valid, expired, and issued for another host name or IP address."""
 READS: Final = frozenset({"GET", "HEAD"})
 CLUSTER_HEADER: Final = "X-Ringraft-Cluster"
 FOUNDING_HEADER: Final = "X-Ringraft-Founding"
@@ -396,7 +404,8 @@ def why_not(error: aiohttp.ClientConnectorError) -> str:
     """The reason for a failed connection, with the fix when the reason is TLS."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         reason = getattr(error.certificate_error, "verify_message", "") or str(error.certificate_error)
-        return f"its certificate is not trusted ({reason.rstrip('.')}); pass the cluster's CA with --ca-file"
+        fix = CERTIFICATE_FIXES.get(getattr(error.certificate_error, "verify_code", 0), UNKNOWN_AUTHORITY_FIX)
+        return f"{UNTRUSTED} ({reason.rstrip('.')}); {fix}"
     if isinstance(error, aiohttp.ClientConnectorSSLError):
         return f"the TLS handshake failed ({error.os_error}); a node without certificates needs http://"
     return str(error.os_error)
