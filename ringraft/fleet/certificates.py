@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import secrets
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from ringraft.fleet.hosts import Host
+from ringraft.fleet.onhost.prefix import CERTIFICATE
 from ringraft.tls.authority import Authority, InvalidAuthority, KeyPair, describe, make_authority, write
 
 CA_FILE: Final = "ca.pem"
@@ -62,5 +63,17 @@ class Certificates:
 
 def is_shared(ours: str, theirs: str) -> bool:
     """Return True if two CA files have a certificate in common. During a rotation a file holds two."""
-    pattern = r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----"
-    return bool(set(re.findall(pattern, ours, re.DOTALL)) & set(re.findall(pattern, theirs, re.DOTALL)))
+    return bool(set(CERTIFICATE.findall(ours)) & set(CERTIFICATE.findall(theirs)))
+
+
+def days_left(certificate: str | None) -> float | None:
+    """Return the days until a host's certificate expires, or None if it has none that can be read."""
+    try:
+        return None if certificate is None else float(describe(certificate.encode())[0]["days_left"])
+    except ValueError:
+        return None
+
+
+def serves_expired(probed: Mapping[str, Any]) -> bool:
+    """Return True if a host's running node presents an expired certificate."""
+    return "certificate has expired" in str((probed.get("health") or {}).get("detail"))

@@ -10,10 +10,11 @@ from typing import Any
 
 from ringraft.config import aws_variables
 from ringraft.data.objects.access import BadAccess, access_of
+from ringraft.fleet.drift import SECRET
 from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
-from ringraft.fleet.survey import ASK_S, SECRET, ask
+from ringraft.fleet.survey import ASK_S, ask
 from ringraft.fleet.unit import STORE_KEYS
 
 TOKEN_PLACEHOLDER = "a new token"
@@ -36,8 +37,11 @@ async def credential_of(
     the token is replaced, because it has been sent in clear text and cannot be tested before the host has a
     certificate.
     """
-    if secret is None or host.is_voter or cluster.shares_secret:
+    if host.is_voter or cluster.shares_secret:
         return secret
+    # Without the secret on this machine, the voters can still create the token of a new worker.
+    if secret is None and (probed["has_secret"] or not cluster.needs_secret):
+        return None
     if probed["has_token"] and not is_first_tls and not await _is_refused(pool, host, cluster.voters):
         return None
     return TOKEN_PLACEHOLDER if dry else await _new_token(pool, host, cluster.voters)

@@ -1,4 +1,7 @@
-"""Installs a release on hosts and starts the nodes that are not running. It never restarts a running node."""
+"""Installs a release on hosts and starts the nodes that are not running.
+
+It restarts no running node, except one that nobody can reach because its certificate has expired.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +10,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ringraft.fleet.certificates import CA_FILE, NODE_FILE, Certificates, is_shared
+from ringraft.fleet.certificates import CA_FILE, Certificates, is_shared, serves_expired
 from ringraft.fleet.credentials import credential_of, store_keys_of
+from ringraft.fleet.drift import SECRET, Equipment, restart_notice, settings_files, unapplied
 from ringraft.fleet.fanout import HostPool, Result
-from ringraft.fleet.hosts import Cluster, Host, cluster_file, node_file
-from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
+from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import SignatureError, check
-from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
-from ringraft.fleet.unit import STOP_S, STORE_KEYS, WORKER_STOP_S, unit_text
+from ringraft.fleet.survey import ask, is_healthy, probe, running_scheme, view
+from ringraft.fleet.unit import STOP_S, WORKER_STOP_S, unit_text
 from ringraft.tls.authority import InvalidAuthority
 
 INSTALL_S = 3600.0
@@ -28,15 +31,6 @@ PROMOTION_POLL_S = 5.0
 UNIT_FILE = "ringraft-node.service"
 RELEASES_KEPT = 1
 """The number of old releases that are kept besides the current one and the rollback target."""
-
-
-@dataclass(frozen=True, slots=True)
-class HostCredential:
-    """A host's credential: whether one exists, whether it is a worker token, and the new value to write, if any."""
-
-    exists: bool
-    is_token: bool
-    new: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,47 +56,6 @@ class Deployment:
     def gives_first_tls(self, probed: Mapping[str, Any]) -> bool:
         """Return True if a probed host has no certificate and will get one."""
         return self.certificates is not None and probed["authority"] is None
-
-    def files(
-        self,
-        host: Host,
-        prefix: str,
-        credential: HostCredential,
-        *,
-        has_unit: bool,
-        has_tls: bool,
-        join: Sequence[str] = (),
-    ) -> dict[str, str]:
-        """Return the files of a host's ``etc`` by name."""
-        # Under systemd the log goes to the journal, and the unit passes the secret as a credential.
-        file = f"{prefix}/{SECRET}" if credential.exists and not has_unit else None
-        node = node_file(
-            host,
-            data_dir=data_dir(prefix, has_unit=has_unit),
-            log_dir=None if has_unit else f"{prefix}/logs",
-            secret_file=None if credential.is_token else file,
-            token_file=file if credential.is_token else None,
-            store_keys_file=f"{prefix}/etc/{STORE_KEYS}"
-            if self.cluster.sends_store_keys(host) and not has_unit
-            else None,
-            tls=None if not has_tls else {} if has_unit else _tls(f"{prefix}/etc"),
-            given=self.cluster.settings,
-            join=join,
-        )
-        files = {"cluster.yaml": cluster_file(self.cluster), "node.yaml": node}
-        if self.certificates is not None:
-            files |= self.certificates.files(host)
-        return files if credential.new is None else {**files, "secret": credential.new.strip() + "\n"}
-
-
-def data_dir(prefix: str, *, has_unit: bool) -> str:
-    """Return the data directory of a host's node."""
-    return STATE_DIRECTORY if has_unit else f"{prefix}/data"
-
-
-def _tls(etc: str) -> dict[str, str]:
-    node = f"{etc}/{NODE_FILE}"
-    return {"cert_file": node, "key_file": node, "ca_file": f"{etc}/{CA_FILE}"}
 
 
 async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> list[Result]:
@@ -135,9 +88,10 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
             done = await configure(pool, host, plan, probed, join=join)
             if done["changed"]:
                 pool.report(host.name, f"wrote {', '.join(done['changed'])}")
+            await _replace_expired(pool, host, plan, probed)
         if not running:
             await start_node(pool, host, plan.release)
-        return Result(host.name, "", facts={"running": running, "release": probed["current"]})
+        return Result(host.name, "", facts={"running": running, "seen": probed})
 
     async def settle(host: Host) -> Result:
         facts = results[host.name].facts
@@ -146,17 +100,7 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
             await add_voter(pool, voting[0], host, plan.health_s)
         wanted = plan.release.version if plan.release is not None and not facts["running"] else None
         await wait_healthy(pool, host, plan.health_s, wanted)
-        if facts["running"]:
-            old = plan.release is not None and facts["release"] != plan.release.release_id
-            message = (
-                f"runs {facts['release']}; use ringraft fleet update to change it"
-                if old
-                else "already runs this release"
-            )
-        else:
-            message = f"started {plan.release.release_id}" if plan.release else f"started {facts['release']}"
-        pool.report(host.name, message)
-        return Result(host.name, message)
+        return await _outcome(pool, host, plan, facts["seen"])
 
     results: dict[str, Result] = {}
     steps = [(install, hosts)]
@@ -168,6 +112,34 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
             before_s = results[result.name].took_s if result.name in results else 0.0
             results[result.name] = replace(result, took_s=before_s + result.took_s)
     return [results[host.name] for host in hosts]
+
+
+async def _outcome(pool: HostPool, host: Host, plan: Deployment, before: Mapping[str, Any]) -> Result:
+    """Say what a host's healthy node runs, and what it would take a restart to apply."""
+    release = plan.release.release_id if plan.release else before["current"]
+    changes = await unapplied(pool, host, None, before)
+    if before["pid"] is None:
+        message = f"started {release}"
+    elif before["current"] != release:
+        message = f"runs {before['current']}; use ringraft fleet update to change it"
+    else:
+        message = restart_notice(changes) if changes else "already runs this release"
+    pool.report(host.name, message)
+    return Result(host.name, message, facts={"needs_restart_for": changes})
+
+
+async def _replace_expired(pool: HostPool, host: Host, plan: Deployment, probed: Mapping[str, Any]) -> None:
+    """Have a node use the certificate that replaced its expired one. Under systemd that takes a restart."""
+    left = probed["certificate_days_left"]
+    if plan.certificates is None and left is not None and left <= 0:
+        raise HostFailed(
+            Kind.FAILED,
+            "this host's certificate has expired, and the certificate authority is not on this machine; pass its "
+            "directory with --tls DIR",
+        )
+    if probed["has_unit"] and serves_expired(probed):
+        await stop_node(pool, host, works=plan.cluster.works(host))
+        await start_node(pool, host, None)
 
 
 async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
@@ -189,6 +161,12 @@ async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
         )  # fmt: skip
     if release is None and probed["current"] is None:
         raise HostFailed(Kind.FAILED, "nothing is installed on this host; deploy first")
+    user = plan.cluster.job_user(host)
+    if user is not None or probed["has_systemd"]:
+        opened = await remote.call("open_prefix", timeout_s=CONFIGURE_S, user=user, has_unit=probed["has_systemd"])
+        if closed := " ".join(opened["closed"]):
+            who = f"worker.user {user}" if user else "the unit's user"
+            pool.report(host.name, f"WARNING: {who} cannot reach {pool.prefix}; run there: chmod o+x {closed}")
     return probed
 
 
@@ -222,17 +200,18 @@ async def configure(
         )
     is_first_tls = plan.gives_first_tls(probed)
     new = await credential_of(pool, host, plan.cluster, plan.secret, probed, is_first_tls=is_first_tls, dry=dry)
-    credential = HostCredential(
-        new is not None or probed["has_secret"], probed["has_token"] if new is None else new != plan.secret, new
-    )
-    has_unit = bool(probed["has_systemd"])
-    unit = None
-    if has_unit:
-        credentials = {"has_secret": credential.exists, "has_token": credential.is_token, "has_tls": has_tls}
-        credentials["has_store"] = plan.cluster.sends_store_keys(host)
-        unit = unit_text(pool.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
+    is_token = probed["has_token"] if new is None else new != plan.secret
+    has = Equipment(bool(probed["has_systemd"]), has_tls, new is not None or probed["has_secret"], is_token)
+    if not has.has_credential and plan.cluster.needs_secret:
+        raise HostFailed(
+            Kind.SECRET,
+            f"this host needs the cluster secret; pass --secret-file (a voter has it as {pool.prefix}/{SECRET})",
+        )
+    unit = _unit(plan.cluster, host, pool.prefix, has) if has.has_unit else None
+    files = settings_files(plan.cluster, host, pool.prefix, has, join)
+    files |= {} if new is None else {"secret": new.strip() + "\n"}
     try:
-        files = plan.files(host, pool.prefix, credential, has_unit=has_unit, has_tls=has_tls, join=join)
+        files |= {} if plan.certificates is None else plan.certificates.files(host)
     except (OSError, InvalidAuthority) as fault:
         raise HostFailed(Kind.FAILED, f"this host's certificate cannot be issued: {fault}") from fault
     if probed["authority"] is not None and not is_shared(files.get(CA_FILE, probed["authority"]), probed["authority"]):
@@ -243,6 +222,13 @@ async def configure(
         )
     files |= store_keys_of(host, plan.cluster, probed)
     return await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=unit, dry=dry)
+
+
+def _unit(cluster: Cluster, host: Host, prefix: str, has: Equipment) -> str:
+    return unit_text(
+        prefix, only_votes=not cluster.works(host), has_secret=has.has_credential, has_token=has.is_token,
+        has_tls=has.has_tls, has_store=cluster.sends_store_keys(host), switches_user=cluster.job_user(host) is not None,
+    )  # fmt: skip
 
 
 async def restore_settings(pool: HostPool, host: Host, earlier: Mapping[str, str | None]) -> None:
@@ -325,9 +311,9 @@ async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) ->
             )
 
 
-async def stop_node(pool: HostPool, host: Host, *, voters_work: bool = False) -> None:
+async def stop_node(pool: HostPool, host: Host, *, works: bool = True) -> None:
     """Stop the node gracefully. A worker's programs get their whole grace period."""
-    wait_s = STOP_S if host.is_voter and not voters_work else WORKER_STOP_S
+    wait_s = WORKER_STOP_S if works else STOP_S
     remote = await pool.remote(host)
     done = await remote.call("stop", timeout_s=wait_s + ANSWER_S, wait_s=wait_s)
     if done["killed"]:

@@ -97,7 +97,8 @@ class HostPool:
                         self.report(host.name, f"FAILED: {failure.detail}")
                     if failure.kind in BROKEN:
                         await self.forget(host)
-                    result = Result(host.name, failure.detail, failure.kind.value)
+                    facts = {"remedy": failure.remedy} if failure.remedy else {}
+                    result = Result(host.name, failure.detail, failure.kind.value, facts=facts)
                 return replace(result, took_s=time.monotonic() - started_s)
 
         async with asyncio.TaskGroup() as tasks:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 import yaml
 
 from ringraft.config import ConfigError
+from ringraft.settings import exposure
 from ringraft.settings.convert import Fault, convert, nearest, node_entry, setting_types
 from ringraft.settings.document import read_document
 from ringraft.settings.tree import NodeEntry
@@ -22,6 +23,16 @@ NOT_FOR_NODES = ("user", "key_file", "is_port_given", "public_port", "public_swi
 
 Public ports reach the nodes as addresses, which an earlier release can still read after a rollback.
 """
+SET_BY_DEPLOYMENT = {
+    **dict.fromkeys(("node.node_id", "node.data_dir", "node.log_dir"), "a deployment chooses it; see --prefix"),
+    **dict.fromkeys(("tls.cert_file", "tls.key_file", "tls.ca_file"), "a deployment chooses it; see --tls"),
+}
+NOT_FOR_ONE_HOST = {
+    **SET_BY_DEPLOYMENT,
+    **dict.fromkeys(("node.bind", "node.port"), "use the entry's api_port"),
+    **dict.fromkeys(("auth.secret_file", "auth.token_file"), "a deployment chooses it; see --secret-file"),
+    "auth.insecure_transport": "it applies to the whole cluster; see --insecure-transport",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +42,8 @@ class Host:
     name: str
     entry: NodeEntry
     is_voter: bool
+    settings: Mapping[str, Any] = field(default_factory=dict, hash=False)
+    """Its own settings by ``section.key``, which override those of the host list."""
 
     @property
     def api_address(self) -> str:
@@ -70,18 +83,43 @@ class Cluster:
         """True if workers need the cluster secret too, because the membership mode is ``swim``."""
         return self.settings.get("membership.mode") == "swim"
 
+    @property
+    def needs_secret(self) -> bool:
+        """True if nodes cannot start without a credential from the deployment."""
+        is_exposed = any(host.bind.startswith("0.0.0.0:") for host in self.hosts)
+        return is_exposed and "auth.secret_file" not in self.settings
+
     def sends_store_keys(self, host: Host) -> bool:
         """True if the host needs the store's credentials, and the host list names no file that it has already."""
         return (
             host.is_voter
             and bool(self.settings.get("data.store"))
-            and not self.settings.get("data.store_credentials_file")
+            and not self.setting(host, "data.store_credentials_file")
         )
 
-    @property
-    def voters_work(self) -> bool:
-        """True if the voters also run work."""
-        return has_worker(self.settings)
+    def setting(self, host: Host, key: str) -> Any:
+        """The value that the host list gives a host, converted to its type. None if it gives no valid one."""
+        raw = host.settings.get(key, self.settings.get(key))
+        try:
+            return None if raw is None else convert(key, raw, text=False)
+        except Fault:
+            return None
+
+    def works(self, host: Host) -> bool:
+        """True if the host's node runs work."""
+        return not host.is_voter or "worker" in (self.setting(host, "node.roles") or ())
+
+    def job_user(self, host: Host) -> str | None:
+        """The ``worker.user`` of a host that runs work."""
+        user: str | None = self.setting(host, "worker.user")
+        return user if self.works(host) else None
+
+    def code_reads_secret(self, host: Host) -> bool:
+        """True if shipped code could read the cluster secret on this host."""
+        values = {key: self.setting(host, key) for key in ("worker.allow_code", "worker.user")}
+        values["node.roles"] = ("worker",) if self.works(host) else ()
+        has_secret = host.is_voter or self.shares_secret or "auth.secret_file" in self.settings
+        return exposure.code_reads_secret(values, has_secret=has_secret)
 
     def choose(self, names: Iterable[str]) -> tuple[Host, ...]:
         """Return the named hosts in list order, or all if none is named. Raises ConfigError for an unknown name."""
@@ -120,10 +158,30 @@ def read_cluster(path: Path) -> Cluster:
             document.warnings += [f"{path}: {warning}" for warning in unmapped]
         if values.get("auth.secret") is not None:
             faults.append(f"{path}: auth.secret must not be in a host list; pass it with --secret-file")
+        faults += [
+            f"{path}: nodes entry {name}: settings: {key} cannot be set here: {NOT_FOR_ONE_HOST[key]}"
+            for name, own in document.by_host.items()
+            for key in own
+            if key in NOT_FOR_ONE_HOST
+        ]
     if faults:
         raise ConfigError(faults)
-    hosts = tuple(Host(name, entry, name in voters) for name, entry in entries.items())
-    return Cluster(hosts, values, tuple(document.warnings))
+    hosts = tuple(Host(name, entry, name in voters, document.by_host.get(name, {})) for name, entry in entries.items())
+    return Cluster(hosts, values, (*document.warnings, *(f"{path}: {doubt}" for doubt in _doubts(values))))
+
+
+def _doubts(values: Mapping[str, Any]) -> Iterator[str]:
+    """What is wrong with the shared settings. These are warnings, because the list may be for another release."""
+    for key, raw in values.items():
+        if key in SET_BY_DEPLOYMENT:
+            yield f"{key} has no effect: {SET_BY_DEPLOYMENT[key]}"
+        elif key not in setting_types():
+            yield f"unknown setting {key}{nearest(key, setting_types())}; a node of this release does not start with it"
+        else:
+            try:
+                convert(key, raw, text=False)
+            except Fault as fault:
+                yield f"{key} {fault}; a node of this release does not start with it"
 
 
 def _contradictions(entries: Mapping[str, NodeEntry], voters: Mapping[str, str]) -> list[str]:
@@ -158,7 +216,7 @@ def _unmapped_swim(entries: Mapping[str, NodeEntry]) -> list[str]:
 
 
 def has_worker(settings: Mapping[str, Any]) -> bool:
-    """Return True if the host list's settings give all nodes the worker role."""
+    """Return True if these settings name the worker role."""
     return "worker" in (settings.get("node.roles") or ())
 
 
@@ -203,7 +261,7 @@ def node_file(
     given: Mapping[str, Any],
     join: Sequence[str] = (),
 ) -> str:
-    """Return one node's ``node.yaml``. It does not override ``given``, the host list's own settings.
+    """Return one node's ``node.yaml``. Only the host's own settings override ``given``, those of the host list.
 
     ``tls`` has the certificate settings. It is empty if the systemd unit sets them, and None for plain HTTP. ``join``
     lists the voters of a running cluster that this node will be added to.
@@ -218,16 +276,19 @@ def node_file(
     content: dict[str, Any] = {"node": node}
     if host.entry.public_swim_address is not None:
         content["membership"] = {"swim_advertise": host.entry.public_swim_address}
+    for key, value in host.settings.items():
+        section, _, name = key.partition(".")
+        content.setdefault(section, {})[name] = _for_any_release(key, value)
     if tls is None:
-        content["auth"] = {"insecure_transport": True}
+        content.setdefault("auth", {})["insecure_transport"] = True
     elif tls:
         content["tls"] = dict(tls)
     if join:
         # A node that is listed in cluster.voters would try to bootstrap a new cluster.
-        node["roles"] = ["voter", *(["worker"] if has_worker(given) else [])]
+        node["roles"] = ["voter", *(["worker"] if has_worker({**given, **host.settings}) else [])]
         content["cluster"] = {"voters": {}, "join": list(join)}
     if store_keys_file is not None:
-        content["data"] = {"store_credentials_file": store_keys_file}
+        content.setdefault("data", {})["store_credentials_file"] = store_keys_file
     held = {"secret_file": secret_file, "token_file": token_file}
     held = {name: file for name, file in held.items() if file is not None}
     if held:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ringraft.base.extras import missing_extra
+from ringraft.fleet.onhost.prefix import VERSION_FILES, command_version_in
 
 BUILD_S = 300.0
 DOWNLOAD_S = 1800.0
@@ -113,6 +114,16 @@ def wheel_version(wheel: Path) -> str:
     if found is None:
         raise CannotBuild(f"{wheel} has no __version__ in ringraft/__init__.py")
     return found.group(1)
+
+
+def command_version(release: Release) -> int | None:
+    """Return the newest command version that a release supports, or None if its bundle does not say."""
+    try:
+        with tarfile.open(release.bundle) as bundle, zipfile.ZipFile(bundle.extractfile(release.wheel) or "") as wheel:
+            names = {f"ringraft/state/{name}" for name in VERSION_FILES} & set(wheel.namelist())
+            return command_version_in(wheel.read(name).decode() for name in sorted(names))
+    except (OSError, KeyError, tarfile.TarError, zipfile.BadZipFile):
+        return None
 
 
 async def _build(source: Source, workspace: Path) -> Path:

@@ -24,16 +24,22 @@ class Kind(StrEnum):
     UNHEALTHY = "unhealthy"
     BUSY = "busy"
     QUORUM = "quorum"
+    CANNOT_START = "cannot_start"
+    SECRET = "secret"
     FAILED = "failed"
 
 
 class HostFailed(Exception):
-    """A step failed on one host. ``kind`` is for programs, and ``detail`` is for people."""
+    """A step failed on one host. ``kind`` is for programs, and ``detail`` is for people.
 
-    def __init__(self, kind: Kind, detail: str) -> None:
+    ``remedy`` is a shell command that resolves it, if there is one.
+    """
+
+    def __init__(self, kind: Kind, detail: str, remedy: str | None = None) -> None:
         super().__init__(detail)
         self.kind = kind
         self.detail = detail
+        self.remedy = remedy
 
 
 class Remote(Protocol):

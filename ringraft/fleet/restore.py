@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from ringraft.fleet.deploy import INSTALL_S, Deployment, data_dir, stage
+from ringraft.fleet.deploy import INSTALL_S, Deployment, stage
+from ringraft.fleet.drift import data_dir
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.release import sha256_of

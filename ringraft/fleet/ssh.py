@@ -25,6 +25,7 @@ import asyncssh
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.login import CONFIG, Login, resolve
 from ringraft.fleet.remote import Access, HostFailed, Kind
+from ringraft.settings.tree import SSH_PORT
 
 COPY_BYTES_PER_S_MIN = 256 * 1024
 """An upload slower than this times out."""
@@ -36,9 +37,10 @@ FIND_PYTHON = (
     "$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' && command -v $p && exit 0; done; exit 3"
 )
 COPY = (
-    'umask 077; mkdir -p "$(dirname "$1")" && cat >"$1.$$" && [ "$(wc -c <"$1.$$")" -eq "$2" ] && mv "$1.$$" "$1" '
-    '|| { rm -f "$1.$$"; exit 4; }'
+    '(umask 022; mkdir -p "$(dirname "$3")"); umask 077; mkdir -p "$(dirname "$1")" && cat >"$1.$$" '
+    '&& [ "$(wc -c <"$1.$$")" -eq "$2" ] && mv "$1.$$" "$1" || { rm -f "$1.$$"; exit 4; }'
 )
+"""Writes ``$2`` bytes to the file ``$1``. The prefix ``$3`` is closed to others, unlike the directories above it."""
 FRAMED = (
     "mark() {{ printf %s%s%s. {0} {1} $1; printf %s%s%s. {0} {1} $1 >&2; }}; "
     "mark 0; ({script}); code=$?; mark $code; exit $code"
@@ -80,21 +82,48 @@ async def _log_in_through_jumps(login: Login, access: Access) -> asyncssh.SSHCli
     return connection
 
 
+class _NotesHostKey(asyncssh.SSHClient):
+    """Refuses a host key that is not in the known-hosts file, and keeps it for the error message."""
+
+    offered: tuple[str, str, asyncssh.SSHKey] | None = None
+
+    def validate_host_public_key(self, host: str, addr: str, port: int, key: asyncssh.SSHKey) -> bool:
+        self.offered = host, addr, key
+        return False
+
+
+def _untrusted(login: Login, known_hosts: Path, client: _NotesHostKey, reason: str) -> HostFailed:
+    """The failure for a refused host key. Only a host that is not known at all gets a remedy."""
+    file = shlex.quote(str(known_hosts))
+    scan = f"ssh-keyscan -p {login.port} {shlex.quote(login.hostname)} >> {file}"
+    if client.offered is None:
+        return HostFailed(Kind.HOST_KEY, f"the host key is refused by {known_hosts} ({reason})")
+    name, address, key = client.offered
+    shown = f"{key.get_algorithm()} {key.get_fingerprint()}"
+    if login.arguments["known_hosts"].match(name, address, None if login.port == SSH_PORT else login.port)[0]:
+        entry = shlex.quote(name if login.port == SSH_PORT else f"[{name}]:{login.port}")
+        return HostFailed(
+            Kind.HOST_KEY,
+            f"the host key has CHANGED to {shown}; someone may be intercepting the connection. Only if the machine "
+            f"was replaced and your provider shows this fingerprint: ssh-keygen -f {file} -R {entry} && {scan}",
+        )
+    create = "" if known_hosts.parent.is_dir() else f"mkdir -p -m 700 {shlex.quote(str(known_hosts.parent))} && "
+    return HostFailed(
+        Kind.HOST_KEY,
+        f"the host key is unknown ({shown}); if your provider shows this fingerprint, add it: {scan}",
+        remedy=create + scan,
+    )
+
+
 async def _log_in(
     login: Login, access: Access, tunnel: asyncssh.SSHClientConnection | None
 ) -> asyncssh.SSHClientConnection:
-    key_hint = (
-        f"verify the host's key fingerprint with your provider, then add the key: "
-        f"ssh-keyscan -p {login.port} {login.hostname} >> {access.known_hosts}"
-    )
-    if not access.known_hosts.is_file():
-        raise HostFailed(Kind.HOST_KEY, f"the known-hosts file {access.known_hosts} does not exist; {key_hint}")
+    client = _NotesHostKey()
     try:
         async with asyncio.timeout(access.connect_s):
-            return await asyncssh.connect(**login.arguments, tunnel=tunnel or ())
+            return await asyncssh.connect(**login.arguments, tunnel=tunnel or (), client_factory=lambda: client)
     except asyncssh.HostKeyNotVerifiable as error:
-        message = f"the host key does not match any key in {access.known_hosts} ({error.reason}); {key_hint}"
-        raise HostFailed(Kind.HOST_KEY, message) from None
+        raise _untrusted(login, access.known_hosts, client, error.reason) from None
     except asyncssh.PermissionDenied as error:
         unused = f"; key files not used: {', '.join(login.unused_keys)}" if login.unused_keys else ""
         message = (
@@ -197,7 +226,7 @@ class SshHost:
             self._connection.abort()
 
     async def _copy(self, source: bytes | Path, size: int, target: str, timeout_s: float) -> None:
-        code, _, errors = await self._run(COPY, (target, str(size)), source, timeout_s)
+        code, _, errors = await self._run(COPY, (target, str(size), self._access.prefix), source, timeout_s)
         if code:
             kind = Kind.DISK_FULL if "No space left" in errors else Kind.FAILED
             raise HostFailed(kind, f"{target} was not copied: {errors or f'exit code {code}'}")

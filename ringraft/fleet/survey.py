@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from ringraft.fleet.certificates import days_left, serves_expired
+from ringraft.fleet.drift import SECRET, restart_notice, unapplied
 from ringraft.fleet.fanout import HostPool, Result
-from ringraft.fleet.hosts import Host
+from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, read_view
+from ringraft.settings.limits import LIMIT_OF
+from ringraft.tls.contexts import WARN_DAYS
 
 PROBE_S = 20.0
 ASK_S = 10.0
 DISK_FULL_PERCENT = 90.0
 DISK_HIGH_PERCENT = 80.0
-SECRET = "etc/secret"
 ADVICE_BY_KIND: Mapping[str, str] = {
     Kind.DISK_FULL: "DISK FULL",
     Kind.HOST_KEY: "CHECK KEY",
@@ -24,16 +28,25 @@ ADVICE_BY_KIND: Mapping[str, str] = {
 }
 
 
-async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
+async def survey(pool: HostPool, cluster: Cluster, hosts: Sequence[Host]) -> list[Result]:
     """Query all hosts concurrently, and add a recommended action, such as ``UPDATE``, to each result."""
 
     async def query(host: Host) -> Result:
         probed = await probe(pool, host)
-        return Result(host.name, "", facts=probed)
+        facts = {**probed, "needs_restart_for": await unapplied(pool, host, cluster, probed)}
+        return Result(host.name, _explanation(facts), facts=facts)
 
     found = await pool.each(hosts, query)
     usual = most_common_release(result.facts.get("current") for result in found)
     return [replace(result, facts={**result.facts, "advice": advice(result, usual)}) for result in found]
+
+
+def _explanation(facts: Mapping[str, Any]) -> str:
+    left = facts["certificate_days_left"]
+    if serves_expired(facts) or (left is not None and left < WARN_DAYS):
+        when = "has expired" if left is None or not 0 < left < WARN_DAYS else f"expires in {left:.0f} days"
+        return f"its certificate {when}; ringraft fleet deploy renews it"
+    return restart_notice(facts["needs_restart_for"]) if facts["needs_restart_for"] else ""
 
 
 async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
@@ -41,7 +54,8 @@ async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
     remote = await pool.remote(host)
     probed = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
     probed.pop("ok")
-    return {**probed, "reached_at": remote.address}
+    left = days_left(probed.pop("certificate"))
+    return {**probed, "certificate_days_left": left, "reached_at": remote.address}
 
 
 def most_common_release(currents: Iterable[str | None]) -> str | None:
@@ -65,11 +79,16 @@ def advice(result: Result, usual: str | None) -> str:
         return "DISK FULL"
     if facts["current"] is None:
         return "DEPLOY"
+    left = facts.get("certificate_days_left")
+    if serves_expired(facts) or (left is not None and left <= 0):
+        return "RENEW"
     if facts["pid"] is None:
         return "START"
     if not is_healthy(facts):
         return "RESTART" if not (facts["health"] or {}).get("status") else "LOOK"
-    if facts["current"] != usual:
+    if left is not None and left < WARN_DAYS:
+        return "RENEW"
+    if facts["current"] != usual or facts.get("needs_restart_for"):
         return "UPDATE"
     return "HIGH DISK" if facts["disk_percent"] > DISK_HIGH_PERCENT else "OK"
 
@@ -94,6 +113,31 @@ async def ask(pool: HostPool, host: Host, method: str, path: str, body: Any = No
             Kind.UNHEALTHY, f"{host.name}: {method} {path}: {answer['status'] or 'no answer'} {message or ''}"
         )
     return answer["body"]
+
+
+async def ask_any(pool: HostPool, voters: Sequence[Host], path: str) -> Any:
+    """Return the first voter's answer to a GET request, or None if none answers."""
+    for voter in voters:
+        with suppress(HostFailed):
+            return await ask(pool, voter, "GET", path)
+    return None
+
+
+async def unapplied_limits(pool: HostPool, cluster: Cluster) -> list[str]:
+    """Return a message for each cluster-wide setting of the host list that has another value in the cluster's log."""
+    commands = {"consensus.mode": "node mode {value}", "membership.mode": "api /admin/config {key}={value}"}
+    keys = [key for key in cluster.settings if key in LIMIT_OF or key in commands]
+    known = (await ask_any(pool, cluster.voters, "/admin/config") or {}).get("settings", {}) if keys else {}
+    found = []
+    for key in keys:
+        value, row = cluster.setting(cluster.voters[0], key), known.get(key, {})
+        if value is not None and row.get("origin") == "log" and row["value"] != value:
+            command = commands.get(key, "config set {key}={value}").format(key=key, value=value)
+            found.append(
+                f"{key} is {value} in the host list, but {row['value']} in the cluster, and no restart changes that; "
+                f"run: ringraft {command}"
+            )
+    return found
 
 
 async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
@@ -132,6 +176,8 @@ def differences(hosts: Sequence[Host], reported: Mapping[str, Mapping[str, Any]]
     voters = {host.name for host in hosts if host.is_voter}
     leaders = {status["leader_id"] for status in reported.values() if status.get("leader_id")}
     clusters = {status["cluster_id"] for status in reported.values() if status.get("cluster_id")}
+    # A worker of an earlier release shows only the first part of a cluster's id.
+    clusters -= {name.rpartition("-")[0] for name in clusters}
     if not leaders:
         found.append("there is no leader" if reported else "no node answers")
     if len(leaders) > 1:

@@ -12,8 +12,15 @@ WORKER_STOP_S = 3600 + 600 + STOP_S
 It is only a limit. A worker exits as soon as its programs have.
 """
 
-HARDENING = """\
+UNPRIVILEGED = """\
 DynamicUser=yes
+CapabilityBoundingSet=
+"""
+SWITCHES_USER = """\
+# The worker is root only to start programs as worker.user, to hand files to them and to stop them.
+CapabilityBoundingSet=CAP_SETUID CAP_SETGID CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL
+"""
+HARDENING = """\
 NoNewPrivileges=yes
 ProtectSystem=strict
 ProtectHome=yes
@@ -27,7 +34,6 @@ RestrictNamespaces=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
 LockPersonality=yes
-CapabilityBoundingSet=
 AmbientCapabilities=
 SystemCallArchitectures=native
 SystemCallFilter=@system-service
@@ -50,7 +56,7 @@ OOMScoreAdjust=-500
 """Extra hardening for a voter that runs no work. A worker's programs need GPUs, JIT compilation, priorities and limits.
 
 ``ProtectClock`` implies a list of allowed devices up to systemd 252, which denies ``/dev/nvidia*``. ``@privileged``
-includes ``setresuid``, without which GNU make starts no command. A worker has no capabilities and only the calls of
+includes ``setresuid``, without which GNU make starts no command. A worker has only the calls of
 ``@system-service``, so it can neither set the clock nor load a module.
 """
 HOME = "/var/cache/ringraft"
@@ -83,10 +89,11 @@ def unit_text(
     has_token: bool = False,
     has_tls: bool = False,
     has_store: bool = False,
+    switches_user: bool = False,
 ) -> str:
     """Return ``ringraft-node.service`` for a prefix. The secret and certificate are passed as systemd credentials.
 
-    ``has_token`` means that the secret file holds the node's own token.
+    ``has_token`` means that the secret file holds the node's own token. ``switches_user`` is for ``worker.user``.
     """
     python = f"{prefix}/current/venv/bin/python"
     files = f"--config {prefix}/etc/cluster.yaml --config {prefix}/etc/node.yaml"
@@ -115,7 +122,7 @@ RestartPreventExitStatus=2
 KillMode=mixed
 TimeoutStopSec={STOP_S if only_votes else WORKER_STOP_S}
 LimitNOFILE=65536
-{HARDENING}{VOTER_ONLY if only_votes else WORKS}
+{SWITCHES_USER if switches_user else UNPRIVILEGED}{HARDENING}{VOTER_ONLY if only_votes else WORKS}
 [Install]
 WantedBy=multi-user.target
 """

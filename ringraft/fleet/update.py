@@ -1,7 +1,7 @@
 """A rolling update: installs the release on all hosts, then restarts them in an order that keeps the cluster up.
 
-Installing first finds problems such as a full disk before any node is stopped. The update holds a cluster lock and
-stops at the first failure. A node that is unhealthy on the new release is rolled back.
+Installing first finds a full disk, or a release that cannot start, before any node is stopped. The update holds a
+cluster lock and stops at the first failure. A node that is unhealthy on the new release is rolled back.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any
 
 from ringraft.fleet.deploy import (
@@ -24,12 +25,15 @@ from ringraft.fleet.deploy import (
     stop_node,
     wait_healthy,
 )
+from ringraft.fleet.drift import restart_notice, unapplied
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host, names
+from ringraft.fleet.onhost.settings import SETTINGS_FILES
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, Wave, is_caught_up, stop_blocker, successor, waves
-from ringraft.fleet.survey import ask, running_scheme, view
+from ringraft.fleet.survey import ask, probe, running_scheme, view
 from ringraft.fleet.unit import STOP_S
+from ringraft.fleet.way_back import announced_versions, settings_fault, too_old
 
 POLL_S = 0.5
 TRANSFER_S = 10.0
@@ -51,6 +55,20 @@ class UpdateOptions:
     skips_workers: bool = False
     restarts: bool = True
 
+    def skips(self, host: Host) -> bool:
+        return self.skips_voters if host.is_voter else self.skips_workers
+
+
+class Goal(Enum):
+    """Which nodes an update restarts."""
+
+    RELEASE = auto()
+    """Those that lack the plan's release or settings. Without a release, each returns to its previous one."""
+    SETTINGS = auto()
+    """Those that lack the plan's settings. They keep their release."""
+    RESTART = auto()
+    """All. They keep their release."""
+
 
 @dataclass(slots=True)
 class Update:
@@ -61,14 +79,12 @@ class Update:
     plan: Deployment
     options: UpdateOptions
     holder: str
-    keeps_release: bool = False
-    """If there is no new release: True restarts each node on its current release, and False rolls back to the previous
-    one.
-    """
+    goal: Goal = Goal.RELEASE
     targets: dict[str, str] = field(default_factory=dict)
     """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
     _probed: dict[str, dict[str, Any]] = field(default_factory=dict)
+    _announced: dict[str, int] = field(default_factory=dict)
     _lock_token: int | None = None
 
     @property
@@ -90,6 +106,7 @@ class Update:
         if self.plan.configures:
             answered = (await view(self.pool, self.voters)).scheme
             self.plan = self.plan.for_scheme(answered or await running_scheme(self.pool, self.voters))
+        self._announced = await announced_versions(self.pool, self.voters)
         staged = await self.pool.each(self.hosts, self._stage)
         self.results = {result.name: result for result in staged}
         if self.options.restarts and all(result.is_ok for result in staged):
@@ -102,33 +119,58 @@ class Update:
         elif self.options.restarts:
             self._mark_not_reached(
                 [host for host in self.hosts if self.results[host.name].is_ok],
-                "not restarted: the installation failed on another host",
+                "not restarted: another host is not ready, so no node was stopped",
             )
         return [self.results[host.name] for host in self.hosts]
 
     async def _stage(self, host: Host) -> Result:
+        """Install the release, and find out whether the node is to be restarted and could start again."""
         seen = await stage(self.pool, host, self.plan)
         if self.plan.release is not None:
             target: str = self.plan.release.release_id
-        elif self.keeps_release:
+        elif self.goal is not Goal.RELEASE:
             target = seen["current"]
         elif seen["previous"] is not None:
             target = seen["previous"]
         else:
             raise HostFailed(Kind.FAILED, "this host has no previous release to roll back to")
         self.targets[host.name] = target
+        runs = seen["pid"] is not None and seen["current"] == target
+        changes = await self._changes(host, seen) if runs else []
+        is_current = runs and not changes and self.goal is not Goal.RESTART
+        if seen["current"] != target and target not in seen["command_versions"]:
+            seen = {**seen, "command_versions": (await probe(self.pool, host))["command_versions"]}
         self._probed[host.name] = seen
-        runs = seen["pid"] is not None and seen["current"] == target and not self.keeps_release
-        facts = {"from": seen["current"], "to": target}
-        if runs and self.plan.configures:
-            planned = await configure(self.pool, host, self.plan, seen, dry=True)
-            runs = not planned["changed"]
-        facts["is_current"] = runs
-        return Result(host.name, f"already runs {target}" if runs else f"has {target}", facts=facts)
+        if not is_current and not self.options.skips(host):
+            await self._check_start(host, target, seen)
+        facts = {"from": seen["current"], "to": target, "is_current": is_current, "needs_restart_for": changes}
+        detail = f"already runs {target}" if is_current else restart_notice(changes) if changes else f"has {target}"
+        return Result(host.name, detail, facts=facts)
+
+    async def _changes(self, host: Host, seen: Mapping[str, Any]) -> list[str]:
+        """Name what only a restart applies. Settings files that need none, as for a new host, are written at once."""
+        if not self.plan.configures:
+            return await unapplied(self.pool, host, None, seen)
+        planned = (await configure(self.pool, host, self.plan, seen, dry=True))["changed"]
+        changes = await unapplied(self.pool, host, self.plan.cluster, seen)
+        changes += [name for name in planned if name not in (*SETTINGS_FILES, *changes)]
+        if planned and not changes:
+            await configure(self.pool, host, self.plan, seen)
+        return changes
+
+    async def _check_start(self, host: Host, target: str, seen: Mapping[str, Any]) -> None:
+        """Raise HostFailed if the release would refuse to start on the host."""
+        if reason := too_old(host, target, seen, self._announced):
+            raise HostFailed(Kind.CANNOT_START, reason)
+        if fault := await settings_fault(self.pool, host, self.plan, seen, target):
+            then = "" if self.plan.configures else ", run ringraft fleet deploy to write it,"
+            raise HostFailed(
+                Kind.CANNOT_START,
+                f"{target} does not start with these settings ({fault}); correct the host list{then} and try again",
+            )
 
     def _is_due(self, host: Host) -> bool:
-        is_skipped = self.options.skips_voters if host.is_voter else self.options.skips_workers
-        return not is_skipped and not self.results[host.name].facts["is_current"]
+        return not self.options.skips(host) and not self.results[host.name].facts["is_current"]
 
     async def _restart_all(self, due: Sequence[Host]) -> None:
         seen = await view(self.pool, self.voters)
@@ -217,9 +259,10 @@ class Update:
         except HostFailed as failure:
             self.pool.report(host.name, f"older releases were not removed: {failure.detail}")
         self.pool.report(host.name, f"runs {target}")
-        return Result(
-            host.name, f"runs {target}, " + ("restarted" if earlier == target else f"previously {earlier or 'none'}")
-        )
+        applied = ", ".join(self.results[host.name].facts["needs_restart_for"])
+        how = f"restarted to apply {applied}" if applied else "restarted"
+        how = how if earlier == target else f"previously {earlier or 'none'}"
+        return Result(host.name, f"runs {target}, {how}", facts={"needs_restart_for": []})
 
     async def _stop(self, host: Host) -> None:
         """Stop the node. A long grace period may outlast the lock's TTL, so the lock is renewed meanwhile."""
@@ -232,13 +275,16 @@ class Update:
 
         keeping = asyncio.create_task(keep_lock())
         try:
-            await stop_node(self.pool, host, voters_work=self.plan.cluster.voters_work)
+            await stop_node(self.pool, host, works=self.plan.cluster.works(host))
         finally:
             keeping.cancel()
 
     async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._probed[host.name]["current"], self._probed[host.name]["previous"]
+        # The last voter raises the command version as soon as it has started.
+        if reason := too_old(host, earlier, self._probed[host.name], await announced_versions(self.pool, self.voters)):
+            raise HostFailed(failure.kind, f"{failure.detail}; not rolled back, because {reason}")
         self.pool.report(host.name, f"unhealthy on release {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.pool.remote(host)
         try:

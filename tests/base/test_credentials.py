@@ -13,7 +13,7 @@ import pytest
 from ringraft.auth.principals import ADMIN, Credentials
 from ringraft.base.credentials import FILE_BYTES_MAX, CredentialError, read_credentials
 from ringraft.cli.doctor.node_checks import _secrets
-from ringraft.cli.fleet.commands import read_secret
+from ringraft.cli.fleet.secret_file import read_secret
 from ringraft.cli.main import _run, ringraft
 from ringraft.cli.support.exits import CommandFailed
 from ringraft.client import Client

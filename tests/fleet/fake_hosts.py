@@ -8,7 +8,7 @@ from typing import Any
 
 from ringraft.fleet.deploy import Deployment
 from ringraft.fleet.fanout import HostPool
-from ringraft.fleet.hosts import Cluster, Host
+from ringraft.fleet.hosts import Cluster, Host, cluster_file
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.update import Update, UpdateOptions
@@ -27,6 +27,12 @@ class FakeFleet:
         self.installed = {name: {OLD} for name in names}
         self.running: dict[str, str | None] = dict.fromkeys(names, OLD)
         self.settings = dict.fromkeys(names, "old settings")
+        self.loaded = dict(self.settings)
+        """The ``node.yaml`` that each node was started with."""
+        self.command_versions = {OLD: 1, NEW: 1}
+        self.announced = dict.fromkeys((host.name for host in self.hosts if host.is_voter), 1)
+        self.refuses_settings: set[str] = set()
+        """The releases that do not start with the hosts' settings."""
         self.leader: str | None = "n1"
         self.behind = dict.fromkeys((host.name for host in self.hosts if host.is_voter), 0)
         self.done: list[str] = []
@@ -97,7 +103,7 @@ class FakeRemote:
         self.fail(verb)
         answer: Callable[..., dict[str, Any]] = getattr(self, f"on_{verb}")
         found = answer(**params)
-        if verb not in ("probe", "ask", "health"):
+        if verb not in ("probe", "ask", "health", "settings", "try_settings"):
             self.fleet.done.append(f"{self.name} {verb}")
         return {"ok": True, **found}
 
@@ -111,6 +117,8 @@ class FakeRemote:
             "current": s.current[name], "previous": s.previous[name],
             "releases": sorted(s.installed[name]), "address": self.address,
             "is_container": False, "pid": 7 if s.running[name] else None, "health": {"status": 200, "body": {}},
+            "has_unit": False, "certificate": None,
+            "command_versions": {release: s.command_versions.get(release, 1) for release in s.installed[name]},
         }  # fmt: skip
 
     def on_install(self, release: str, key: str | None, **_: Any) -> dict[str, Any]:
@@ -130,6 +138,20 @@ class FakeRemote:
             self.fleet.secrets |= {self.name: files["secret"].strip()} if "secret" in files else {}
         changed = ["node.yaml"] if wanted != earlier else []
         return {"changed": changed, "earlier": {"node.yaml": earlier, "ca.pem": authority}}
+
+    def on_settings(self) -> dict[str, Any]:
+        written, loaded = (
+            {"cluster.yaml": "", "node.yaml": of[self.name]} for of in (self.fleet.settings, self.fleet.loaded)
+        )
+        listed = cluster_file(Cluster(self.fleet.hosts, {}, ()))
+        return {
+            "written": written | {"cluster.yaml": listed},
+            "loaded": loaded | {"cluster.yaml": listed},
+            "replaced": [],
+        }
+
+    def on_try_settings(self, release: str, files: dict[str, str]) -> dict[str, Any]:
+        return {"fault": "unknown setting" if release in self.fleet.refuses_settings else None}
 
     def on_switch(self, release: str) -> dict[str, Any]:
         s = self.fleet
@@ -152,6 +174,9 @@ class FakeRemote:
 
     def on_start(self) -> dict[str, Any]:
         self.fleet.running[self.name] = self.fleet.current[self.name]
+        self.fleet.loaded[self.name] = self.fleet.settings[self.name]
+        if self.name in self.fleet.announced:
+            self.fleet.announced[self.name] = self.fleet.command_versions.get(self.fleet.current[self.name], 1)
         self.fleet.uses_tls -= {self.name}
         self.fleet.uses_tls |= {self.name} & set(self.fleet.authorities)
         return {"started": True, "pid": 8}
@@ -185,6 +210,11 @@ class FakeRemote:
             leads = s.leader == self.name
             return {"status": 200, "body": {"is_leader": leads, "term": 1, "has_quorum": True, "voters": rows}
                     | {"node_id": self.name}}  # fmt: skip
+        if path == "/raft/members":
+            rows = [
+                {"node_id": n, "role": "voter", "data_id": "d", "command_version": v} for n, v in s.announced.items()
+            ]
+            return {"status": 200, "body": {"items": rows}}
         if path == "/election/transfer":
             if not s.transfers:
                 return {"status": 409, "body": {"detail": "leadership stays"}}

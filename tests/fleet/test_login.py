@@ -15,6 +15,7 @@ import pytest
 
 from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
+from ringraft.fleet.login import resolve
 from ringraft.fleet.remote import Access, HostFailed, Kind
 from ringraft.fleet.ssh import connect
 from ringraft.fleet.survey import advice
@@ -161,8 +162,8 @@ async def test_the_ssh_configuration_is_applied_as_by_openssh(enter, config, hos
 
 async def test_the_host_entry_overrides_the_ssh_configuration(enter, server):
     await enter("Port 1\nUser nobody\n", port=server.port, user=USER.pw_name, key_file=str(server.home / "id"))
-    failed = await failure(enter(port=22, known_hosts="none"))
-    assert "ssh-keyscan -p 22 127.0.0.1" in failed.detail
+    host = Host("n1", node_entry("n1", {"host": "127.0.0.1", "port": 22}), True)
+    assert resolve(host, Access("/opt", server.home / "none"), server.home).port == 22
 
 
 async def test_messages_name_the_address_that_was_used(enter, server):

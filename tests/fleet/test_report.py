@@ -18,6 +18,7 @@ from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.survey import advice, differences, most_common_release
 from ringraft.settings.tree import NodeEntry
+from tests.node.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 
@@ -140,7 +141,8 @@ def test_every_documented_option_exists() -> None:
 
 def test_legacy_options_are_accepted_or_refused_with_a_reason(tmp_path: Path) -> None:
     hosts = tmp_path / "hosts.yaml"
-    hosts.write_text("voters: [n1]\nnodes: {n1: {host: 127.0.0.1, port: 1}}\n")
+    (port,) = free_ports(1)
+    hosts.write_text(f"voters: [n1]\nnodes: {{n1: {{host: 127.0.0.1, port: {port}}}}}\n")
     common = ["--hosts", str(hosts), "--known-hosts", str(tmp_path / "none"), "--connect-timeout", "1"]
 
     def run_fleet(*words: str) -> subprocess.CompletedProcess[str]:
@@ -148,7 +150,7 @@ def test_legacy_options_are_accepted_or_refused_with_a_reason(tmp_path: Path) ->
         return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     local = run_fleet("local", "--nodes", "n1", "--max-concurrent", "3", "-v", "--issues-only")
-    assert (local.returncode, "ssh-keyscan -p 1 127.0.0.1" in local.stdout) == (1, True), local
+    assert (local.returncode, f"127.0.0.1:{port} refused" in local.stdout) == (1, True), local
     refused = run_fleet("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
     assert (refused.returncode, "key_file in the hosts file" in refused.stderr) == (2, True), refused
     assert "every update keeps the quorum" in refused.stderr

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ringraft.cli.support.output import echo, format_duration, print_json
+from ringraft.cli.support.output import echo, echo_err, format_duration, print_json
 from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
@@ -22,17 +22,19 @@ def print_survey(
     differences: Sequence[str] | None = None,
     leader_id: str | None = None,
     intent: str | None = None,
+    warnings: Sequence[str] = (),
 ) -> None:
     """Print a row for each machine, then the differences between the hosts file and the cluster."""
     if as_json:
         answer: dict[str, Any] = {"hosts": [result.as_json() for result in found]}
         if differences is not None:
             answer |= {"differences": list(differences), "leader_id": leader_id}
+        answer |= {"warnings": list(warnings)}
         print_json(answer if intent is None else {**answer, "intent": intent})
-        return
+        return _print_advice(found, warnings)
     print_table(SURVEY, map(survey_row, found))
     for result in found:
-        if not result.is_ok:
+        if result.detail:
             echo(f"{result.name}: {result.detail}")
     if differences is not None:
         echo(
@@ -42,6 +44,17 @@ def print_survey(
         )
         for sentence in differences:
             echo(sentence)
+    _print_advice(found, warnings)
+
+
+def _print_advice(results: Sequence[Result], warnings: Sequence[str]) -> None:
+    """Print one command that adds all unknown host keys, and the warnings. They come last, so that they are seen."""
+    if remedies := [result.facts["remedy"] for result in results if "remedy" in result.facts]:
+        commands = dict.fromkeys(command for remedy in remedies for command in remedy.split(" && "))
+        echo_err("If these are your machines' fingerprints, add their keys, and run this again:")
+        echo_err("  " + "; ".join(commands))
+    for warning in warnings:
+        echo_err(f"WARNING: {warning}")
 
 
 def survey_row(result: Result) -> tuple[str, ...]:
@@ -75,11 +88,14 @@ def nat(facts: Mapping[str, Any]) -> str:
     return "no" if facts["address"] == facts["reached_at"] else "yes"
 
 
-def print_results(results: Sequence[Result], *, as_json: bool, more: Mapping[str, Any]) -> None:
+def print_results(
+    results: Sequence[Result], *, as_json: bool, more: Mapping[str, Any], warnings: Sequence[str] = ()
+) -> None:
     """Print the outcome for each machine."""
     if as_json:
-        print_json({"hosts": [result.as_json() for result in results], **more})
-        return
+        print_json({"hosts": [result.as_json() for result in results], **more, "warnings": list(warnings)})
+        return _print_advice(results, warnings)
     rows = [(r.name, "ok" if r.is_ok else str(r.kind), format_duration(r.took_s) or "-", r.detail) for r in results]
     print_table(RESULTS, rows)
     echo(f"{sum(result.is_ok for result in results)} of {len(results)} succeeded")
+    _print_advice(results, warnings)

@@ -5,6 +5,7 @@ or ``{"ok": false, "code": ..., "detail": ...}``. No input passes through a shel
 modify the installation directory (the prefix) hold a lock, so only one runs at a time.
 
 The prefix holds ``releases/ID`` (one virtual environment each, complete once it has ``release.json``), the symbolic
-links ``current`` and ``previous``, ``etc``, ``data``, ``logs``, ``incoming`` (uploaded files), ``node.pid``, and
-``restored`` (the hash of the backup that ``data`` was restored from).
+links ``current`` and ``previous``, ``etc``, ``data``, ``logs``, ``incoming`` (uploaded files), ``node.pid``,
+``loaded.json`` (what the running node read from ``etc``), and ``restored`` (the hash of the backup that
+``data`` was restored from).
 """

@@ -194,7 +194,7 @@ def restore(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     try:
         if data.exists() and has_content(note, params["sha256"], 0o644):
             return {"restored": False}
-        python = str(here.releases / params["release"] / "venv" / "bin" / "python")
+        python = str(here.python(params["release"]))
         command = [python, "-I", "-m", "ringraft", "backup", "restore", str(backup), "--data-dir", str(data)]
         command += ["--node-id", params["node_id"], "--peers", params["peers"]]
         command += ["--files", str(_staged(data)), "--staged"] if params["has_files"] else []

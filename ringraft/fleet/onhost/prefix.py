@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
+from collections.abc import Iterable
 from pathlib import Path
 
 from ringraft.base.credentials import CredentialError, read_credentials
@@ -16,10 +18,15 @@ SYSTEMCTL_S = 120
 SYSTEMCTL_STOP_S = 7200
 """Longer than any unit's ``TimeoutStopSec``, after which systemd kills the node."""
 TOKEN_START = "rrt_"
+SECRETS = ("secret", "node.pem", "store-keys")
+"""The files in ``etc`` that only their owner may read."""
 UNIT = "ringraft-node"
 UNIT_FILE = Path("/etc/systemd/system") / (UNIT + ".service")
 STATE_DIRECTORY = "/var/lib/ringraft"
 """The data directory of a node under systemd."""
+CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+VERSION_FILES = ("model.py", "opcodes.py")
+"""The files of ``ringraft/state`` in which a release defines its command version."""
 
 
 class Refused(Exception):
@@ -42,6 +49,7 @@ class Prefix:
         self.etc = self.prefix / "etc"
         self.authority = self.etc / "ca.pem"  # If this file exists, the node uses TLS.
         self.release_key = self.etc / "release.pub"  # If this file exists, only releases signed with it are installed.
+        self.loaded = self.prefix / "loaded.json"
         self.pid_file = self.prefix / "node.pid"
         self.log = self.prefix / "logs" / "node.out"
 
@@ -54,6 +62,22 @@ class Prefix:
 
     def is_finished(self, release: str) -> bool:
         return (self.releases / release / "release.json").is_file()
+
+    def python(self, release: str) -> Path:
+        return self.releases / release / "venv" / "bin" / "python"
+
+    def command_version(self, release: str) -> int | None:
+        """Return the newest command version that an installed release supports."""
+        sources = (self.releases / release).glob("venv/lib/*/site-packages/ringraft/state/*.py")
+        return command_version_in(path.read_text("utf-8") for path in sources if path.name in VERSION_FILES)
+
+    def certificate(self) -> str | None:
+        """Return the node's certificate, without its key."""
+        try:
+            found = CERTIFICATE.search((self.etc / "node.pem").read_text("ascii", "replace"))
+        except OSError:
+            return None
+        return found[0] if found else None
 
     def has_unit(self) -> bool:
         """Return True if systemd runs the node of this prefix."""
@@ -102,6 +126,12 @@ class Prefix:
         return "\n".join(lines[-LOG_LINES:])
 
 
+def command_version_in(sources: Iterable[str]) -> int | None:
+    """Return the command version that one of these source texts defines."""
+    found = (re.search(r"^COMMAND_VERSION\b[^=\n]*= (\d+)", text, re.MULTILINE) for text in sources)
+    return next((int(one[1]) for one in found if one), None)
+
+
 def process_identity(pid: int) -> str | None:
     """Return the boot id and start time that identify a process, or None if it does not exist."""
     try:
@@ -112,12 +142,12 @@ def process_identity(pid: int) -> str | None:
     return None if words[0] in "ZX" else f"{boot} {words[19]}"
 
 
-def run(command: list[str], timeout_s: float) -> tuple[int, str]:
+def run(command: list[str], timeout_s: float, cwd: Path | None = None) -> tuple[int, str]:
     """Run a command, and return its exit code and output."""
     try:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=timeout_s,
-            check=False,
+            check=False, cwd=cwd,
         )  # fmt: skip
     except subprocess.TimeoutExpired:
         raise Refused("timeout", f"{command[0]} took longer than {timeout_s:.0f} s") from None

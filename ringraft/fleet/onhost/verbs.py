@@ -20,8 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
+from ringraft.fleet.onhost.access import open_prefix
 from ringraft.fleet.onhost.install import install, restore, stage_files
 from ringraft.fleet.onhost.prefix import (
+    SECRETS,
     UNIT,
     UNIT_FILE,
     Prefix,
@@ -33,10 +35,10 @@ from ringraft.fleet.onhost.prefix import (
     systemctl,
     write,
 )
+from ringraft.fleet.onhost.settings import note_loaded, settings, try_settings
 
 POLL_S = 0.1
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
-SECRETS = ("secret", "node.pem", "store-keys")
 
 
 def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
@@ -59,11 +61,13 @@ def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         "has_secret": (here.etc / "secret").is_file(),
         "has_token": here.has_token(),
         "authority": here.authority.read_text("ascii") if here.authority.is_file() else None,
+        "certificate": here.certificate(),
         "release_key": here.release_key.read_text("ascii") if here.release_key.is_file() else None,
         "address": params["connection"].split()[2] if params["connection"] else None,
         "current": here.linked(here.current),
         "previous": here.linked(here.previous),
         "releases": releases,
+        "command_versions": {release: here.command_version(release) for release in releases},
         "pid": pid,
         "health": fetch(here, params["url"], "GET", "/health", None, None, 3.0) if pid else None,
     }
@@ -78,6 +82,8 @@ def configure(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     if params["unit"] is not None:
         wanted[UNIT_FILE] = (params["unit"], 0o644)
     earlier, changed = {}, []
+    if not params["dry"]:
+        note_loaded(here)
     for path, (text, mode) in wanted.items():
         if mode == 0o644:
             earlier[path.name] = path.read_text("utf-8") if path.is_file() else None
@@ -127,9 +133,10 @@ def start(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         raise Refused("no_release", f"nothing is installed in {here.prefix}; deploy first")
     if here.has_unit():
         systemctl("enable", "--now", UNIT)
+        note_loaded(here)
         return {"started": True, "pid": here.pid()}
     here.log.parent.mkdir(parents=True, exist_ok=True)
-    command = [str(here.releases / release / "venv" / "bin" / "python"), "-I", "-m", "ringraft", "node"]
+    command = [str(here.python(release)), "-I", "-m", "ringraft", "node"]
     for name in ("cluster.yaml", "node.yaml"):
         command += ["--config", str(here.etc / name)]
     with open(here.log, "wb") as log:
@@ -139,6 +146,7 @@ def start(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
             start_new_session=True, close_fds=True,
         )  # fmt: skip
     write(here.pid_file, json.dumps({"pid": node.pid, "born": process_identity(node.pid), "release": release}), 0o644)
+    note_loaded(here)
     return {"started": True, "pid": node.pid}
 
 
@@ -208,6 +216,29 @@ def ask(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     return fetch(here, params["url"], params["method"], params["path"], params["body"], token, params["within_s"])
 
 
+def compare_secret(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
+    """Compare this host's cluster secret with the lines of ``secret``, without revealing it.
+
+    ``held`` has, for each of this host's lines, its position in ``secret`` or None. It is empty if the host has no
+    secret. ``accepts_given`` and ``accepts_held`` say whether the running node accepts each first line, or are None.
+    """
+    given = params["secret"]
+    try:
+        held = [] if here.has_token() else read_credentials(here.etc / "secret")
+    except CredentialError:
+        held = []
+
+    def accepts(secret: str) -> bool | None:
+        status = fetch(here, params["url"], "GET", "/whoami", None, secret, 3.0)["status"] if here.pid() else 0
+        return {200: True, 401: False}.get(status)
+
+    return {
+        "held": [given.index(line) if line in given else None for line in held],
+        "accepts_given": accepts(given[0]) if held else None,
+        "accepts_held": accepts(held[0]) if held else None,
+    }
+
+
 def fetch(
     here: Prefix, url: str, method: str, path: str, body: Any, token: str | None, wait_s: float
 ) -> dict[str, Any]:
@@ -252,8 +283,9 @@ def prune(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
 VERBS = {
     "probe": probe, "install": install, "restore": restore, "configure": configure, "switch": switch, "revert": revert,
     "start": start, "stop": stop, "health": health, "ask": ask, "prune": prune, "stage_files": stage_files,
+    "settings": settings, "try_settings": try_settings, "compare_secret": compare_secret, "open_prefix": open_prefix,
 }  # fmt: skip
-READS = frozenset({"probe", "health", "ask"})
+READS = frozenset({"probe", "health", "ask", "settings", "try_settings", "compare_secret"})
 
 
 def do(verb: str, params: dict[str, Any]) -> dict[str, Any]:

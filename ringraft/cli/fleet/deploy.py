@@ -1,0 +1,258 @@
+"""``ringraft fleet deploy | repair | start``: installs and starts the nodes that are not running."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.base.store_url import SCHEME
+from ringraft.cli.admin.stored_backup import local_backup
+from ringraft.cli.fleet.first_steps import check_context_name, first_steps
+from ringraft.cli.fleet.release import RELEASE, release_of
+from ringraft.cli.fleet.secret_file import (
+    check_secret,
+    read_secret,
+    secret_for,
+)
+from ringraft.cli.fleet.shared import (
+    SECURITY_AND_HEALTH,
+    FleetOptions,
+    certificates,
+    cluster_warnings,
+    dry_run_report,
+    exposure_warnings,
+    fleet_command,
+    holder,
+    report_results,
+)
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import echo_err, options
+
+if TYPE_CHECKING:
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.fanout import HostPool, Result
+    from ringraft.fleet.hosts import Cluster, Host
+
+ROUNDS = 3
+"""The most deployment rounds that ``fleet repair`` runs without ``--daemon``."""
+
+
+@click.command("deploy")
+@click.option("--dry-run", is_flag=True, help="Inspect the machines and show the plan, but change nothing.")
+@click.option("--skip-config-sync", is_flag=True, help="Do not change the settings on the machines.")
+@click.option("--restore", "backup", metavar="FILE",
+              help="Restore this backup first, if all voters were lost. It may be s3://bucket/prefix.")  # fmt: skip
+@click.option("--files", "files_dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR",
+              help="With --restore: also the files that 'backup create --files' copied to DIR.")  # fmt: skip
+@click.option("--context", "context_name", metavar="NAME",
+              help="Save the cluster under this name. Default: fleet, or fleet-2 if that is taken.")  # fmt: skip
+@options(RELEASE, SECURITY_AND_HEALTH)
+@fleet_command
+async def deploy_command(
+    shared: FleetOptions,
+    dry_run: bool,
+    skip_config_sync: bool,
+    backup: str | None,
+    files_dir: Path | None,
+    context_name: str | None,
+    secret_file: Path | None,
+    health_s: float,
+    tls_directory: Path,
+    insecure_transport: bool,
+    **source: Any,
+) -> int:
+    """Install a release and start the stopped nodes.
+
+    For a new cluster it creates the secret and the certificates, and saves a context. Running nodes are not restarted;
+    "fleet update" does that.
+
+    \b
+    Examples:
+      ringraft fleet deploy --hosts hosts.yaml
+    """
+    from ringraft.fleet.deploy import Deployment, deploy
+    from ringraft.fleet.survey import running_scheme
+
+    _check_backup(shared, backup, files_dir)
+    check_context_name(context_name, shared.cluster)
+    named = read_secret(secret_file)
+    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
+        release = await release_of(source, Path(workspace))
+        async with shared.pool() as pool:
+            if dry_run:
+                await check_secret(shared, pool, named)
+                intent = f"would install {release.release_id} and start the stopped nodes"
+                return await dry_run_report(shared, pool, intent)
+            is_open = insecure_transport and not shared.cluster.needs_secret
+            secret = await secret_for(shared, pool, secret_file, creates=backup is None and not is_open)
+            signed = certificates(tls_directory, insecure_transport)
+            plan = Deployment(shared.cluster, release, secret.text, health_s, not skip_config_sync, signed)
+            if backup is not None:
+                restored = await _restore(pool, plan, backup, files_dir, Path(workspace))
+                if not all(result.is_ok for result in restored):
+                    echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
+                    return report_results(shared, restored, release=release.release_id)
+            results = await deploy(pool, shared.hosts, plan)
+            if not any(result.is_ok for result in results):
+                return report_results(shared, results, exposure_warnings(shared.cluster), release=release.release_id)
+            warnings = await cluster_warnings(shared, pool)
+            has_tls = await running_scheme(pool, shared.cluster.voters) == "https"
+    steps = first_steps(shared, secret.file, tls_directory if has_tls else None, context_name)
+    code = report_results(shared, results, warnings, release=release.release_id, **steps.as_json())
+    if not shared.as_json:
+        steps.print()
+    return code
+
+
+def _check_backup(shared: FleetOptions, backup: str | None, files_dir: Path | None) -> None:
+    if backup is None:
+        if files_dir is not None:
+            raise click.UsageError("--files names the files of a backup; give that backup with --restore FILE")
+        return
+    if not backup.startswith(SCHEME):
+        require_path(Path(backup), option="--restore")
+    elif not f"{backup}/".startswith(f"{shared.cluster.settings.get('data.store')}".rstrip("/") + "/"):
+        raise click.UsageError(f"the files of {backup} are in that store; set it as data.store in the host list")
+    if not set(shared.cluster.voters) <= set(shared.hosts):
+        raise click.UsageError("--restore applies to all voters at once; remove --nodes")
+
+
+async def _restore(
+    pool: HostPool, plan: Deployment, backup: str, files_dir: Path | None, workspace: Path
+) -> list[Result]:
+    from ringraft.fleet.restore import restore_cluster
+    from ringraft.fleet.survey import running_scheme
+
+    if await running_scheme(pool, plan.cluster.voters) is not None:
+        raise CommandFailed(
+            ExitCode.ERROR, "voters are running, and --restore applies only when all voters are lost; nothing was done"
+        )
+    given = plan.cluster.settings.get
+    file, _ = await local_backup(backup, workspace, given("data.store_endpoint"), None, given("data.store_region"))
+    files = None if files_dir is None and given("data.store") else await _files_of(file, files_dir)
+    return await restore_cluster(pool, plan, file, files)
+
+
+async def _files_of(backup: Path, directory: Path | None) -> tuple[Path, list[str]] | None:
+    """Verify a backup's files, and warn of those that the restore will lack."""
+    from ringraft.cli.admin import backup_files
+    from ringraft.cli.admin.backup import reported_errors
+    from ringraft.rescue.file_copies import FileCopies
+
+    with reported_errors():
+        wanted = await backup_files.Wanted.of(backup)
+        if directory is None:
+            if wanted.certain:
+                echo_err(f"warning: {wanted.described()} will not be restored; add --files DIR")
+            return None
+        view, intact = await backup_files.verify(wanted, directory)
+        backup_files.say_missing(view, f"missing or damaged in {directory}")
+        return directory, FileCopies(directory).paths(intact)
+
+
+@click.command()
+@click.option("--daemon", is_flag=True, help="Keep running, and check every --interval seconds.")
+@click.option(
+    "--interval",
+    "interval_s",
+    type=click.FloatRange(1, 86400),
+    default=300.0,
+    show_default=True,
+    metavar="S",
+    help="Seconds between rounds.",
+)
+@click.option("--check-only", is_flag=True, help="Only report how many nodes are healthy.")
+@click.option(
+    "--min-coverage",
+    type=click.FloatRange(0, 100),
+    default=90.0,
+    show_default=True,
+    metavar="PERCENT",
+    help="Percentage of the machines that must run a healthy node.",
+)
+@click.option("--restart", is_flag=True, help="Restart nodes that are running but unhealthy.")
+@options(RELEASE, SECURITY_AND_HEALTH)
+@fleet_command
+async def repair(
+    shared: FleetOptions, daemon: bool, interval_s: float, check_only: bool, min_coverage: float, restart: bool,
+    secret_file: Path | None, health_s: float, tls_directory: Path, insecure_transport: bool, **source: Any,
+) -> int:  # fmt: skip
+    """Deploy to the machines that have no healthy node.
+
+    Tries up to three rounds, until --min-coverage percent of the machines are healthy.
+
+    \b
+    Examples:
+      ringraft fleet repair --hosts hosts.yaml --daemon
+    """
+    from ringraft.fleet.deploy import Deployment, check_coverage, deploy
+    from ringraft.fleet.rollout import coverage_percent
+
+    read_secret(secret_file)
+    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
+        release = None if check_only else await release_of(source, Path(workspace))
+        number = 0
+        while True:
+            number += 1
+            async with shared.pool() as pool:
+                results = await check_coverage(pool, shared.hosts)
+                lacking = [host for host, seen in zip(shared.hosts, results, strict=True) if not seen.is_ok]
+                if lacking and release is not None:
+                    # Read in each round, because the secret may have been rotated since the last.
+                    secret = await secret_for(shared, pool, secret_file, creates=False)
+                    signed = certificates(tls_directory, insecure_transport)
+                    plan = Deployment(shared.cluster, release, secret.text, health_s, certificates=signed)
+                    if restart:
+                        await _stop_unhealthy(pool, shared.cluster, lacking)
+                    await deploy(pool, lacking, plan)
+                    results = await check_coverage(pool, shared.hosts)
+            percent = coverage_percent(sum(result.is_ok for result in results), len(results))
+            is_enough = percent >= min_coverage
+            echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node; the target is {min_coverage:g} %")
+            if not daemon and (is_enough or check_only or number == ROUNDS):
+                break
+            await asyncio.sleep(interval_s)
+    report_results(shared, results, exposure_warnings(shared.cluster), coverage_percent=round(percent, 1))
+    return ExitCode.OK if is_enough else ExitCode.ERROR
+
+
+@click.command()
+@click.option("--check", is_flag=True, help="Only report which nodes are running.")
+@click.option("--restart", is_flag=True, help="Also restart running nodes, one voter at a time.")
+@options(SECURITY_AND_HEALTH[-1:])
+@fleet_command
+async def start(shared: FleetOptions, check: bool, restart: bool, health_s: float) -> int:
+    """Start the stopped nodes with the installed release.
+
+    \b
+    Examples:
+      ringraft fleet start --hosts hosts.yaml --nodes gpu-1
+    """
+    from ringraft.fleet.deploy import Deployment, check_coverage, deploy
+    from ringraft.fleet.update import Goal, Update, UpdateOptions
+
+    plan = Deployment(shared.cluster, None, None, health_s, configures=False)
+    async with shared.pool() as pool:
+        if check:
+            return report_results(shared, await check_coverage(pool, shared.hosts))
+        if restart:
+            update = Update(pool, shared.hosts, plan, UpdateOptions(shared.concurrency), holder(), Goal.RESTART)
+            return report_results(shared, await update.run())
+        return report_results(shared, await deploy(pool, shared.hosts, plan))
+
+
+async def _stop_unhealthy(pool: HostPool, cluster: Cluster, hosts: Sequence[Host]) -> None:
+    """Stop the nodes on these hosts, so that deploying starts them again."""
+    from ringraft.fleet.deploy import stop_node
+    from ringraft.fleet.fanout import Result
+
+    async def stop(host: Host) -> Result:
+        await stop_node(pool, host, works=cluster.works(host))
+        return Result(host.name, "stopped")
+
+    await pool.each(hosts, stop, is_quiet=True)

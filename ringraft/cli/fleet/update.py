@@ -1,0 +1,245 @@
+"""``ringraft fleet update | rollback | rotate-secret``: rolling restarts."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.fleet.release import RELEASE, release_of
+from ringraft.cli.fleet.secret_file import (
+    check_secret,
+    default_file,
+    new_secret,
+    read_secret,
+    write_secret,
+)
+from ringraft.cli.fleet.shared import (
+    SECURITY_AND_HEALTH,
+    FleetOptions,
+    certificates,
+    cluster_warnings,
+    dry_run_report,
+    fleet_command,
+    holder,
+    report_results,
+)
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import echo_err, options
+
+if TYPE_CHECKING:
+    from ringraft.fleet.update import UpdateOptions
+
+
+def _ignored(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
+    """Return the click callback of a legacy option that has no effect. The callback prints ``sentence``."""
+
+    def explain(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
+        if is_given:
+            echo_err(sentence)
+
+    return explain
+
+
+def _refused(_context: click.Context, parameter: click.Parameter, is_given: Any) -> None:
+    if is_given:
+        raise click.UsageError(
+            f"{parameter.opts[0]}: SSH keys are not distributed; set key_file in the hosts file to an existing key"
+        )
+
+
+LEGACY = tuple(
+    click.option(name, is_flag=True, hidden=True, expose_value=False, callback=callback)
+    for name, callback in {
+        "--safe-mode": _ignored("--safe-mode has no effect: every update keeps the quorum"),
+        "--no-safe-mode": _ignored("--no-safe-mode has no effect: voters are still restarted one at a time"),
+        "--include-coordinators": _ignored("--include-coordinators has no effect: every node is included"),
+        "--sync-config-atomic": _ignored("--sync-config-atomic has no effect: settings are always replaced atomically"),
+        "--validate-tailscale": _ignored("--validate-tailscale has no effect: use ringraft fleet check"),
+        "--distribute-ssh-key": _refused,
+    }.items()
+)
+"""Hidden options that are accepted for compatibility with the earlier orchestrator's ``update_all_nodes.py``."""
+
+
+@click.command()
+@click.option(
+    "--restart-p2p/--no-restart-p2p",
+    "restarts",
+    default=True,
+    help="Restart the nodes on the new release, or only install it.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the order of restarts, but change nothing.")
+@click.option("--max-parallel", "batch_size", type=click.IntRange(1, 200), default=3, show_default=True,
+              help="Non-voters to restart at once.")  # fmt: skip
+@click.option("--batch-delay", "batch_delay_s", type=click.FloatRange(0, 86400), default=0.0, show_default=True,
+              metavar="S", help="Seconds between batches.")  # fmt: skip
+@click.option("--skip-voters", is_flag=True, help="Do not update voters.")
+@click.option("--skip-non-voters", is_flag=True, help="Update only voters.")
+@click.option("--convergence-timeout", "settle_s", type=click.FloatRange(1, 3600), default=120.0, show_default=True,
+              metavar="S", help="Seconds that the voters may take to catch up.")  # fmt: skip
+@click.option(
+    "--sync-config/--no-sync-config", "configures", default=True, help="Also update the settings files on the machines."
+)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask before a step that cannot be undone.")
+@options(LEGACY, RELEASE, SECURITY_AND_HEALTH)
+@fleet_command
+async def update(
+    shared: FleetOptions, dry_run: bool, configures: bool, yes: bool, secret_file: Path | None, health_s: float,
+    tls_directory: Path, insecure_transport: bool,
+    **given: Any,
+) -> int:  # fmt: skip
+    """Update all nodes with a rolling restart.
+
+    The release is first copied to every machine. Non-voters are then restarted in batches. Voters follow one at a time,
+    each only when a majority of the others has caught up, and the leader goes last after transferring leadership.
+
+    Only nodes with another release or other settings are restarted. The update stops at the first failure, and a node
+    that is unhealthy on the new release is rolled back. A step that cannot be undone is announced first; at a terminal
+    it must be confirmed.
+
+    \b
+    Examples:
+      ringraft fleet update --hosts hosts.yaml --dry-run
+    """
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.hosts import names
+    from ringraft.fleet.rollout import waves
+    from ringraft.fleet.survey import view
+    from ringraft.fleet.update import Update
+    from ringraft.fleet.way_back import one_way_steps
+
+    pace, secret = read_pace(given), read_secret(secret_file)
+    hosts = [host for host in shared.hosts if not pace.skips(host)]
+    with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
+        release = await release_of(given, Path(workspace))
+        signed = certificates(tls_directory, insecure_transport)
+        plan = Deployment(shared.cluster, release, secret, health_s, configures, signed)
+        async with shared.pool() as pool:
+            await check_secret(shared, pool, secret)
+            seen = await view(pool, shared.cluster.voters)
+            found = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if pace.restarts else []
+            one_way = [f"THIS UPDATE CANNOT BE UNDONE: {step}" for step in found]
+            if dry_run:
+                steps = [names(wave.hosts) for wave in waves(hosts, seen.leader_id, pace.batch_size)]
+                intent = f"would update to {release.release_id}: {', then '.join(steps)}"
+                return await dry_run_report(shared, pool, intent, one_way)
+            _announce(one_way, is_confirmed=yes)
+            results = await Update(pool, shared.hosts, plan, pace, holder()).run()
+            warnings = await cluster_warnings(shared, pool)
+    return report_results(shared, results, warnings, release=release.release_id, cannot_be_undone=found)
+
+
+def _announce(one_way: Sequence[str], *, is_confirmed: bool) -> None:
+    """Print the steps that cannot be undone. Ask only at a terminal, so that scripts go on."""
+    for step in one_way:
+        echo_err(f"WARNING: {step}")
+    if one_way and not is_confirmed and sys.stdin.isatty() and sys.stderr.isatty():
+        # The event loop's own handler would ignore the first Ctrl-C while this waits for a line.
+        handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+        try:
+            if not click.confirm("Update anyway?", err=True):
+                raise CommandFailed(ExitCode.ERROR, "nothing was changed")
+        finally:
+            signal.signal(signal.SIGINT, handler)
+
+
+@click.command()
+@click.option(
+    "--max-parallel",
+    "batch_size",
+    type=click.IntRange(1, 200),
+    default=3,
+    show_default=True,
+    help="Non-voters to restart at once.",
+)
+@click.option(
+    "--convergence-timeout",
+    "settle_s",
+    type=click.FloatRange(1, 3600),
+    default=120.0,
+    show_default=True,
+    help="Seconds that the voters may take to catch up.",
+)
+@options(SECURITY_AND_HEALTH[-1:])
+@fleet_command
+async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, health_s: float) -> int:
+    """Return all nodes to their previous release.
+
+    Nodes are restarted in the same order as in an update. No node is stopped if a previous release could not start.
+
+    \b
+    Examples:
+      ringraft fleet rollback --hosts hosts.yaml
+    """
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.update import Update, UpdateOptions
+
+    plan = Deployment(shared.cluster, None, None, health_s, configures=False)
+    async with shared.pool() as pool:
+        results = await Update(pool, shared.hosts, plan, UpdateOptions(batch_size, settle_s=settle_s), holder()).run()
+    return report_results(shared, results)
+
+
+@click.command("rotate-secret")
+@click.option("--secret-file", type=click.Path(path_type=Path), metavar="FILE",
+              help="The file with the present secret. It gets the new one. Default: ./secret.")  # fmt: skip
+@options(SECURITY_AND_HEALTH[-1:])
+@fleet_command
+async def rotate_secret(shared: FleetOptions, secret_file: Path | None, health_s: float) -> int:
+    """Replace the cluster secret without downtime.
+
+    Each voter is restarted three times and each worker once. Tokens stay valid. If it stops half way, run it again.
+
+    \b
+    Examples:
+      ringraft fleet rotate-secret --hosts hosts.yaml
+    """
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.rotation import remaining_steps, rotate
+    from ringraft.fleet.update import UpdateOptions
+
+    if shared.hosts != shared.cluster.hosts:
+        raise click.UsageError("the secret is replaced on all machines at once; remove --nodes")
+    file = secret_file or default_file(shared.cluster)
+    lines = str(read_secret(file)).split("\n")
+    # This file exists only while a rotation is under way, and says which of two lines is the new one.
+    pending = file.with_name(f"{file.name}.next")
+    new = read_secret(pending) if pending.exists() else None
+    if len(lines) > 1 and new not in lines:
+        raise click.UsageError(f"{file} has two secrets; finish that rotation first, as SECURITY.md describes")
+    async with shared.pool() as pool:
+        await check_secret(shared, pool, "\n".join(lines), must_be_held=new is None)
+        if new is None:
+            write_secret(pending, [new := new_secret()])
+        plan = Deployment(shared.cluster, None, None, health_s)
+        steps = remaining_steps(lines, new)
+        results, is_done = await rotate(pool, plan, UpdateOptions(), holder(), steps, partial(write_secret, file))
+    code = report_results(shared, results, rotated=is_done)
+    if is_done:
+        pending.unlink()
+        echo_err(
+            f"{file} has the new secret; replace its copies, and restart the workers that are not in the host list"
+        )
+    else:
+        echo_err(f"the rotation is not finished; fix the failure, keep {file} and {pending}, and run this again")
+    return code
+
+
+def read_pace(given: dict[str, Any]) -> UpdateOptions:
+    from ringraft.fleet.update import UpdateOptions
+
+    return UpdateOptions(
+        batch_size=given["batch_size"],
+        batch_delay_s=given["batch_delay_s"],
+        settle_s=given["settle_s"],
+        skips_voters=given["skip_voters"],
+        skips_workers=given["skip_non_voters"],
+        restarts=given["restarts"],
+    )
