@@ -1,6 +1,7 @@
 """The CPUs and memory available to this process: the minimum over the host and all enclosing control groups.
 
-In a container ``/proc`` describes the host, so psutil alone reports too much.
+In a container ``/proc`` describes the host, so psutil alone reports too much. A Slurm job's share counts too, because
+not every site enforces it with control groups.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from statistics import fmean
 from typing import Final
 
 import psutil
+
+from ringraft.config import inherited_environment
 
 PROC: Final = Path("/proc/self")
 
@@ -115,7 +118,15 @@ def memory(folder: Path | None = None) -> Memory:
         cache = sum(stat.get(f"total_{name}", stat.get(name, 0)) for name in names)
         used = max(0, (_number(level / "memory.current", level / "memory.usage_in_bytes") or 0) - cache)
         total, available = min(total, limit), min(available, max(0, limit - used))
-    return Memory(total, available)
+    allocated = _of_slurm_job("MEM_PER_NODE") or _of_slurm_job("MEM_PER_CPU") * _of_slurm_job("CPUS_ON_NODE")
+    total = min(total, (allocated << 20) or total)
+    return Memory(total, min(available, total))
+
+
+def _of_slurm_job(name: str) -> int:
+    """A figure of the Slurm job in which this process runs, or 0. Memory is in MiB."""
+    text = inherited_environment().get(f"SLURM_{name}", "")
+    return int(text) if text.isdecimal() else 0
 
 
 def cpu_quota(folder: Path | None) -> tuple[float, Path] | None:
@@ -143,6 +154,7 @@ def _allowed_cpus() -> set[int]:
 def cpus() -> float:
     """Return the number of CPUs that the process can keep busy. A quota may make it a fraction."""
     count, quota = len(_allowed_cpus()), cpu_quota(_folder("cpu"))
+    count = min(count, _of_slurm_job("CPUS_ON_NODE") or count)
     found = count if quota is None else min(count, round(quota[0], 3))
     return int(found) if found == int(found) else found
 

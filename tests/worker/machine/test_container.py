@@ -82,6 +82,18 @@ def test_a_worker_offers_what_its_container_has(machine, version, files, path, r
     assert (offered["cpus"], offered["memory_gb"], resources.default_slots()) == (cpus, memory_gb, slots)
 
 
+@pytest.mark.parametrize(
+    ("memory", "memory_gb"),
+    [({"MEM_PER_NODE": "16384"}, 16), ({"MEM_PER_CPU": "512"}, 3), ({"MEM_PER_NODE": "0"}, 256)],
+)
+def test_a_worker_offers_only_what_its_slurm_job_was_given(machine, monkeypatch, memory, memory_gb):
+    for name, value in {"CPUS_ON_NODE": "6", **memory}.items():
+        monkeypatch.setenv(f"SLURM_{name}", value)
+    offered = resources.capabilities({}, Detection())
+    assert (offered["cpus"], offered["memory_gb"], resources.default_slots()) == (6, memory_gb, 5)
+    assert 0 <= container.memory().percent <= 50
+
+
 def test_without_control_groups_the_affinity_and_the_host_count(machine, monkeypatch):
     monkeypatch.setattr(container.os, "sched_getaffinity", lambda pid: {2, 3})
     monkeypatch.setattr(container.psutil, "cpu_percent", lambda percpu: [100, 100, 10, 30])
