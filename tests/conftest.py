@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web_app
 from hypothesis import HealthCheck, settings
 
-from tests import breadth, forking
+from tests import airgap, breadth, forking
 
 MARK_HINT = "This test starts a process from a background task or thread: mark it with @pytest.mark.process."
 """The hint for a test that failed under ``--quick`` because the skip was raised outside the test's own task."""
@@ -29,6 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--long") and config.getoption("--quick"):
         raise pytest.UsageError("--long and --quick exclude each other")
+    airgap.replace_endpoints()
     breadth.is_long = config.getoption("--long")
     forking.is_enabled = not breadth.is_long
     # No deadline and no speed check, because on a busy machine they fail correct tests.

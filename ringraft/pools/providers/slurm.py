@@ -54,7 +54,7 @@ STUCK: Final = {
     r"PartitionTimeLimit|MaxWall": "the time limit is above what Slurm allows; lower slurm.time",
     r"Invalid(Account|QOS)|(Account|QOS)NotAllowed": "correct --account or --qos in slurm.options",
     r"Partition(Config|NodeLimit)|BadConstraints|Per(Job|Node)|QOSMin|MaxMemPerLimit": (
-        "no node may run such a job; check gpu_count and slurm.options against the partition's limits"
+        "no node may run such a job; check gpu_count, slurm.time and slurm.options against the partition's limits"
     ),
     r"[Hh]eld": "the job is held; let it go with scontrol release, or cancel it",
     r"DependencyNeverSatisfied": "remove --dependency from slurm.options",

@@ -28,6 +28,8 @@ REMOVED_VARIABLES: Final = (
 )  # fmt: skip
 """A profile on the login node may set these. They would hide jobs from the list, or make many of one."""
 SSH_OPTIONS: Final = ("-T", "-a", "-x", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "LogLevel=ERROR")
+OUTPUT_MARK: Final = "ringraft-output"
+"""Separates a command's output from what the login's profile prints."""
 QUOTA_WAIT_S: Final = 60.0
 
 _SSH_REFUSED: Final = re.compile(r"Permission denied \(|Host key verification failed|Too many authentication failures")
@@ -51,7 +53,7 @@ async def run(words: Sequence[str], ssh: str | None, *, script: str = "", secret
     program = words[0]
     if ssh is not None:
         remote = shlex.join(["env", *(word for name in REMOVED_VARIABLES for word in ("-u", name)), *words])
-        words = ["ssh", *SSH_OPTIONS, "--", f"ssh://{ssh.removeprefix('ssh://')}", remote]
+        words = ["ssh", *SSH_OPTIONS, "--", f"ssh://{ssh.removeprefix('ssh://')}", f"echo {OUTPUT_MARK}; {remote}"]
     inherited = inherited_environment()
     environment = {name: value for name, value in inherited.items() if name in PASSED_VARIABLES}
     pipe = asyncio.subprocess.PIPE
@@ -74,8 +76,8 @@ async def run(words: Sequence[str], ssh: str | None, *, script: str = "", secret
             await process.wait()
     output, errors = (part.decode("utf-8", "replace") for part in raw)
     if process.returncode:
-        raise _failure(program, ssh, process.returncode, errors, secrets)
-    return f"{output}\n{errors}"
+        raise _failure(program, ssh, process.returncode, errors or output, secrets)
+    return f"{output.split(OUTPUT_MARK, 1)[-1]}\n{errors}"
 
 
 def _failure(program: str, ssh: str | None, code: int, errors: str, secrets: Sequence[str]) -> ProviderError:

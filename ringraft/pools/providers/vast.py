@@ -201,7 +201,7 @@ class Vast:
             "inet_down_cost": traffic,
             "disk_space": {"gte": spec.disk_gb},
             "allocated_storage": spec.disk_gb,
-            "order": [["dph_total", "asc"]],
+            "order": [["dph_total", "asc"], ["score", "desc"]],
             "limit": OFFERS_MAX,
         }
         if options.get("verified", True):

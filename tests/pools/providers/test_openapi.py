@@ -65,9 +65,7 @@ class Reference:
             assert self.faults(parameters[name], value) == [], (name, text)
         if exchange.body is not None:
             schema = self.resolved(operation["requestBody"]["content"]["application/json"]["schema"])
-            # Vast.ai's schema of ``order`` fits one entry. Its description, examples and client have a list of them.
-            for part in [{"order": entry} for entry in exchange.body.get("order", ())] or [{}]:
-                assert self.faults(schema, exchange.body | part) == [], exchange
+            assert self.faults(schema, exchange.body) == [], exchange
             # Vast.ai's schemas allow any other field, so a misspelt one would pass.
             assert set(exchange.body) <= set(schema.get("properties", exchange.body)), exchange
         responses = operation["responses"]
