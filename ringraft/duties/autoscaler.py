@@ -18,9 +18,9 @@ from typing import Final
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
-from ringraft.duties.demand import RunTimes, Wanted, gpu_of, survey, wanted
 from ringraft.duties.populator import StateHolder
 from ringraft.membership.base import Member, health_faults
+from ringraft.pools.demand import Peak, RunTimes, Wanted, gpu_of, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state.commands import DrainNode, UndrainNode
 from ringraft.state.matching import unpack_map
@@ -66,28 +66,6 @@ async def run_program(words: Sequence[str]) -> None:
             await process.wait()
     if code:
         raise ProgramFailed(f"{words[0]} {words[1]} exited with code {code}")
-
-
-class Peak:
-    """Sliding-window maximum of the number of workers wanted for one GPU model."""
-
-    def __init__(self, now_s: float) -> None:
-        self._since_s = now_s
-        self._falling: deque[tuple[float, int]] = deque()
-        """Monotonic queue of (time, workers): each count is greater than all later ones."""
-
-    def note(self, now_s: float, workers: int, idle_s: float) -> None:
-        """Record the current count, and drop samples older than ``idle_s``."""
-        falling = self._falling
-        while falling and falling[-1][1] <= workers:
-            falling.pop()
-        falling.append((now_s, workers))
-        while falling[0][0] < now_s - idle_s:
-            falling.popleft()
-
-    def highest(self, now_s: float, idle_s: float) -> int | None:
-        """Return the maximum over the last ``idle_s`` seconds, or None if the window is not full yet."""
-        return self._falling[0][1] if now_s - self._since_s >= idle_s else None
 
 
 class Autoscaler:
@@ -254,10 +232,10 @@ class Autoscaler:
                 await self._propose(DrainNode(node.node_id, BY))
 
     def _is_removable(self, node: NodeRecord) -> bool:
-        """Return True if the node is labelled for autoscaling, is not a voter and is not drained already."""
+        """Return True if the node is labelled for autoscaling, and is not a voter, a pool's or drained already."""
         tables, labels = self._replica.machine.tables, unpack_map(node.capabilities).get("labels") or {}
         is_free = not is_drained(tables, node.node_id) and node.node_id.lower() not in tables.voters
-        return is_free and self._settings.label in labels
+        return is_free and self._settings.label in labels and node.node_id.lower() not in tables.machines
 
     async def _finish_removals(self, now_s: float) -> None:
         """Ask the operator's scaling program to remove the drained nodes that hold no more leases."""

@@ -47,10 +47,12 @@ class RescueRefused(Exception):
     """The operation was refused and changed nothing. The message gives the reason and the next step."""
 
 
-def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
+def start_generation(
+    machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str, is_copy: bool = False
+) -> None:
     """Make ``machine`` the state of a new cluster that ignores the old one's nodes and entries (a new generation).
 
-    The log index advances by ``gap``. Raises RescueRefused.
+    The log index advances by ``gap``. ``is_copy`` says that the old cluster may still run. Raises RescueRefused.
     """
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:
@@ -58,7 +60,7 @@ def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterR
             f"log index {machine.index} plus the gap of {gap} must be below {INDEX_MAX}: choose a smaller --index-gap"
         )
     epoch = Epoch(machine.epoch.generation + 1, 0)
-    entry = Entry(machine.log_ms, machine.wall_ms, epoch, (Command(Refound(tuple(voters), formation_id)),))
+    entry = Entry(machine.log_ms, machine.wall_ms, epoch, (Command(Refound(tuple(voters), formation_id, is_copy)),))
     (outcome,) = machine.apply(index, entry).outcomes
     if not isinstance(outcome, Done):
         raise RescueRefused(outcome.detail)

@@ -71,7 +71,7 @@ def restore(
     machine = machine_of(path)
     formation_id = refounded(machine.tables.formation_id, _restore_id(verified, voters, gap))
     initial_voters = [VoterRecord(name, address, is_voter=True) for name, address in sorted(voters.items())]
-    start_generation(machine, gap=gap, voters=initial_voters, formation_id=formation_id)
+    start_generation(machine, gap=gap, voters=initial_voters, formation_id=formation_id, is_copy=True)
     known = machine.nodes().get(node_id)
     identity = Identity(
         cluster_id or verified.head.cluster_id, node_id, secrets.token_hex(16), known.incarnation + 1 if known else 1

@@ -9,7 +9,15 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import Limits, NewItem, Since, WindowSize, record
-from ringraft.state.records import CampaignOrder, EndlessOrder, ScheduleOrder, StageDefaults, VoterRecord
+from ringraft.state.records import (
+    CampaignOrder,
+    EndlessOrder,
+    PoolOrder,
+    ScheduleOrder,
+    Setback,
+    StageDefaults,
+    VoterRecord,
+)
 
 GROUP_WEIGHT = 500
 """Weight of a command on a whole group. A group may have thousands of items, so the command gets its own entry."""
@@ -579,6 +587,8 @@ class Refound:
 
     voters: tuple[VoterRecord, ...]
     formation_id: str
+    is_copy: bool = False
+    """True for a restore, after which the original cluster may still run."""
 
 
 def refounded(formation_id: str, name: str) -> str:
@@ -820,6 +830,78 @@ class RunSchedule:
     schedule_id: str
 
 
+@record
+class SetPool:
+    """Add a pool, or change it. Result: ``{status: added|changed|exists, name}``."""
+
+    name: str
+    order: PoolOrder
+    by: str = ""
+
+
+@record
+class ControlPool:
+    """Pause, resume or remove a pool. Result: ``{status: paused|resumed|removing|removed, name}``.
+
+    The action ``forget`` removes it at once, without giving its machines back.
+    """
+
+    name: str
+    action: str
+    by: str = ""
+
+
+@record
+class RentMachine:
+    """Record the intent to request a machine. Only its proposer sends the request, once. Result: ``{label}``."""
+
+    pool: str
+    node_id: str
+    basis: tuple[int, int]
+    """The pool's ``revision`` and ``requested`` as the leader saw them."""
+    price_micros: int
+    token_id: str
+    sha256: bytes
+    """Both describe a join token, which is created for this machine alone."""
+    offer: str = ""
+    host: str = ""
+    capabilities: bytes = b""
+    purpose: bytes = b""
+
+
+@record
+class NoteMachine:
+    """Record what has become known of a machine. Result: ``{}``."""
+
+    node_id: str
+    machine_id: str = ""
+    price_micros: int = 0
+    host: str = ""
+    is_listed: bool = False
+    has_worked: bool = False
+
+
+@record
+class MoveMachine:
+    """Move a machine to a later state. Result: ``{}``."""
+
+    node_id: str
+    state: str
+    why: str = ""
+    setback: Setback | None = None
+
+
+@record
+class AdoptMachine:
+    """Record a listed machine that has the cluster's label and no record, so that it is given back. Result: ``{}``."""
+
+    pool: str
+    node_id: str
+    label: str
+    machine_id: str
+    price_micros: int = 0
+
+
 VOTER_CHANGES = (FormVoters, AdmitVoter, AddLearner, RemoveVoter)
 """The commands that change the voter configuration."""
 
@@ -836,6 +918,7 @@ Op = (
     | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
     | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
     | Unarchive | StartLoop | ControlLoop | ChangeLoop
+    | SetPool | ControlPool | RentMachine | NoteMachine | MoveMachine | AdoptMachine
 )  # fmt: skip
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from ringraft.state import pools
 from ringraft.state.datasets import Totals, listed
 from ringraft.state.decide.audit import AUDIT_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
@@ -58,7 +59,18 @@ def check(machine: StateMachine) -> None:
     check_datasets(tables)
     check_trainer_states(tables)
     check_schedules(tables)
+    check_pools(tables)
     check_indexes(tables)
+
+
+def check_pools(tables: Tables) -> None:
+    assert len({pool.label_prefix for pool in tables.pools.values()}) <= 1, "the pools have different label prefixes"
+    for name, pool in tables.pools.items():
+        assert pool.state != pools.REMOVING or pools.machines_of(tables, name), f"the removed pool {name} is empty"
+    for name, machine in tables.machines.items():
+        assert machine.pool in tables.pools, f"machine {name} has no pool"
+        assert machine.label.startswith(tables.pools[machine.pool].label_prefix), f"{name} has another cluster's label"
+        assert machine.state not in (pools.ENDED, pools.REFUSED), f"machine {name} is {machine.state}"
 
 
 def check_trainer_states(tables: Tables) -> None:

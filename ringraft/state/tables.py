@@ -43,6 +43,7 @@ from ringraft.state.records import (
     LineageRecord,
     LockRecord,
     LoopRecord,
+    MachineRecord,
     MeterRecord,
     NodeLimitRecord,
     NodeRecord,
@@ -51,6 +52,7 @@ from ringraft.state.records import (
     PausedRecord,
     PinRecord,
     PlaceRecord,
+    PoolRecord,
     ReceiverRecord,
     RestRecord,
     ScheduleRecord,
@@ -100,6 +102,8 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     GamesPageRecord: lambda one: ("games_page", (one.key, one.number)),
     CostRecord: lambda one: ("cost", one.key),
     MeterRecord: lambda one: ("meter", one.node_id),
+    PoolRecord: lambda one: ("pool", one.name),
+    MachineRecord: lambda one: ("machine", one.node_id),
     LoopRecord: lambda one: ("loop", one.loop_id),
     UsageRecord: lambda one: ("usage", one.loop_id),
     ReceiverRecord: lambda one: ("receiver", one.receiver_id),
@@ -160,6 +164,7 @@ class Tables:
         "log_ms",
         "loop_usage",
         "loops",
+        "machines",
         "membership",
         "meters",
         "mode",
@@ -170,6 +175,7 @@ class Tables:
         "paces",
         "paused",
         "pins",
+        "pools",
         "preempt_reservations",
         "receivers",
         "satisfiable",
@@ -250,6 +256,7 @@ class Tables:
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, from version 5 on."""
         self._init_training()
+        self._init_pools()
         self._init_notifications()
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
@@ -274,6 +281,11 @@ class Tables:
         """By number, oldest first."""
         self.conditions: dict[str, ConditionRecord] = {}
         self.group_tallies: dict[str, GroupTallyRecord] = {}
+
+    def _init_pools(self) -> None:
+        self.pools: dict[str, PoolRecord] = {}
+        self.machines: dict[str, MachineRecord] = {}
+        """The pools' machines that have not ended, by node id."""
 
     def forget_matches(self) -> None:
         """Clear the cached matches of items to workers, after nodes or games changed. They are not replicated."""
@@ -312,6 +324,8 @@ class Tables:
             "games_page": self.game_pages,
             "cost": self.costs,
             "meter": self.meters,
+            "pool": self.pools,
+            "machine": self.machines,
             "loop": self.loops,
             "usage": self.loop_usage,
             "receiver": self.receivers,

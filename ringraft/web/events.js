@@ -33,6 +33,7 @@ const on = (data) => data.node_id && [" on ", node(data)];
 const by = (data) => (data.by && data.by !== "anybody" ? ` by ${data.by}` : "");
 const why = (text) => (text ? `: ${text}` : "");
 const campaign = (data) => ["Campaign ", h("a", { href: href("campaigns") }, data.campaign_id)];
+const pool = (data) => ["Pool ", h("a", { href: href("machines") }, data.pool)];
 const loop = (data) => ["Loop ", h("a", { href: href(["plan", "loop", data.id]) }, data.id)];
 const game = (config) => h("a", { href: href(["training", config]) }, gameName(config));
 const kindOfWork = (data) => [data.work_type, data.config].filter(Boolean).join(" ");
@@ -98,6 +99,13 @@ const SENTENCES = {
   CAMPAIGN_CANCELLED: ["gray", (d) => [campaign(d), ` ended${why(d.why)}`]],
   CAMPAIGNS_HELD: ["amber", (d) => `Campaigns are held back, because ${count(d.pending)} items are pending`],
   CAMPAIGNS_RELEASED: ["green", () => "Campaigns make items again"],
+  POOL_ADDED: ["blue", (d) => [pool(d), ` was added${by(d)}`]],
+  POOL_CHANGED: ["gray", (d) => [pool(d), ` was changed${by(d)}`]],
+  POOL_PAUSED: ["amber", (d) => [pool(d), ` was paused${by(d)}${why(d.why)}`]],
+  POOL_RESUMED: ["green", (d) => [pool(d), ` was resumed${by(d)}`]],
+  POOL_REMOVED: ["gray", (d) => `Pool ${d.pool} was removed`],
+  MACHINE_REQUESTED: ["blue", (d) => [pool(d), ` requested the machine ${d.node_id}`]],
+  MACHINE_ENDED: ["gray", (d) => [pool(d), ` gave ${d.node_id} back${why(d.why)}`]],
   SCHEDULE_CREATED: ["blue", (d) => `Schedule ${d.schedule_id} was created`],
   SCHEDULE_PAUSED: ["amber", (d) => `Schedule ${d.schedule_id} was paused`],
   SCHEDULE_RESUMED: ["green", (d) => `Schedule ${d.schedule_id} was resumed`],

@@ -14,7 +14,7 @@ from ringraft.base.clock import ManualClock
 from ringraft.config import load_settings
 from ringraft.duties import autoscaler
 from ringraft.duties.autoscaler import BY, PENDING_WORKER_S, Autoscaler, ProgramFailed, ProgramHung, run_program
-from ringraft.duties.demand import RunTimes, Wanted, survey, wanted
+from ringraft.pools.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
 from tests.duties.kit import LONG, WALL_MS, Log, campaign

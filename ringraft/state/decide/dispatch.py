@@ -28,6 +28,7 @@ from ringraft.state.decide import (
     node,
     node_limit,
     notice,
+    pool,
     promotion,
     quarantine,
     schedule,
@@ -118,6 +119,12 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.DeleteSchedule: schedule.delete,
     ops.FireSchedule: schedule.fire,
     ops.RunSchedule: schedule.run,
+    ops.SetPool: pool.set_pool,
+    ops.ControlPool: pool.control,
+    ops.RentMachine: pool.rent,
+    ops.NoteMachine: pool.note,
+    ops.MoveMachine: pool.move,
+    ops.AdoptMachine: pool.adopt,
 }
 
 KEYED = frozenset({
@@ -128,6 +135,6 @@ KEYED = frozenset({
     ops.LockRequest, ops.LockRelease,
     ops.CreateCampaign, ops.PauseCampaign, ops.ResumeCampaign, ops.SetTarget, ops.EndCampaign, ops.SetCurriculum,
     ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
-    ops.AddGame, ops.RemoveGame, ops.StartLoop, ops.ControlLoop, ops.ChangeLoop,
+    ops.AddGame, ops.RemoveGame, ops.StartLoop, ops.ControlLoop, ops.ChangeLoop, ops.SetPool, ops.ControlPool,
 })  # fmt: skip
 """The commands that store an idempotency key. The others are idempotent by themselves, most through a fencing token."""

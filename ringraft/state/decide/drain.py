@@ -9,6 +9,7 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.control import key_lifetime
 from ringraft.state.decide.failing_workers import Effects, keys_of
 from ringraft.state.model import Done, Rejected
+from ringraft.state.pools import LEAVING
 from ringraft.state.records import DrainedRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
 
@@ -36,6 +37,8 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
     known = original_id(tables, op.node_id) if drained is None else drained.node_id
     if known is None:
         return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
+    if (machine := tables.machines.get(name)) is not None and machine.state in LEAVING:
+        return Rejected("conflict", f"pool {machine.pool} is giving {known} back: {machine.why}")
     effects = Effects(tables, at)
     effects.clear(keys_of(tables, name))
     if drained is not None:

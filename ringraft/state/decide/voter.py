@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
+from ringraft.state.decide import pool
 from ringraft.state.model import Done, Epoch, Rejected
 from ringraft.state.records import VoterRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
@@ -65,7 +66,10 @@ def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rej
         return Rejected("invalid_field", "a cluster needs a formation id and at least one voter")
     gone: dict[str, VoterRecord | None] = {name: None for name in tables.voters}
     event = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
-    return _changed(at, gone | rows, "refounded", event, formation_id=op.formation_id, epoch=at.epoch)
+    decision = _changed(at, gone | rows, "refounded", event, formation_id=op.formation_id, epoch=at.epoch)
+    if op.is_copy:
+        decision.records = pool.of_copy(tables, op.formation_id, at)
+    return decision
 
 
 def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decision | Rejected:

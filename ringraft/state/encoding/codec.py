@@ -66,6 +66,7 @@ from ringraft.state.records import (
     LineageRecord,
     LockRecord,
     LoopRecord,
+    MachineRecord,
     Member,
     MeterRecord,
     NodeLimitRecord,
@@ -75,6 +76,7 @@ from ringraft.state.records import (
     PausedRecord,
     PinRecord,
     PlaceRecord,
+    PoolRecord,
     ReceiverRecord,
     RestRecord,
     Retries,
@@ -202,6 +204,8 @@ KINDS: dict[str, type[Any]] = {
     "games_page": GamesPageRecord,
     "cost": CostRecord,
     "meter": MeterRecord,
+    "pool": PoolRecord,
+    "machine": MachineRecord,
     "loop": LoopRecord,
     "usage": UsageRecord,
     "receiver": ReceiverRecord,
@@ -210,7 +214,7 @@ KINDS: dict[str, type[Any]] = {
     "group_tally": GroupTallyRecord,
 }
 """Every record type except ``ItemSpec`` and ``Item``, by the tag that starts its encoding."""
-NESTED = frozenset({"campaign", "schedule", "loop"})
+NESTED = frozenset({"campaign", "schedule", "pool", "loop"})
 """The records that contain another record."""
 _OTHERS = {tag: RecordCodec(kind) for tag, kind in KINDS.items()}
 _OTHER_TAGS = {kind: tag for tag, kind in KINDS.items()}
@@ -221,7 +225,7 @@ Record = (
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
     | PlaceRecord | GameRecord | DatasetRecord | GamesPageRecord | LoopRecord | UsageRecord
     | ConditionRecord | GroupTallyRecord | NoticeRecord | ReceiverRecord
-    | WorkerFaultRecord | CostRecord | MeterRecord
+    | PoolRecord | MachineRecord | WorkerFaultRecord | CostRecord | MeterRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5

@@ -27,7 +27,15 @@ from ringraft.state.encoding.fields import CodecError
 from ringraft.state.encoding.versions import OPS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
-from ringraft.state.records import CampaignOrder, EndlessOrder, KeyRecord, ScheduleOrder, VoterRecord
+from ringraft.state.records import (
+    CampaignOrder,
+    EndlessOrder,
+    KeyRecord,
+    PoolOrder,
+    ScheduleOrder,
+    Setback,
+    VoterRecord,
+)
 from ringraft.state.snapshot import unpack_one
 from tests.breadth import examples
 from tests.state.strategies import WALL_START_MS, commands, entries_of, steps
@@ -147,6 +155,12 @@ EVERY_OP_SINCE_7 = (
     ops.StartLoop("loop-1", b"\x80", ENDLESS, 3, "ada"),
     ops.ControlLoop("loop-1", "pause", "ada"),
     ops.Unarchive((b"\x07",), 5),
+    ops.SetPool("cheap", PoolOrder("vast", 20, b"\x80", 1, 450_000, 500_000_000), "ada"),
+    ops.ControlPool("cheap", "pause", "ada"),
+    ops.RentMachine("cheap", "cheap-1", (7, 0), 400_000, "ab12", bytes(32), "12", "host-3", b"\x80", b"\x80"),
+    ops.NoteMachine("cheap-1", "77", 410_000, "host-3", True, True),
+    ops.MoveMachine("cheap-1", "deleting", "it did not join", Setback(False, True, 5000, "host-3", 9000, "why")),
+    ops.AdoptMachine("cheap", "cheap-2", "rr-0-cheap-2", "78", 400_000),
     ops.ChangeLoop("loop-1", b"\x80", b"", ENDLESS),
     ops.ImportGames("nim_2p", "a", bytes(32), 1, ((5, 2, 40, ((bytes(32), 9),)),), (8, 0, 0), (bytes(32),), bytes(32)),
     ops.DeleteDataset("nim_2p:a"),
@@ -374,7 +388,16 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         ops.Cancel(group="sweep"),
     )
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (*map(Command, noticed),)))
+    rented = (
+        ops.SetPool("cheap", PoolOrder("vast", 2, b"\x80")),
+        ops.RentMachine("cheap", "cheap-1", (machine.index + 1, 0), 400_000, "ab12", bytes(32)),
+        ops.MoveMachine("cheap-1", "deleting"),
+        ops.MoveMachine("cheap-1", "ended"),
+        ops.RentMachine("cheap", "cheap-2", (machine.index + 1, 1), 400_000, "ab13", bytes(32)),
+    )
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (*map(Command, rented),)))
     tables = machine.tables
+    assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.by_kind.values()), "the log does not create every record type"
     assert any(item.spec.minted for item in tables.items.values())

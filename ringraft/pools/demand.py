@@ -12,6 +12,7 @@ for a thousand short items as for a thousand long ones.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -22,7 +23,7 @@ from typing import Final
 from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
-from ringraft.state.records import Item
+from ringraft.state.records import Item, ShapeKey
 from ringraft.state.scheduling.campaigns import productive_campaigns
 from ringraft.state.scheduling.policy import is_drained, offered_classes
 from ringraft.state.tables import Tables
@@ -39,6 +40,8 @@ NAME_CHARS_MAX: Final = 48
 NO_GPU, ANY_GPU, OTHER = "none", "any", "other"
 KINDS_MAX: Final = 4096
 """Kinds of work whose run times are remembered."""
+EXITS_MAX: Final = 16_384
+"""Exits that are remembered until their items complete."""
 RUNS_WEIGHED: Final = 20
 """A run time is a moving average over about this many runs."""
 
@@ -47,23 +50,27 @@ Offer = tuple[tuple[str, ...] | None, bytes]
 
 
 class RunTimes:
-    """Mean time from start to completion, by work type and variant.
-
-    It includes the upload, during which the slot is free, so it is an upper bound of the time in a slot.
-    """
+    """Mean time of completed items in their slots, by work type and variant. The slot is free during the upload."""
 
     def __init__(self, default_run_s: float) -> None:
         """``default_run_s`` is the assumed run time for a work type and variant with no completed item."""
         self._default_run_s = default_run_s
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
+        self._exits_ms: dict[int, int] = {}
+        """The log time at which a program exited, by the token of its lease."""
 
     def applied(self, tables: Tables, applied: Applied) -> None:
         """Record the run times of the items that an entry completed. Called during apply; does not block or raise."""
         for event in applied.events:
-            if event.type == "WORK_COMPLETED":
+            if event.type == "WORK_EXITED":
+                if len(self._exits_ms) >= EXITS_MAX:
+                    del self._exits_ms[next(iter(self._exits_ms))]
+                self._exits_ms[event.data["token"]] = tables.log_ms
+            elif event.type == "WORK_COMPLETED":
                 item = tables.item(event.data["work_id"])
                 if item is not None and item.grant is not None and item.grant.started_log_ms is not None:
-                    self.note(item.spec.shape[:2], max(0, tables.log_ms - item.grant.started_log_ms) / 1000)
+                    ended_ms = self._exits_ms.pop(item.grant.token, tables.log_ms)
+                    self.note(item.spec.shape[:2], max(0, ended_ms - item.grant.started_log_ms) / 1000)
 
     def note(self, kind: tuple[str, str], run_s: float) -> None:
         """Record one run. ``kind`` is (work type, variant)."""
@@ -75,8 +82,34 @@ class RunTimes:
 
     def expected_s(self, kind: tuple[str, str]) -> float:
         """Return the expected run time of the next item of this (work type, variant)."""
+        measured_s = self.measured_s(kind)
+        return self._default_run_s if measured_s is None else measured_s
+
+    def measured_s(self, kind: tuple[str, str]) -> float | None:
         known = self._means.get(kind)
-        return self._default_run_s if known is None else known[0]
+        return None if known is None else known[0]
+
+
+class Peak:
+    """Sliding-window maximum of the number of workers wanted."""
+
+    def __init__(self, now_s: float) -> None:
+        self._since_s = now_s
+        self._falling: deque[tuple[float, int]] = deque()
+        """Monotonic queue of (time, workers): each count is greater than all later ones."""
+
+    def note(self, now_s: float, workers: int, idle_s: float) -> None:
+        """Record the current count, and drop samples older than ``idle_s``."""
+        falling = self._falling
+        while falling and falling[-1][1] <= workers:
+            falling.pop()
+        falling.append((now_s, workers))
+        while falling[0][0] < now_s - idle_s:
+            falling.popleft()
+
+    def highest(self, now_s: float, idle_s: float) -> int | None:
+        """Return the maximum over the last ``idle_s`` seconds, or None if the window is not full yet."""
+        return self._falling[0][1] if now_s - self._since_s >= idle_s else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +253,8 @@ def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[st
         one.there += 1
         if held := tables.indexes.leases.get(node_id):
             one.busy += 1
-            one.leases += sum(_size(tables.items[work_id].spec.new.requirements) for work_id in held)
+            in_slots = [item for item in map(tables.items.__getitem__, held) if not item.has_exited]
+            one.leases += sum(_size(item.spec.new.requirements) for item in in_slots) or 1.0
             one.pinned += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
     return classes
 
@@ -253,16 +287,19 @@ def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:
 
 def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
     """Yield the concurrency needed to get through the pending items within ``wait_s``."""
-    for key, of_class in offered_classes(tables, None):
-        run_s = runs.expected_s(key[:2])
+    for shape, count, since_ms in ready_shapes(tables):
+        at_once = min(count, count * runs.expected_s(shape[:2]) / wait_s)
+        yield Need(shape[0], shape[2], at_once, wall_ms - since_ms > wait_s * 1000)
+
+
+def ready_shapes(tables: Tables) -> Iterator[tuple[ShapeKey, float, int]]:
+    """Yield each shape that more workers could help with, the slots of its ready items, and since when they wait."""
+    for _, of_class in offered_classes(tables, None):
         for shape in of_class.shapes.values():
-            work_type, _, requirements, target_node, _, gang_size, _ = shape.key
+            _, _, _, target_node, _, gang_size, _ = shape.key
             top = shape.ready.top()
-            # More workers do not help items that are pinned to one node.
             if target_node is None and top is not None:
-                count = len(shape.ready) * max(1, gang_size)
-                is_late = wall_ms - _since_wall_ms(tables.items[top[-1]]) > wait_s * 1000
-                yield Need(work_type, requirements, min(count, count * run_s / wait_s), is_late)
+                yield shape.key, len(shape.ready) * max(1, gang_size), _since_wall_ms(tables.items[top[-1]])
 
 
 def _since_wall_ms(item: Item) -> int:

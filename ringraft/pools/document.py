@@ -1,0 +1,149 @@
+"""pool.yaml: its fields, their validation, and the form in which the rest of the code reads them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.base import schema
+from ringraft.base.as_typed import coerce
+from ringraft.base.schema import Fault, Field, escape, shown
+from ringraft.pools.providers.spec import FIELDS, PAID, PROVIDERS, Spec, spec_faults, spec_of
+from ringraft.settings import convert as settings
+from ringraft.settings.strict_yaml import parse_yaml
+from ringraft.state.matching import unpack_map
+from ringraft.state.pools import MICROS
+from ringraft.state.records import PoolOrder
+
+NAME_CHARS_MAX: Final = 32
+"""A machine's node id is the pool's name and 9 more characters."""
+MACHINES_MAX: Final = 500
+FILE_BYTES_MAX: Final = 64 * 1024
+IDLE_S, WAIT_S, BOOT_TIMEOUT_S = 300, 60, 1800
+WEEK_S: Final = 7 * 86_400
+
+NAME: Final = schema.String(NAME_CHARS_MAX, 1, r"^[a-z0-9][a-z0-9_-]*$", "a pool's name")
+POOL: Final = schema.Object({
+    "name": Field(NAME, required=True, fix="use lower-case letters, digits, - and _, such as name: cheap"),
+    **FIELDS,
+    "machines_max": Field(
+        schema.Integer(0, MACHINES_MAX), "The most machines at once.", required=True,
+        fix="write the most machines that you would pay for at once, such as machines_max: 4",
+    ),
+    "machines_min": Field(schema.Integer(0, MACHINES_MAX), "Machines that are kept without work. Default: 0."),
+    "budget": Field(
+        schema.Number(0, 1e9), "Dollars in all. When they are spent, the machines are given back. Default: no limit.",
+        fix="write dollars as a plain number, such as budget: 500",
+    ),
+    "idle_s": Field(schema.Number(0, WEEK_S), f"How long a machine that is not needed is kept. Default: {IDLE_S}."),
+    "wait_s": Field(schema.Number(1, WEEK_S), f"The time in which waiting items should start. Default: {WAIT_S}."),
+    "boot_timeout_s": Field(
+        schema.Number(1, WEEK_S), f"A machine that has not joined by then is given back. Default: {BOOT_TIMEOUT_S}."
+    ),
+    "worker": Field(
+        schema.Map(schema.Anything(), 64), "The `worker.*` settings of its workers.", refers=True,
+        fix="write settings as in worker: {allow_code: true}",
+    ),
+})  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Pool:
+    """A valid pool.yaml with its defaults."""
+
+    name: str
+    spec: Spec
+    idle_ms: int
+    wait_s: float
+    boot_timeout_ms: int
+    worker: Mapping[str, Any]
+    """The worker's settings as they were written, and the label ``pool``."""
+
+    def setting(self, name: str) -> Any:
+        """One of the worker's settings in its own type; None if the pool does not set it."""
+        return settings.convert(f"worker.{name}", self.worker[name], text=False) if name in self.worker else None
+
+
+def parse(data: bytes) -> Any:
+    """Read the text of a pool.yaml into the JSON that ``POOL`` checks. Raises ValueError."""
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError(f"has more than {FILE_BYTES_MAX} bytes, which is the limit")
+    content = parse_yaml(data)
+    if not isinstance(content, dict):
+        raise ValueError("must be lines of FIELD: VALUE, starting with one such as name: cheap")
+    return coerce(POOL, content, is_null=lambda value: value is None)
+
+
+def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
+    """The broken rules of a pool.yaml that ``POOL`` accepts."""
+    yield from spec_faults(pool)
+    if (least := pool.get("machines_min", 0)) > pool["machines_max"]:
+        yield Fault("/machines_min", f"is {least}, above machines_max ({pool['machines_max']}); lower it")
+    known = [key.removeprefix("worker.") for key in settings.setting_types() if key.startswith("worker.")]
+    for name, value in pool.get("worker", {}).items():
+        if name not in known:
+            hint = settings.nearest(name, known) or "; `ringraft config show` lists the worker.* settings"
+            yield Fault(f"/worker/{escape(name)}", f"is not a setting of workers{hint}")
+            continue
+        try:
+            settings.convert(f"worker.{name}", value, text=False)
+        except settings.Fault as fault:
+            yield Fault(f"/worker/{name}", str(fault))
+
+
+def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
+    """What is allowed in a valid pool.yaml, and probably not meant."""
+    provider = pool["provider"]
+    unused = [*(other for other in PROVIDERS if other != provider), *(() if provider in PAID else ("image", "disk_gb"))]
+    for name in unused:
+        if name in pool:
+            yield f"{name} is not used with provider {provider}"
+    if provider in PAID and not pool["image"].isascii():
+        yield f"no image has a name like {shown(pool['image'])}, so the machines will not start; write its whole name"
+    if provider in PAID and "budget" not in pool:
+        most = pool["machines_max"] * pool["price_max_per_hour"] * 24
+        yield f"there is no budget, so the pool may spend up to {dollars(most)} a day without end"
+    if provider not in PAID and "budget" in pool:
+        yield f"budget has no effect, because the machines of {provider} have no price"
+
+
+def order_of(pool: Mapping[str, Any]) -> PoolOrder:
+    """The record of a valid pool.yaml."""
+    price, budget = pool.get("price_max_per_hour"), pool.get("budget")
+    return PoolOrder(
+        spec_of(pool).site,
+        pool["machines_max"],
+        msgpack.packb(dict(sorted(pool.items()))),
+        pool.get("machines_min", 0),
+        None if price is None else micros(price),
+        None if budget is None or pool["provider"] not in PAID else micros(budget),
+    )
+
+
+@lru_cache(maxsize=128)
+def pool_of(order: PoolOrder) -> Pool:
+    pool = unpack_map(order.settings)
+    worker = dict(pool.get("worker", {}))
+    capabilities = settings.convert("worker.capabilities", worker.get("capabilities") or {}, text=False)
+    worker["capabilities"] = {**capabilities, "labels": {"pool": pool["name"], **(capabilities.get("labels") or {})}}
+    return Pool(
+        pool["name"],
+        spec_of(pool),
+        round(1000 * pool.get("idle_s", IDLE_S)),
+        pool.get("wait_s", WAIT_S),
+        round(1000 * pool.get("boot_timeout_s", BOOT_TIMEOUT_S)),
+        worker,
+    )
+
+
+def micros(amount: float) -> int:
+    return round(amount * MICROS)
+
+
+def dollars(amount: float) -> str:
+    """Format money: ``$12.50``, and ``$0.453`` where cents would hide a difference in price."""
+    return f"${amount:,.2f}" if amount >= 10 or round(amount, 2) == round(amount, 4) else f"${amount:.4f}".rstrip("0")

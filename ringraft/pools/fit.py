@@ -1,0 +1,107 @@
+"""Predicts the worker that an offer would become, and whether it could take some work.
+
+The prediction uses pool.yaml, the offer, and the registration of one of the pool's workers. What none of them tells
+is assumed to fit, so that the first machine is rented and tells it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.pools.document import Pool
+from ringraft.pools.providers.base import Offer
+from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
+from ringraft.state.model import RUN_TYPE
+from ringraft.state.records import PoolRecord, ShapeKey, needs_code
+from ringraft.state.scheduling.games import NO_CODE, STAGE_TYPES, game_of, game_refusal
+from ringraft.state.scheduling.policy import EVERY_NODE, limit_of
+from ringraft.state.scheduling.run_items import is_run_shape, run_refusal
+from ringraft.state.tables import Tables
+from ringraft.worker.executors import ALIASES
+
+UNKNOWN: Final = 1_000_000
+"""Stands for CPUs or memory that nobody has stated."""
+BUILT_IN_TYPES: Final = frozenset({*STAGE_TYPES, *ALIASES, "plan", "sync"})
+
+FIXES: Final = {
+    "work_type": "give its workers an executor for that work type (worker.executors, worker.work_types, or the image)",
+    NO_CODE: "set worker: {allow_code: true}",
+    "secret": "name the secret in worker.secrets",
+    "game": "use an image that has the game, or register the game",
+    "node_limit": "raise the limit for all nodes on that work type",
+    "gpu": "change gpu or gpu_count",
+    "cpus": "rent larger machines, or lower the items' cpus",
+    "memory_gb": "rent larger machines, or lower the items' memory_gb",
+    "labels": "set worker.capabilities.labels",
+    "gang": "raise machines_max to the gang's size",
+}
+"""What to change in pool.yaml, by the reason why its machines cannot take some work."""
+
+
+def software_refusal(tables: Tables, record: PoolRecord, pool: Pool, shape: ShapeKey) -> str | None:
+    """Why none of the pool's workers could take such items, whatever its hardware; None if one could."""
+    work_type = shape[0]
+    if limit_of(tables, EVERY_NODE, work_type) == 0:
+        return "node_limit"
+    work_types, games = _predicted(tables, pool, shape) if record.sample is None else record.sample[:2]
+    if work_types is not None and work_type not in work_types:
+        return NO_CODE if is_run_shape(shape) and not pool.setting("allow_code") else "work_type"
+    if is_run_shape(shape):
+        return run_refusal(shape[2], games)
+    return game_refusal(tables, shape, games) if games else None
+
+
+def _predicted(tables: Tables, pool: Pool, shape: ShapeKey) -> tuple[Collection[str], bytes]:
+    """The work types and the packed games that pool.yaml promises. The image is assumed to have any built-in game."""
+    work_type, executors = shape[0], pool.setting("executors") or {}
+    allows_code = bool(pool.setting("allow_code"))
+    offered = {*executors, *BUILT_IN_TYPES, *([RUN_TYPE] if allows_code else [])}
+    is_shipped = needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None
+    games = {
+        "code": allows_code,
+        "types": {work_type: []} if is_shipped and work_type not in executors else {},
+        "secrets": list(pool.setting("secrets") or ()),
+    }
+    return offered.intersection(pool.setting("work_types") or offered), msgpack.packb(games)
+
+
+def capabilities_of(record: PoolRecord, pool: Pool, offer: Offer) -> bytes:
+    """The packed capabilities that the offer's worker would register."""
+    seen = unpack_map(record.sample[2]) if record.sample is not None else {}
+    given: Mapping[str, Any] = pool.worker["capabilities"]
+    # A provider that names neither the GPU nor its memory leaves them to be seen.
+    card = (seen.get("gpus") or [{}])[0]
+    gpu = {"name": offer.gpu or card.get("name", ""), "vram_gb": offer.vram_gb or card.get("vram_gb") or UNKNOWN}
+    packed: bytes = msgpack.packb({
+        "cpus": given.get("cpus") or offer.cpus or seen.get("cpus") or UNKNOWN,
+        "gpus": given.get("gpus") or [gpu] * offer.gpu_count,
+        "labels": {**(seen.get("labels") or {}), **given["labels"]},
+        "memory_gb": given.get("memory_gb") or offer.memory_gb or seen.get("memory_gb") or UNKNOWN,
+    })  # fmt: skip
+    return packed
+
+
+@lru_cache(maxsize=16384)
+def hardware_refusal(requirements: bytes, capabilities: bytes) -> str | None:
+    """The first requirement that predicted capabilities do not meet, or None. A GPU without a name may be any."""
+    wanted, gpus = unpack_map(requirements), unpack_map(capabilities).get("gpus")
+    if wanted.get("gpu") is not None and gpus and not gpus[0]["name"]:
+        gpu = wanted["gpu"] if isinstance(wanted["gpu"], dict) else {}
+        requirements = msgpack.packb(wanted | {"gpu": gpu | {"names": None}})
+    return mismatch(requirements, capabilities)
+
+
+@lru_cache(maxsize=16384)
+def shares_of(requirements: bytes, capabilities: bytes, slots: int | None) -> tuple[float, ...]:
+    """The parts of a machine's slots, GPUs, CPUs and memory that one item takes."""
+    need, offered = need_of(requirements), unpack_map(capabilities)
+    cpus, memory_gb = offered.get("cpus") or 1, offered.get("memory_gb") or 1
+    slots = slots or max(1, int(cpus) - (cpus > 2))
+    gpus = 1 / (WHOLE_GPU // need.fraction) if need.fraction else need.gpus
+    parts = (1 / slots, gpus / (len(offered.get("gpus") or ()) or 1), need.cpus / 1000 / cpus)
+    # Two items that each take 0.6 of a machine need two machines.
+    return tuple(1 / max(1, int(1 / one + 1e-9)) if one else 0.0 for one in (*parts, need.memory / 1000 / memory_gb))

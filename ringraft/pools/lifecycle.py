@@ -1,0 +1,344 @@
+"""Decides the next step of each machine from the log, the provider's lists and what the workers do. It is pure.
+
+A list can be late, and can skip an entry while its pages shift. So a machine counts as absent only if two lists in a
+row lack it, and one that no list has shown yet only if they were begun ``SETTLE_MS`` after its request.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ringraft.pools.document import Pool, dollars, micros, pool_of
+from ringraft.pools.fit import FIXES
+from ringraft.pools.growth import offer_key
+from ringraft.pools.providers.base import Cause, Machine, Phase, ProviderError
+from ringraft.pools.waiting import Activity
+from ringraft.state.commands import AdoptMachine, MoveMachine, NoteMachine, Release
+from ringraft.state.matching import mismatch
+from ringraft.state.pools import (
+    BOOTING,
+    DELETING,
+    DRAINING,
+    ENDED,
+    LEAVING,
+    MICROS,
+    QUEUED,
+    REFUSED,
+    REMOVING,
+    REQUESTED,
+    RUNNING,
+    STARTING,
+    is_spent,
+    machines_of,
+)
+from ringraft.state.records import MachineRecord, PoolRecord, Setback, member_on
+from ringraft.state.scheduling.suspension import explanation
+from ringraft.state.tables import Tables
+
+SEND_MS: Final = 10_000
+"""A request is sent within this time of proposing its record, or never."""
+SETTLE_MS: Final = 120_000
+"""By then a request has been sent and has timed out (60 s), and the list has had 50 s to show its machine."""
+DRAIN_MS, SAVE_MS = 60_000, 30_000
+"""When a machine must go, its items may run for the first time. Then they are released, and get the second to save."""
+REJOIN_MS: Final = 60_000
+"""The time that workers get to reach a new leader, before their absence is held against them."""
+UNWELL_MS: Final = 120_000
+"""A health fault, such as a hot GPU, may pass. One that lasts this long ends the machine."""
+FIRST_CLAIM_MS: Final = 10_000
+"""A new machine is kept at least this long for its first item, however short ``idle_s`` is."""
+PROOF_MS: Final = 600_000
+"""A machine has proved that it works when it completes an item, or is busy this long after it joined."""
+
+BACK_OFF_MS, BACK_OFF_MS_MAX = 2000, 900_000
+FAILED_REQUESTS_MAX, FAILED_STARTS_MAX = 10, 3
+REFUSALS_MAX: Final = 3
+"""The failed requests that pause a pool if the provider says that a person must act."""
+AVOID_HOST_MS: Final = 86_400_000
+AVOID_OFFER_MS: Final = 60_000
+
+Step = AdoptMachine | MoveMachine | NoteMachine | Release
+
+
+class Listing(NamedTuple):
+    """One complete list of a site's machines that have the cluster's label."""
+
+    begun_ms: int
+    machines: Sequence[Machine]
+
+    def entry_of(self, machine: MachineRecord) -> Machine | None:
+        return next((one for one in self.machines if _is_entry_of(machine, one)), None)
+
+
+def _is_entry_of(machine: MachineRecord, entry: Machine) -> bool:
+    return entry.label == machine.label and machine.machine_id in ("", entry.id)
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """What the leader has seen of one pool, beyond the log. All times are wall times."""
+
+    now_ms: int
+    leading_since_ms: int
+    listings: Sequence[Listing]
+    """The site's last two lists, oldest first."""
+    activity: Activity
+    unwell: Mapping[str, tuple[str, int]]
+    """By node id: the worker's health fault, and since when it has had one."""
+    is_wanted: bool
+    wanted_ms: int
+    """Whether work waits for a new machine of the pool, and when it last did."""
+    busy_peak: int | None
+    """The most machines that were busy at once in the last ``idle_s``; None if the leader has not seen that long."""
+    ignored: Collection[bytes] = ()
+    """The requirements of work that waits beside idle workers which should take it."""
+    creating: Collection[str] = ()
+    """The machines whose request is under way."""
+
+
+def strays(tables: Tables, site: str, listing: Listing) -> Iterator[AdoptMachine]:
+    """Record the listed machines that the log does not know, so that they are counted and given back."""
+    pools = sorted(name for name, one in tables.pools.items() if one.order.site == site)
+    by_label: dict[str, list[MachineRecord]] = {}
+    for machine in tables.machines.values():
+        by_label.setdefault(machine.label, []).append(machine)
+    for entry in listing.machines if pools else ():
+        prefix, same = tables.pools[pools[0]].label_prefix, by_label.get(entry.label, ())
+        if not entry.label.startswith(prefix) or any(_is_entry_of(one, entry) for one in same):
+            continue
+        name = entry.label.removeprefix(prefix)
+        pool = name.rpartition("-")[0]
+        if same or pool not in pools or name != name.lower():
+            name = f"stray-{hashlib.sha256(f'{site} {entry.id}'.encode()).hexdigest()[:12]}"
+        price = micros(entry.price_per_hour or 0)
+        yield AdoptMachine(pool if pool in pools else pools[0], name, entry.label, entry.id, price)
+
+
+def steps(tables: Tables, record: PoolRecord, seen: Observed) -> list[Step]:
+    """The commands that are due for a pool's machines, in order."""
+    return _Round(tables, record, seen).steps()
+
+
+class _Round:
+    def __init__(self, tables: Tables, record: PoolRecord, seen: Observed) -> None:
+        self._tables, self._record, self._seen = tables, record, seen
+        self._pool: Pool = pool_of(record.order)
+        self._closing = ""
+        if record.state == REMOVING:
+            self._closing = "the pool is being removed"
+        elif is_spent(tables, record, seen.now_ms):
+            self._closing = "the pool's budget is spent"
+
+    def steps(self) -> list[Step]:
+        found: list[Step] = []
+        staying = []
+        for machine in machines_of(self._tables, self._record.name):
+            entry = self._seen.listings[-1].entry_of(machine) if self._seen.listings else None
+            found += self._notes(machine, entry)
+            step = self._next(machine, entry)
+            found += self._releases(machine) if step is None else [step]
+            if machine.state not in LEAVING and (step is None or step.state not in LEAVING):
+                staying.append(machine)
+        return [*found, *self._surplus(staying)]
+
+    def _notes(self, machine: MachineRecord, entry: Machine | None) -> Iterator[NoteMachine]:
+        name, seen = machine.node_id, self._seen
+        if entry is not None:
+            price = micros(entry.price_per_hour or 0)
+            if not machine.is_listed or price > machine.price_micros or (entry.host and not machine.host):
+                yield NoteMachine(name, entry.id, price, entry.host, is_listed=True)
+        if machine.state == RUNNING and not machine.has_worked:
+            if (
+                name in seen.activity.completed
+                or seen.activity.busy_ms.get(name, 0) > machine.changed_wall_ms + PROOF_MS
+            ):
+                yield NoteMachine(name, has_worked=True)
+
+    def _next(self, machine: MachineRecord, entry: Machine | None) -> MoveMachine | None:
+        name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
+        if machine.state == DELETING:
+            return MoveMachine(name, ENDED) if self._is_absent(machine, machine.changed_wall_ms) else None
+        # A worker that is up outweighs the list, which may be that of another account.
+        if self._is_absent(machine, 0) and not (node is not None and node.is_up):
+            return self._lost(machine)
+        if entry is not None and entry.phase is Phase.STOPPED:
+            return self._failed(machine, f"it has stopped: {entry.detail or 'the provider gives no reason'}", DELETING)
+        if machine.state == DRAINING:
+            return MoveMachine(name, DELETING) if self._is_drained(machine) else None
+        if self._closing:
+            return self._give_back(machine, self._closing)
+        if self._is_too_dear(machine):
+            return self._too_dear(machine)
+        if node is not None and node.is_worker and (lack := mismatch(machine.purpose, node.capabilities)):
+            why = f"its worker cannot take the items that it was rented for ({lack}); {FIXES[lack]}"
+            return self._failed(machine, why)
+        if machine.state != RUNNING:
+            return self._next_of_starting(machine, entry)
+        if entry is not None and entry.phase is Phase.ENDING:
+            return self._give_back(machine, entry.detail or "the provider is ending it")
+        fault = self._fault(machine)
+        return self._failed(machine, fault) if fault else None
+
+    def _is_absent(self, machine: MachineRecord, since_ms: int) -> bool:
+        listings = self._seen.listings
+        since_ms = since_ms if machine.is_listed else max(since_ms, machine.requested_wall_ms + SETTLE_MS)
+        if len(listings) < 2 or machine.node_id in self._seen.creating:
+            return False
+        return all(one.begun_ms >= since_ms and one.entry_of(machine) is None for one in listings)
+
+    def _lost(self, machine: MachineRecord) -> MoveMachine:
+        if not machine.machine_id:
+            why = "the request got no answer, and the provider's list does not show a machine"
+            return MoveMachine(machine.node_id, DELETING, why, _failed_request(self._record, why, FAILED_REQUESTS_MAX))
+        if machine.state in STARTING:
+            return self._failed(machine, "it ended before its worker joined; see its log at the provider", DELETING)
+        if machine.state == RUNNING and self._seen.now_ms - machine.changed_wall_ms < PROOF_MS:
+            if self._seen.is_wanted and self._is_unused(machine):
+                return self._failed(machine, "it ended before it took an item; see its log at the provider", DELETING)
+        return MoveMachine(machine.node_id, DELETING, "the provider has ended it")
+
+    def _next_of_starting(self, machine: MachineRecord, entry: Machine | None) -> MoveMachine | None:
+        name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
+        if node is not None and node.is_worker:
+            return MoveMachine(name, RUNNING)
+        if entry is not None and entry.phase is Phase.QUEUED and machine.state != BOOTING:
+            return MoveMachine(name, QUEUED) if machine.state == REQUESTED else None
+        if entry is not None and machine.state != BOOTING:
+            return MoveMachine(name, BOOTING)
+        if machine.state == BOOTING and self._is_overdue(machine.changed_wall_ms):
+            why = f"it did not join within boot_timeout_s ({self._pool.boot_timeout_ms / 1000:g} s)"
+            return self._failed(machine, f"{why}; check the image, and that it can reach the voters' addresses")
+        return None
+
+    def _is_overdue(self, since_ms: int) -> bool:
+        seen, timeout_ms = self._seen, self._pool.boot_timeout_ms
+        return seen.now_ms >= max(since_ms + timeout_ms, seen.leading_since_ms + min(timeout_ms, REJOIN_MS))
+
+    def _fault(self, machine: MachineRecord) -> str:
+        """Why a machine that has joined is of no use; empty if it is."""
+        tables, name = self._tables, machine.node_id
+        node = tables.nodes.get(name)
+        if node is None or (not node.is_up and self._is_overdue(node.changed_wall_ms)):
+            return "its worker has been down for boot_timeout_s"
+        for (other, _), fault in tables.worker_faults.items():
+            if other == name and fault.suspensions:
+                return f"it was taken out of service: {explanation(fault)}"
+        # Its own items may be what fills its memory or disk.
+        if (health := self._lasting_fault(name)) and ("GPU" in health or name not in tables.indexes.leases):
+            return f"it is unhealthy: {health}"
+        return ""
+
+    def _lasting_fault(self, name: str) -> str:
+        health, since_ms = self._seen.unwell.get(name, ("", 0))
+        return health if self._seen.now_ms - since_ms >= UNWELL_MS else ""
+
+    def _is_too_dear(self, machine: MachineRecord) -> bool:
+        limit = self._record.order.price_max_micros
+        return limit is not None and machine.price_micros > limit
+
+    def _too_dear(self, machine: MachineRecord) -> MoveMachine:
+        why = f"it costs {dollars(machine.price_micros / MICROS)} an hour, which is above price_max_per_hour"
+        return (
+            self._failed(machine, why) if machine.revision == self._record.revision else self._give_back(machine, why)
+        )
+
+    def _is_drained(self, machine: MachineRecord) -> bool:
+        drained_ms = self._seen.now_ms - machine.changed_wall_ms
+        if self._is_urgent(machine) and drained_ms >= DRAIN_MS:
+            return drained_ms >= DRAIN_MS + SAVE_MS
+        return machine.node_id not in self._tables.indexes.leases
+
+    def _is_urgent(self, machine: MachineRecord) -> bool:
+        """Whether a draining machine goes even if its items have not ended."""
+        return bool(self._closing) or self._is_too_dear(machine) or "GPU" in self._lasting_fault(machine.node_id)
+
+    def _releases(self, machine: MachineRecord) -> Iterator[Release]:
+        """Put a leaving machine's items back in the queue, without using an attempt."""
+        name, tables = machine.node_id, self._tables
+        if machine.state == DRAINING and self._is_urgent(machine):
+            if self._seen.now_ms - machine.changed_wall_ms >= DRAIN_MS:
+                for item in (tables.items[work_id] for work_id in sorted(tables.indexes.leases.get(name, ()))):
+                    if (lease := member_on(item, name) or item.grant) is not None and not item.has_exited:
+                        yield Release(item.spec.work_id, lease.token)
+
+    def _give_back(self, machine: MachineRecord, why: str, setback: Setback | None = None) -> MoveMachine:
+        return MoveMachine(
+            machine.node_id, DRAINING if machine.node_id in self._tables.nodes else DELETING, why, setback
+        )
+
+    def _failed(self, machine: MachineRecord, why: str, state: str = "") -> MoveMachine:
+        """Give a machine back and avoid its host. It counts against the pool, unless another has worked since."""
+        record, setback = self._record, Setback(avoid=machine.host, avoid_ms=AVOID_HOST_MS)
+        is_current = machine.revision == record.revision and record.worked_wall_ms <= machine.requested_wall_ms
+        if machine.state in LEAVING:
+            setback = Setback()
+        elif is_current and not machine.has_worked:
+            count = record.failed_starts + 1
+            pause = f"{count} machines in a row failed; the last: {why}" if count >= FAILED_STARTS_MAX else ""
+            setback = Setback(False, True, _back_off_ms(count), machine.host, AVOID_HOST_MS, pause)
+        return MoveMachine(machine.node_id, state, why, setback) if state else self._give_back(machine, why, setback)
+
+    def _surplus(self, staying: list[MachineRecord]) -> Iterator[MoveMachine]:
+        """Give back what exceeds ``machines_max`` or is not needed, the least useful first."""
+        order, seen, leases = self._record.order, self._seen, self._tables.indexes.leases
+        staying.sort(key=lambda one: (len(leases.get(one.node_id, ())), one.state == RUNNING, self._used_ms(one)))
+        kept, running = len(staying), sum(one.state == RUNNING for one in staying)
+        is_gathering = any(one.state in STARTING for one in staying) and seen.is_wanted
+        for machine in staying:
+            if kept > order.machines_max:
+                step: MoveMachine | None = self._give_back(machine, "the pool has more than machines_max")
+            elif kept <= order.machines_min and machine.node_id not in self._tables.drained:
+                step = None
+            elif machine.state in STARTING:
+                is_over = seen.now_ms - max(seen.wanted_ms, machine.requested_wall_ms) > self._pool.idle_ms
+                step = self._give_back(machine, "no work waits for it any more") if is_over else None
+            else:
+                step = None if is_gathering and self._is_unused(machine) else self._idle(machine, running)
+            if step is not None:
+                kept, running = kept - 1, running - (machine.state == RUNNING)
+                yield step
+
+    def _is_unused(self, machine: MachineRecord) -> bool:
+        return not machine.has_worked and machine.node_id not in self._seen.activity.busy_ms
+
+    def _used_ms(self, machine: MachineRecord) -> int:
+        return max(self._seen.activity.busy_ms.get(machine.node_id, 0), machine.changed_wall_ms)
+
+    def _idle(self, machine: MachineRecord, running: int) -> MoveMachine | None:
+        seen, name, idle_ms = self._seen, machine.node_id, self._pool.idle_ms
+        is_unused = self._is_unused(machine)
+        age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
+        if name in self._tables.indexes.leases or age_ms < max(idle_ms, FIRST_CLAIM_MS * is_unused):
+            return None
+        if is_unused and machine.purpose in seen.ignored and name not in self._tables.drained:
+            return self._failed(
+                machine, "its worker took none of the waiting items; `ringraft work why ID` may tell why"
+            )
+        # A trickle of items may reach every machine within idle_s, though one would do.
+        is_spare = seen.busy_peak is not None and running > seen.busy_peak
+        if is_spare or seen.now_ms - self._used_ms(machine) >= idle_ms:
+            return self._give_back(machine, "it was idle")
+        return None
+
+
+def refusal(record: PoolRecord, machine: MachineRecord, error: ProviderError) -> MoveMachine:
+    """The command after a request that certainly made no machine."""
+    if error.cause is Cause.OFFER_GONE:
+        setback = Setback(avoid=offer_key(machine.offer), avoid_ms=AVOID_OFFER_MS)
+    else:
+        most = REFUSALS_MAX if error.cause in (Cause.KEY, Cause.CREDIT, Cause.REQUEST) else FAILED_REQUESTS_MAX
+        setback = _failed_request(record, str(error), most, round(1000 * error.retry_after_s))
+    return MoveMachine(machine.node_id, REFUSED, str(error), setback)
+
+
+def _failed_request(record: PoolRecord, why: str, most: int, retry_ms: int = 0) -> Setback:
+    count = record.failed_requests + 1
+    pause = f"{count} requests in a row failed; the last: {why}" if count >= most else ""
+    return Setback(True, False, min(BACK_OFF_MS_MAX, max(retry_ms, _back_off_ms(count))), pause=pause)
+
+
+def _back_off_ms(failures: int) -> int:
+    return min(BACK_OFF_MS_MAX, BACK_OFF_MS << min(failures - 1, 20))

@@ -1,0 +1,112 @@
+"""What people are told of pools: their problems, and the views of the API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from ringraft.pools.document import dollars, pool_of
+from ringraft.pools.growth import Verdict
+from ringraft.state.matching import unpack_map
+from ringraft.state.pools import (
+    DELETING,
+    ENDED,
+    MICROS,
+    REMOVING,
+    RUNNING,
+    cost_of,
+    machines_of,
+    spend_of,
+)
+from ringraft.state.records import PAUSED, MachineRecord, PoolRecord
+from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
+
+BUDGET_WARNED: Final = 0.8
+DELETION_MS: Final = 300_000
+"""A deletion that is not confirmed within this time is a problem."""
+
+
+class PoolProblem(NamedTuple):
+    pool: str
+    code: str
+    is_urgent: bool
+    detail: str
+    fix: str
+
+
+def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
+    """The problems that the log shows."""
+    for name, record in sorted(tables.pools.items()):
+        machines = machines_of(tables, name)
+        if stuck := [one for one in machines if one.state == DELETING and wall_ms - one.changed_wall_ms > DELETION_MS]:
+            price = dollars(sum(one.price_micros for one in stuck) / MICROS)
+            detail = f"pool {name} cannot confirm the end of {len(stuck)} of its machines, at {price} an hour"
+            fix = f"see ringraft pool show {name}, or delete {stuck[0].label} at {record.order.site}"
+            yield PoolProblem(name, "pool_not_deleted", True, detail, fix)
+        if record.state == PAUSED and record.why:
+            fix = f"when that is settled, run ringraft pool resume {name}"
+            yield PoolProblem(name, "pool_paused", True, f"pool {name} is paused: {record.why}", fix)
+        budget, spend = record.order.budget_micros, spend_of(tables, record, wall_ms)
+        if budget is not None and spend >= BUDGET_WARNED * budget and record.state != REMOVING:
+            detail = f"pool {name} has spent {dollars(spend / MICROS)} of its budget of {dollars(budget / MICROS)}"
+            fix = "raise budget in pool.yaml and run ringraft pool add again"
+            if spend >= budget:
+                yield PoolProblem(name, "pool_budget_spent", True, detail, f"{fix}, or remove the pool")
+            else:
+                rate = sum(one.price_micros for one in machines)
+                left = f"; the rest lasts {(budget - spend) / rate:.1f} hours" if rate else ""
+                yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
+
+
+def pool_view(tables: Tables, record: PoolRecord, verdict: Verdict | None, wall_ms: int) -> dict[str, Any]:
+    """A pool without its machines. ``verdict`` is None while it grows."""
+    spec, order, machines = pool_of(record.order).spec, record.order, machines_of(tables, record.name)
+    return {
+        "name": record.name,
+        "provider": spec.provider,
+        "state": record.state.lower(),
+        "gpu": spec.gpu or None,
+        "gpu_count": spec.gpu_count,
+        "machine_count": len(machines),
+        "running_count": sum(one.state == RUNNING for one in machines),
+        "machines_min": order.machines_min,
+        "machines_max": order.machines_max,
+        "price_per_hour": sum(one.price_micros for one in machines) / MICROS,
+        "price_max_per_hour": spec.price_max_per_hour,
+        "spend": spend_of(tables, record, wall_ms) / MICROS,
+        "budget": None if order.budget_micros is None else order.budget_micros / MICROS,
+        "not_growing": None if verdict is None else verdict._asdict(),
+        "label_prefix": record.label_prefix,
+        "created_at": rfc3339(record.created_wall_ms),
+    }
+
+
+def details_view(tables: Tables, record: PoolRecord, notes: Mapping[str, str], wall_ms: int) -> dict[str, Any]:
+    """A pool's machines and settings. ``notes`` has what the leader knows of machines, by node id."""
+    live = machines_of(tables, record.name)
+    return {
+        "machines": [_machine_view(tables, one, notes.get(one.node_id, ""), wall_ms) for one in live],
+        "ended": [_machine_view(tables, one, "", wall_ms) for one in reversed(record.ended)],
+        "avoided": [{"host": name, "until": rfc3339(until)} for name, until in record.avoided if until > wall_ms],
+        "settings": unpack_map(record.order.settings),
+    }
+
+
+def _machine_view(tables: Tables, machine: MachineRecord, note: str, wall_ms: int) -> dict[str, Any]:
+    node = tables.nodes.get(machine.node_id)
+    if machine.state == RUNNING and (node is None or not node.is_up):
+        note = note or "its worker is down"
+    return {
+        "node_id": machine.node_id,
+        "state": machine.state,
+        "detail": "; ".join(text for text in (machine.why, note) if text),
+        "items": 0 if machine.state == ENDED else len(tables.indexes.leases.get(machine.node_id, ())),
+        "price_per_hour": machine.price_micros / MICROS,
+        "spend": cost_of(machine, wall_ms) / MICROS,
+        "label": machine.label,
+        "provider_id": machine.machine_id or None,
+        "host": machine.host or None,
+        "requested_at": rfc3339(machine.requested_wall_ms),
+        "changed_at": rfc3339(machine.changed_wall_ms),
+    }

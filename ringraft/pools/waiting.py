@@ -1,0 +1,186 @@
+"""Finds the work that waits for want of a worker, and how many more slots it needs."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass, field
+from heapq import nsmallest
+from itertools import islice
+from typing import Final
+
+from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes
+from ringraft.state.model import Applied
+from ringraft.state.records import CampaignRecord, ConfigKey, NodeRecord, ShapeKey
+from ringraft.state.scheduling.campaigns import productive_campaigns, shape_of, units_wanted
+from ringraft.state.scheduling.games import requirements_of, state_holder
+from ringraft.state.scheduling.policy import (
+    is_allowed,
+    leases_left,
+    limit_of,
+    unsatisfiable_because,
+    worker_refused_because,
+)
+from ringraft.state.tables import Tables
+
+KINDS_MAX: Final = 64
+"""The kinds of waiting work that one round looks at: first those that no worker can run, then the oldest."""
+CLAIM_MS: Final = 3000
+"""Work that has waited this long was not just about to be claimed."""
+IGNORED_MS: Final = 20_000
+"""A worker that stays idle for this long beside work that it could take does not count."""
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """The ready items of one shape, or the items that a campaign would make."""
+
+    shape: ShapeKey
+    requirements: bytes
+    count: float
+    """Infinite for a campaign without an end."""
+    waited_ms: int
+    run_s: float
+    """The expected time of one item in its slot; 0 if nothing is known."""
+    running: int
+    """The items of its work type and variant that are in slots now."""
+    busy: int
+    free: int
+    """The busy and the idle workers that can run it, each counted up to the number that one item needs."""
+
+    @property
+    def gang_size(self) -> int:
+        return self.shape[5]
+
+    @property
+    def name(self) -> str:
+        return "/".join(part for part in self.shape[:2] if part)
+
+    def missing(self, wait_s: float) -> float:
+        """The further slots with which all of it would start within ``wait_s``. For a gang, further workers."""
+        size, is_late = max(1, self.gang_size), self.waited_ms >= wait_s * 1000
+        if self.free >= size:
+            return 0
+        if self.gang_size:
+            return max(0, size - self.free - (0 if is_late else self.busy))
+        more = (
+            self.count if math.isinf(self.count) else min(self.count, self.count * self.run_s / wait_s - self.running)
+        )
+        if not self.busy:
+            return max(1.0, more)
+        if is_late and (more > 0 or not self.running):
+            return max(1.0, more)
+        return more if more >= 1 and self.waited_ms >= CLAIM_MS else 0
+
+
+@dataclass(slots=True)
+class Activity:
+    """When each worker (lower-case id) last had an item. Looking at leases alone would miss short items."""
+
+    busy_ms: dict[str, int] = field(default_factory=dict)
+    completed: set[str] = field(default_factory=set)
+    """The workers that have completed an item."""
+
+    def applied(self, applied: Applied, wall_ms: int) -> None:
+        for event in applied.events:
+            if event.type in ("WORK_CLAIMED", "WORK_COMPLETED") and (name := event.data.get("node_id")):
+                self.busy_ms[name.lower()] = wall_ms
+                if event.type == "WORK_COMPLETED":
+                    self.completed.add(name.lower())
+
+    def update(self, tables: Tables, wall_ms: int) -> None:
+        """Note the leases that are held now, and drop the workers that the cluster has forgotten."""
+        self.busy_ms |= dict.fromkeys(tables.indexes.leases, wall_ms)
+        self.busy_ms = {name: at_ms for name, at_ms in self.busy_ms.items() if name in tables.nodes}
+        self.completed &= tables.nodes.keys()
+
+
+def campaign_shapes(tables: Tables) -> dict[ShapeKey, float]:
+    """The number of items that campaigns would make now, by shape."""
+    counts: dict[ShapeKey, float] = {}
+    for campaign in productive_campaigns(tables) if leases_left(tables, "") > 0 else ():
+        shape = shape_of(tables, campaign.order)
+        counts[shape] = counts.get(shape, 0) + _items_left(tables, campaign)
+    return counts
+
+
+def _items_left(tables: Tables, campaign: CampaignRecord) -> float:
+    tally = tables.tallies[campaign.campaign_id.lower()]
+    units = units_wanted(tables, campaign, tally)
+    if units is None:
+        return math.inf
+    made = tally.minted - tally.failed
+    size = campaign.order.item_units or ((tally.done + tally.open) / made if made > 0 else 0) or units
+    return math.ceil(units / size)
+
+
+def survey(
+    tables: Tables,
+    runs: RunTimes,
+    activity: Activity,
+    campaigns: Mapping[ShapeKey, tuple[float, int]],
+    unwell: Container[str],
+    wall_ms: int,
+) -> list[Waiting]:
+    """``campaigns`` has the counts of ``campaign_shapes``, each with the time since which the leader has seen it."""
+    found = dict(campaigns)
+    for shape, count, since_ms in islice(ready_shapes(tables), SHAPES_MAX):
+        more, other_ms = found.get(shape, (0, since_ms))
+        found[shape] = count + more, min(since_ms, other_ms)
+    shapes = [shape for shape in found if state_holder(tables, shape) is None and is_allowed(tables, shape)]
+    if len(shapes) > KINDS_MAX:
+        shapes = nsmallest(KINDS_MAX, shapes, key=lambda one: (tables.satisfiable.get(one) is None, found[one][1]))
+    workers = [
+        node
+        for name, node in tables.nodes.items()
+        if node.is_worker and node.is_up and name not in tables.drained and name not in unwell
+    ]
+    running, longest_s = _in_slots(tables)
+    waiting = []
+    for shape in sorted(shapes, key=lambda one: found[one][1]):
+        (count, since_ms), kind = found[shape], shape[:2]
+        busy, free = _able(tables, shape, workers, activity, since_ms, wall_ms)
+        # An item that has run for some time is expected to run as long again.
+        run_s = max(runs.measured_s(kind) or 0.0, 2 * longest_s.get(kind, 0.0))
+        requirements = requirements_of(tables, shape)
+        waiting.append(Waiting(shape, requirements, count, wall_ms - since_ms, run_s, running[kind], busy, free))
+    return waiting
+
+
+def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float]]:
+    """By work type and variant: the items in slots, and the longest time for which one has run."""
+    running, longest_s = Counter[ConfigKey](), dict[ConfigKey, float]()
+    for held in tables.indexes.leases.values():
+        for item in (tables.items[work_id] for work_id in held):
+            if item.grant is not None and not item.has_exited:
+                kind = item.spec.shape[:2]
+                running[kind] += 1
+                run_s = (tables.log_ms - (item.grant.started_log_ms or tables.log_ms)) / 1000
+                longest_s[kind] = max(run_s, longest_s.get(kind, 0.0))
+    return running, longest_s
+
+
+def _able(
+    tables: Tables, shape: ShapeKey, workers: list[NodeRecord], activity: Activity, since_ms: int, wall_ms: int
+) -> tuple[int, int]:
+    size, busy, free = max(1, shape[5]), 0, 0
+    if size == 1 and unsatisfiable_because(tables, shape) is not None:
+        return 0, 0
+    for node in workers:
+        name = node.node_id.lower()
+        is_busy = name in tables.indexes.leases
+        if (busy if is_busy else free) >= size or limit_of(tables, name, shape[0]) == 0:
+            continue
+        if worker_refused_because(tables, shape, node) is not None:
+            continue
+        idle_ms = wall_ms - max(since_ms, activity.busy_ms.get(name, 0), node.changed_wall_ms)
+        busy += is_busy
+        # A pool's idle machine always counts: another one like it would be no better.
+        free += not is_busy and (idle_ms < IGNORED_MS or name in tables.machines or size > 1)
+    return busy, free
+
+
+def purposes(waiting: list[Waiting]) -> Iterator[bytes]:
+    """The requirements of the work that has had time to be claimed."""
+    return (one.requirements for one in waiting if one.waited_ms >= CLAIM_MS and one.free >= max(1, one.gang_size))
