@@ -34,7 +34,7 @@ from ringraft.api.server.responses import MAP
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
-from ringraft.api.training import datasets, elo, games, loops, models, plans, priorities, progress
+from ringraft.api.training import datasets, elo, experiments, games, loops, models, plans, priorities, progress
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, compare, groups, locks, offline, output, output_sync, policy, schedules, search
 from ringraft.api.work import routes as work
@@ -95,6 +95,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *search.routes(),
         *machines.routes(),
         *progress.routes(),
+        *experiments.routes(),
         *dashboard.routes(),
     ]
     described = Answer(200, "The OpenAPI 3.1 document.", MAP, {"openapi": "3.1.0"})

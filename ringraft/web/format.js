@@ -17,6 +17,9 @@ export const tenths = formatter({ minimumFractionDigits: 1, maximumFractionDigit
 export const hundredths = formatter({ minimumFractionDigits: 2, maximumFractionDigits: 2 });
 export const thousandths = formatter({ minimumFractionDigits: 3, maximumFractionDigits: 3 });
 export const money = formatter({ style: "currency", currency: "USD" });
+const cents = formatter({ style: "currency", currency: "USD", maximumSignificantDigits: 2 });
+/** Like `money`, but a small cost does not look like none. */
+export const cost = (dollars) => (dollars > 0 && dollars < 0.1 ? cents(dollars) : money(dollars));
 const significant = formatter({ maximumSignificantDigits: 4 });
 
 /** Formats a measured value of any magnitude, such as a loss. */

@@ -31,7 +31,7 @@ from ringraft.state.decide.cost import MODEL_PREFIX_BYTES, running_ms
 from ringraft.state.records import CostRecord, Milestone
 from ringraft.state.tables import Tables
 from ringraft.state.view import cost_view, dollars
-from ringraft.training.ratings.elo import Rating
+from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
 
 Body = dict[str, Any]
 
@@ -39,7 +39,7 @@ EXPERIMENTS_MAX: Final = 12
 """The most experiments in one comparison. More lines cannot be told apart."""
 POINTS_MAX: Final = 200
 HOUR_MS: Final = 3_600_000
-AXES: Final = ("generation", "elo", "error", "games", "hours", "dollars")
+AXES: Final = ("generation", "elo", "error", "error_to_top", "games", "hours", "dollars")
 
 
 async def compare(call: Call) -> Reply:
@@ -84,34 +84,52 @@ def _hours(duration_ms: int) -> float:
     return round(duration_ms / HOUR_MS, 5)
 
 
+def _measured(line: Line) -> list[str]:
+    """The models that have rating games, oldest first. Gate games alone flatter a model."""
+    own = [model for model in line.generations if model in line.rated]
+    if (confirmed := [model for model in own if not line.rated[model].is_provisional]) or line.best not in line.rated:
+        return confirmed
+    # Only gate games reach the anchor, but the models may have played each other.
+    best = line.rated[line.best].model
+    linked = [model for model in own if line.ratings.difference(line.rated[model].model, best) is not None]
+    return linked if len(linked) > 1 else []
+
+
 def _rate(rows: list[Body], lines: Sequence[Line], marks: Sequence[Sequence[Milestone]]) -> Body:
-    """Add the ratings to ``rows``, and say which experiment leads."""
+    """Add the ratings to ``rows``, and return the verdict."""
     rated: list[tuple[Body, Rating]] = []
-    for row, line, own in zip(rows, lines, marks, strict=True):
-        measured = [model for model in line.generations if model in line.rated and not line.rated[model].is_provisional]
+    measured = [_measured(line) for line in lines]
+    for row, line, models in zip(rows, lines, measured, strict=True):
         # A new best model has no rating games yet. Until it has, its newest measured predecessor stands in.
-        newest = line.generations.get(line.best or "", max(line.generations.values(), default=0))
-        model = next((one for one in reversed(measured) if line.generations[one] <= newest), None)
+        generations = max(line.generations.values(), default=0)
+        newest = line.generations.get(line.best or "", generations)
+        model = next((one for one in reversed(models) if line.generations[one] <= newest), None)
         rating = line.rated.get(model or "")
         row |= {
-            "generations": max(line.generations.values(), default=0),
+            "generations": generations,
             "best": line.best,
             "best_generation": line.generations.get(line.best or ""),
             "rated_generation": line.generations.get(model or ""),
             "simulations": line.simulations,
             "elo": rating and rating.elo,
             "error": rating and rating.error,
-            "is_anchored": rating is not None and rating.is_anchored,
+            "is_anchored": rating is not None and rating.is_confirmed,
             "difference": None,
-            "curve": _curve(line, measured, own, is_priced=row["dollars"] is not None),
         }
         if rating is not None:
             rated.append((row, rating))
-    rated.sort(key=lambda pair: (not pair[1].is_anchored, -pair[1].elo))
+    rated.sort(key=lambda pair: (not pair[1].is_confirmed, -pair[1].elo))
+    for row, line, models, own in zip(rows, lines, measured, marks, strict=True):
+        row["curve"] = _curve(line, models, own, rated[0][1], is_priced=row["dollars"] is not None) if rated else []
+    return _verdict(rated, lines[0].ratings if lines else Ratings()) | {"top": rated[0][0]["name"] if rated else None}
+
+
+def _verdict(rated: Sequence[tuple[Body, Rating]], ratings: Ratings) -> Body:
+    """Compare the first experiment with the others, and add ``difference`` to their rows."""
     if len(rated) < 2:
         detail = "Fewer than two experiments have a model with rating games."
-        return {"state": "too_early", "answer": "Too early", "detail": detail, "leader": None}
-    (leader, top), ratings = rated[0], lines[0].ratings
+        return {"state": "too_early", "answer": "Too early", "detail": detail}
+    leader, top = rated[0]
     for row, rating in rated[1:]:
         row["difference"] = (gap := ratings.difference(rating.model, top.model)) and asdict(gap)
     unlinked = [row for row, _ in rated[1:] if row["difference"] is None]
@@ -121,16 +139,17 @@ def _rate(rows: list[Body], lines: Sequence[Line], marks: Sequence[Sequence[Mile
             f"{', '.join(setups.label(row['name']) for row in unlinked)}, so their Elo is not on one scale. "
             "A match between them links them."
         )
-        return {"state": "unlinked", "answer": "Not comparable", "detail": detail, "leader": None}
+        return {"state": "unlinked", "answer": "Not comparable", "detail": detail}
     # The closest rival is the one whose interval reaches highest, which need not be the second.
     rival, rating = max(rated[1:], key=lambda pair: pair[0]["difference"]["high"])
     lead = ratings.difference(top.model, rating.model)
     assert lead is not None
-    found = between(setups.label(leader["name"]), setups.label(rival["name"]), lead)
-    return found | {"leader": leader["name"] if found["state"] == "clear" else None}
+    return between(setups.label(leader["name"]), setups.label(rival["name"]), lead)
 
 
-def _curve(line: Line, models: Sequence[str], marks: Sequence[Milestone], *, is_priced: bool) -> list[Body]:
+def _curve(
+    line: Line, models: Sequence[str], marks: Sequence[Milestone], top: Rating, *, is_priced: bool
+) -> list[Body]:
     """At most ``POINTS_MAX`` evenly spread models, with the first and the last."""
     # If two trainings gave the same model, the earlier one counts.
     took = {mark[0].hex(): mark for mark in reversed(marks)}
@@ -142,13 +161,15 @@ def _curve(line: Line, models: Sequence[str], marks: Sequence[Milestone], *, is_
     for model in models:
         rating, mark = line.rated[model], took.get(model[: 2 * MODEL_PREFIX_BYTES])
         spent = (mark[1], _hours(mark[2]), dollars(mark[3]) if is_priced else None) if mark else (None, None, None)
-        points.append(dict(zip(AXES, (line.generations[model], rating.elo, rating.error, *spent), strict=True)))
+        gap = line.ratings.difference(rating.model, top.model)
+        errors = rating.error, gap and round(gap.high - gap.value, SHOWN_DIGITS)
+        points.append(dict(zip(AXES, (line.generations[model], rating.elo, *errors, *spent), strict=True)))
     return points
 
 
 POINT: Final = shape(
-    {"generation": COUNT, "elo": NUMBER, "error": NUMBER, "games": COUNT_OR_NULL, "hours": NUMBER_OR_NULL,
-     "dollars": NUMBER_OR_NULL}
+    {"generation": COUNT, "elo": NUMBER, "error": NUMBER, "error_to_top": NUMBER_OR_NULL, "games": COUNT_OR_NULL,
+     "hours": NUMBER_OR_NULL, "dollars": NUMBER_OR_NULL}
 )  # fmt: skip
 EXPERIMENT: Final = shape(
     {
@@ -163,7 +184,7 @@ COMPARISON: Final = shape(
     {
         "config": TEXT, "anchor": TEXT_OR_NULL, "experiments": array(EXPERIMENT), "others": array(TEXT),
         "verdict": shape({"state": enum("too_early", "unlinked", "unclear", "clear"), "answer": TEXT, "detail": TEXT,
-                          "leader": TEXT_OR_NULL}),
+                          "top": TEXT_OR_NULL}),
         "differences": shape({"params": array(TEXT), "settings": array(TEXT)}), "matches": array(matches.MATCH),
     }
 )  # fmt: skip
@@ -176,11 +197,11 @@ def routes() -> list[Route]:
         "params": {"channels": 64}, "settings": {"num_games": 200}, "generations": 1, **spent, "unpriced_share": 0,
         "best": "0f" * 32, "best_generation": 1, "rated_generation": 1, "simulations": None, "elo": 704.5,
         "error": 61.2, "is_anchored": True, "difference": None,
-        "curve": [{"generation": 1, "elo": 704.5, "error": 61.2, **spent}],
+        "curve": [{"generation": 1, "elo": 704.5, "error": 61.2, "error_to_top": 0, **spent}],
     }  # fmt: skip
     example = {
         "config": "hex8_2p", "anchor": "random", "experiments": [row], "others": [], "matches": [],
-        "verdict": {"state": "too_early", "answer": "Too early", "leader": None,
+        "verdict": {"state": "too_early", "answer": "Too early", "top": "wide",
                     "detail": "Fewer than two experiments have a model with rating games."},
         "differences": {"params": [], "settings": []},
     }  # fmt: skip
@@ -189,8 +210,9 @@ def routes() -> list[Route]:
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
               doc="`elo` is the rating of `rated_generation`: the best model, or until that has rating games the "
                   "newest older one that has. `error` is half of its 95 % interval, and `difference` is its Elo over "
-                  "the highest rated experiment, or null if no rating games link the two. `curve` has at most "
-                  f"{POINTS_MAX} models with rating games, and what it took to get each. `hours` is the time in which "
+                  "`top`, the highest rated one, or null if no rating games link the two. `curve` has at most "
+                  f"{POINTS_MAX} models with rating games, and what it took to get each; `error_to_top` is the "
+                  "error of a model's difference from that of `top`. `hours` is the time in which "
                   "the experiment had an item on a machine. `dollars` is null if none had `node.cost_per_hour`, and "
                   "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
                   "loop, and `differences` names those that differ. `others` are the experiments left out.",

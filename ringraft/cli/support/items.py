@@ -34,6 +34,7 @@ FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 COLUMNS = ("WORK ID", "TYPE", "STATE", "?PRIO#", "TRY", "NODE", "?AGE#", "ERROR~", "+GROUP", "+CREATED", "+CONFIG")
 RESULT_CHARS_MAX = 200
 """The longest field of a result on a terminal. A file, a pipe and ``-o wide`` get the whole result as JSON."""
+LIST_CHARS_MAX = 60
 PAGE_MAX = 1000
 """The largest page that the API returns."""
 MATCHES_SHOWN = 5
@@ -197,7 +198,7 @@ def print_outcomes(found: list[Item], *, as_json: bool, quiet: bool = False) -> 
         (item,) = found
         print_items(found, as_json=False)
         echo()
-        result = item["result"]
+        result = _shown_result(item)
         if is_terminal() and isinstance(result, dict) and output_format() is not OutputFormat.WIDE:
             print_fields((f"result.{name}", clip(as_text(value), RESULT_CHARS_MAX)) for name, value in result.items())
             result = None
@@ -206,7 +207,22 @@ def print_outcomes(found: list[Item], *, as_json: bool, quiet: bool = False) -> 
         if item["state"] == "FAILED":
             echo_err(f"to see its output: ringraft work logs {item['work_id']}")
     else:
-        print_table((*COLUMNS, "RESULT~"), ((*_row(one), one["result"] and as_text(one["result"])) for one in found))
+        results = map(_shown_result, found)
+        rows = ((*_row(one), result and as_text(result)) for one, result in zip(found, results, strict=True))
+        print_table((*COLUMNS, "RESULT~"), rows)
+
+
+def _shown_result(item: Item) -> Any:
+    """An item's result. A long list in that of self-play, such as the moves of every game, is only counted."""
+    result = item["result"]
+    if item["work_type"] != "selfplay" or not isinstance(result, dict) or output_format() is OutputFormat.WIDE:
+        return result
+    return {
+        name: f"a list of {len(value)}; --json shows it"
+        if isinstance(value, list) and (name == "moves" or len(as_text(value)) > LIST_CHARS_MAX)
+        else value
+        for name, value in result.items()
+    }
 
 
 def _row(item: Item) -> tuple[Any, ...]:

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import string
 from typing import Any
 
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_fields, print_json
+from ringraft.cli.support.output import ago, echo_err, print_fields, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.training import experiments
+from ringraft.cli.training.agents import BOUNDS, short_agent
 from ringraft.cli.work.model_names import expand_agents
 
-HASH_CHARS = 12
-"""Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
-BOUNDS = ("value", "low", "high")
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
@@ -30,14 +28,13 @@ def elo() -> None:
     \b
     Examples:
       ringraft elo progress
+      ringraft elo compare hex8
       ringraft elo leaderboard --config hex8_2p
     """
 
 
-def short_agent(agent: str) -> str:
-    model, at, simulations = agent.partition("@")
-    is_hash = len(model) == 64 and set(model) <= set(string.hexdigits)
-    return f"{model[:HASH_CHARS]}{at}{simulations}" if is_hash and output_format() is not OutputFormat.WIDE else agent
+elo.add_command(experiments.compare)
+elo.add_command(experiments.match)
 
 
 def _query(config: str | None, limit: int) -> dict[str, Any]:

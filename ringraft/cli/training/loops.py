@@ -17,7 +17,7 @@ from ringraft.cli.support.output import echo_err, format_dollars, format_duratio
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Rows, post_command
 from ringraft.cli.training import plans
-from ringraft.cli.training.elo import BOUNDS, HASH_CHARS
+from ringraft.cli.training.agents import BOUNDS, HASH_CHARS
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 
@@ -127,6 +127,8 @@ def _summary(report: Report) -> list[str]:
             lines.append(f"It cost {_cost(report)}.")
         elif report.get("unpriced_share"):
             lines.append(HOW_TO_PRICE)
+    if trouble := report.get("warning") or (report["state"] == "done" and report.get("first_error")):
+        lines.append(f"Warning: {trouble}")
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:

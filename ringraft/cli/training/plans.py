@@ -14,12 +14,21 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import FINAL, paginate, parse_pairs
-from ringraft.cli.support.output import age, echo_err, escape_controls, plural, print_json, stderr_console
+from ringraft.cli.support.output import (
+    OutputFormat,
+    age,
+    echo_err,
+    escape_controls,
+    output_format,
+    plural,
+    print_json,
+    stderr_console,
+)
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Cell, Option, Rows, show
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.elo import short_agent
+from ringraft.cli.training.agents import short_agent
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError, ClientError
@@ -38,6 +47,8 @@ CANCEL_ROUNDS_MAX = 5
 A step may complete while it is being cancelled, and the next attempt cancels its successor.
 """
 ENDED = ("done", "failed", "cancelled")
+BRIEF = ("id", "state", "best")
+"""The fields that are printed above a summary."""
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
@@ -64,7 +75,7 @@ class Kind:
     shown: Callable[[Report], Report] = lambda report: report
     """Rewrites a status for people."""
     summary_of: Callable[[Report], list[str]] | None = None
-    """The sentences that ``--wait`` ends with."""
+    """The sentences that ``--wait`` ends with, in place of most fields of the status."""
     cancels_itself: bool = False
     """Whether the cluster has a route that cancels it."""
 
@@ -124,10 +135,15 @@ async def _start(target: Target, kind: Kind, words: tuple[str, ...], *, wait: bo
             print_json(started) if target.as_json else print(started["id"])
             return ExitCode.OK
         echo_err(f"started {started['id']}, waiting")
-        report = await _follow(client, kind, started["id"])
+        report = await follow(client, kind, started["id"])
         detailed = {**report, **(await kind.details(client, report) if kind.details else {})}
     state = report["state"]
-    print_json(report) if target.as_json else _show(kind, detailed, *(() if state == "done" else ("why", "error")))
+    if target.as_json:
+        print_json(report)
+    elif kind.summary_of is not None and output_format() is not OutputFormat.WIDE:
+        _show(kind, detailed, *(kind.shown(detailed).keys() - {*BRIEF, *(one.member for one in kind.rows)}))
+    else:
+        _show(kind, detailed, *(() if state == "done" else ("why", "error")))
     if state != "done":
         why = report.get("why") or report["error"] or state
         echo_err(f"{started['id']} " + (why if why.startswith(state) else f"{state}: {why}"))
@@ -205,7 +221,7 @@ async def _cancel_items(client: Client, selection: dict[str, str]) -> int:
         return 0
 
 
-async def _follow(client: Client, kind: Kind, plan_id: str) -> Report:
+async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
     """Wait for a gauntlet, tournament, CMA-ES run or training loop to end, and return its last status report.
 
     A terminal gets a progress bar, and a log gets a line for each new activity. Both get a warning when an item fails
@@ -267,7 +283,7 @@ def agent_cell(name: str) -> Cell:
     return lambda row: short_agent(str(row[name])) if row.get(name) else None
 
 
-gauntlet = group_of(Kind(
+GAUNTLET = Kind(
     "gauntlet", "gauntlet", "Test a candidate model against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The main keys are board_type, "
     "candidate and opponents. An agent is a model's SHA-256, random or mcts-N.",
@@ -277,7 +293,8 @@ gauntlet = group_of(Kind(
     (Rows("opponents", {"OPPONENT": agent_cell("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
                         "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": interval_cell("elo"), "+LLR#": "llr",
                         "+DISTINCT#": lambda row: row.get("distinct")}),),
-))  # fmt: skip
+)  # fmt: skip
+gauntlet = group_of(GAUNTLET)
 tournament = group_of(Kind(
     "tournament", "tournament", "Play several agents against each other.",
     "The main keys are agents, board_type and format. An agent is a model's SHA-256, random or mcts-N.",

@@ -5,7 +5,19 @@ import { href } from "../address.js";
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { count, duration, gameName, NONE, number, percent, record, shortHash, signed, words } from "../format.js";
+import {
+  cost,
+  count,
+  duration,
+  gameName,
+  NONE,
+  number,
+  percent,
+  record,
+  shortHash,
+  signed,
+  words,
+} from "../format.js";
 import { configOf, isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
 import { strengthVerdict, verdictLine } from "../strength.js";
 import { badge, card, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
@@ -131,6 +143,11 @@ function loop(report) {
         ["Best model", shortHash(best)],
         final && ["Final match against the first", percent(100 * final.score.value), record(final)],
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
+        Number.isFinite(report.dollars) && [
+          "Cost",
+          cost(report.dollars),
+          report.unpriced_share > 0 && "without the machines that have no price",
+        ],
       ),
       verdict && verdictLine(verdict),
     ),

@@ -1,9 +1,10 @@
-// Training: for one game, Elo and losses by generation, games per hour, gauntlets, runs and models.
+// Training: a game's experiments side by side; for each, Elo and losses, games, gauntlets, runs and models.
 
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
+import { comparisonCards } from "../experiments.js";
 import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
 import { metricPlots } from "../metrics.js";
 import {
@@ -44,6 +45,9 @@ const RUNS_SHOWN = 30;
 
 const keyOf = (campaign) => (campaign.experiment ? `${campaign.class}:${campaign.experiment}` : campaign.class);
 
+const variantOf = (config) => config.split(":")[0];
+const isMatch = (plan) => plan.id.startsWith("match-");
+
 export const title = ({ path }) => (path[1] ? `Training ${gameName(path[1])}` : "Training");
 
 export async function load({ path, params }) {
@@ -52,23 +56,33 @@ export async function load({ path, params }) {
     listPlans(),
     get("campaigns", { limit: 1000 }),
   ]);
-  const configs = [...new Set([...known.items, ...allPlans].map((one) => one.config).filter(Boolean))];
-  const config = path[1] ?? configs[0];
-  if (config === undefined) return { configs, progress: null };
-  const plans = allPlans.filter((plan) => plan.config === config);
+  const listed = [...new Set([...known.items, ...allPlans].map((one) => one.config).filter(Boolean))];
+  if (path[1] === undefined && listed.length === 0) return { configs: [], progress: null };
+  // A variant's own tab compares its experiments.
+  const configs = [...new Set([...listed, ...listed.map(variantOf)])];
+  const variant = variantOf(path[1] ?? listed[0]);
+  const mayCompare = [undefined, variant].includes(path[1]) && listed.some((one) => one.startsWith(`${variant}:`));
+  const compare = (names) => optional(get("training/experiments", { config: variant, names }));
+  const comparison = mayCompare ? (params.names && (await compare(params.names))) || (await compare()) : null;
+  const lines = comparison ? comparison.experiments.length + comparison.others.length : 0;
+  const config = path[1] ?? (lines > 1 ? variant : listed[0]);
+  const plans = allPlans.filter((plan) => plan.config === config && !isMatch(plan));
   const newestGauntlets = plans.filter((plan) => plan.kind === "gauntlet").slice(0, GAUNTLETS_SHOWN);
-  const [progress, ...gauntlets] = await Promise.all([
+  const [progress, dataset, ...gauntlets] = await Promise.all([
     get("training/progress", { config, span_s: SPANS_S[spanOf(params)] }),
+    optional(get(`datasets/${encodeURIComponent(config)}`, { consistency: "stale" })),
     ...newestGauntlets.map((plan) => optional(loadGauntlet(plan.id))),
   ]);
   const newest = progress.models.findLast((model) => model.work_id !== null);
   const metrics =
     newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
   const own = campaigns.items.filter((one) => !one.loop && keyOf(one) === config);
-  return { configs, progress, plans, gauntlets: gauntlets.filter(Boolean), campaigns: own, newest, metrics };
+  const found = gauntlets.filter(Boolean);
+  return { configs, comparison, progress, dataset, plans, gauntlets: found, campaigns: own, newest, metrics };
 }
 
-export function view({ configs, progress, plans, gauntlets, campaigns, newest, metrics }, { params }) {
+export function view(loaded, { params }) {
+  const { configs, comparison, progress, dataset, plans, gauntlets, campaigns, newest, metrics } = loaded;
   if (progress === null) {
     return [
       heading("Training"),
@@ -91,13 +105,26 @@ export function view({ configs, progress, plans, gauntlets, campaigns, newest, m
   const nameOf = (agent) => generations.get(String(agent).split("@")[0]) ?? shortHash(agent);
   const plots = metricPlots(metrics);
   const search = progress.simulations === null ? "" : `, at ${count(progress.simulations)} simulations per move`;
-  return [
-    heading("Training", spanChoices(params)),
+  const compared = comparisonCards(comparison);
+  const isOnlyComparison = compared !== null && models.length === 0 && !dataset?.items;
+  const top = [
+    heading("Training", !isOnlyComparison && spanChoices(params)),
     choices(
       "tabs",
       "Games",
       [...new Set([...configs, config])].sort().map((one) => [gameName(one), href(["training", one]), one === config]),
     ),
+    compared,
+  ];
+  const runs = [
+    plans.length > 0 && runsCard(plans, nameOf),
+    campaigns.length > 0 &&
+      card("Campaigns", { flush: true }, campaignsTable(liveFirst(campaigns).slice(0, RUNS_SHOWN))),
+  ];
+  if (isOnlyComparison) return [top, runs];
+  return [
+    top,
+    compared && h("h2", "The run without a name"),
     summary(progress, verdict, spanOf(params)),
     card(
       "Elo by generation",
@@ -114,14 +141,13 @@ export function view({ configs, progress, plans, gauntlets, campaigns, newest, m
         gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
       ),
     ),
+    dataset?.items > 0 && datasetCard(dataset),
     plots &&
       card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
     gauntlets.map((gauntlet) => gauntletCard(gauntlet, nameOf)),
     models.length > 0 && modelsCard(progress, nameOf, params),
     progress.baselines.length > 1 && baselinesCard(progress.baselines),
-    plans.length > 0 && runsCard(plans, nameOf),
-    campaigns.length > 0 &&
-      card("Campaigns", { flush: true }, campaignsTable(liveFirst(campaigns).slice(0, RUNS_SHOWN))),
+    runs,
   ];
 }
 
@@ -164,6 +190,21 @@ function lossCards(progress) {
     "Loss",
     {},
     empty("No losses reported", "End the training's output with a line such as", command('{"loss": 0.42}')),
+  );
+}
+
+function datasetCard({ games, rows, files, bytes: size, window: current, state }) {
+  const inWindow = (text) => `${text} in the window`;
+  return card(
+    "Dataset",
+    { id: "dataset" },
+    figures(
+      ["Games", count(games), inWindow(count(current.games))],
+      rows > 0 && ["Rows", count(rows), inWindow(count(current.rows))],
+      ["Files", count(files), inWindow(count(current.files))],
+      ["Size", bytes(size), inWindow(bytes(current.bytes))],
+      state && ["Trainer's state", bytes(state.bytes), ["saved ", timeAgo(state.saved_at)]],
+    ),
   );
 }
 

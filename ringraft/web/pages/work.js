@@ -10,6 +10,7 @@ import {
   count,
   dateTime,
   duration,
+  gameName,
   NONE,
   plural,
   secondsSince,
@@ -18,7 +19,7 @@ import {
   sum,
   words,
 } from "../format.js";
-import { isLoopId } from "../plans.js";
+import { generationsOf, isLoopId, listPlans } from "../plans.js";
 import { session } from "../session.js";
 import { workTabs } from "../tabs.js";
 import {
@@ -65,10 +66,11 @@ export async function load({ params }) {
     cursor: (pageNumber(params) - 1) * PAGE_SIZE,
   };
   const [found, queue] = await Promise.all([get("work/search", search), get("work/status")]);
-  return { found, types: Object.keys(queue.by_type) };
+  const hasLoops = found.items.some((row) => row.kind === "group" && isLoopId(row.group));
+  return { found, types: Object.keys(queue.by_type), plans: hasLoops ? await listPlans() : [] };
 }
 
-export function view({ found, types }, { params }) {
+export function view({ found, types, plans }, { params }) {
   const search = href("work", { ...params, page: null });
   if (search !== selectedIn) selection.clear();
   selectedIn = search;
@@ -88,7 +90,7 @@ export function view({ found, types }, { params }) {
     card(
       null,
       { id: "items", flush: true },
-      found.items.length ? rowsTable(found.items, params) : noRows(params),
+      found.items.length ? rowsTable(found.items, params, plans) : noRows(params),
       pager(params, PAGE_SIZE, found.total),
     ),
     cut && h("p.muted", cut),
@@ -183,10 +185,16 @@ function checkbox(label, rows) {
   });
 }
 
-const loopLink = (id) => h("a", { href: href(["plan", "loop", id]) }, "Its generations, settings and controls");
-const aboutGroup = (row) => (isLoopId(row.group) ? loopLink(row.group) : shortHash(row.summary));
+const loopLink = (id, text = "Its generations, settings and controls") =>
+  h("a", { href: href(["plan", "loop", id]) }, text);
 
-function rowsTable(rows, params) {
+function aboutGroup({ group, summary }, plans) {
+  if (!isLoopId(group)) return shortHash(summary);
+  const loop = plans.find((plan) => plan.id === group);
+  return loopLink(group, loop && [gameName(loop.config), loop.state, generationsOf(loop)].filter(Boolean).join(", "));
+}
+
+function rowsTable(rows, params, plans) {
   const either = (ofItem, ofGroup) => (row) => (row.kind === "group" ? ofGroup?.(row) : ofItem(row));
   const itemName = (item) => [
     itemLink(item.work_id),
@@ -195,7 +203,10 @@ function rowsTable(rows, params) {
   ];
   const groupName = (row) => [
     h("a.id.group", { href: hrefWith({ group: row.group }) }, row.group),
-    h("small", `${isLoopId(row.group) ? "Training loop, items:" : "Group of"} ${count(sum(Object.values(row.by_state)))}`),
+    h(
+      "small",
+      `${isLoopId(row.group) ? "Training loop" : "Group"} of ${plural(sum(Object.values(row.by_state)), "item")}`,
+    ),
   ];
   return table(
     "Work items",
@@ -212,7 +223,7 @@ function rowsTable(rows, params) {
       ],
       [
         "Details",
-        either(details, (row) => [describeStates(row.by_state), h("small", aboutGroup(row))]),
+        either(details, (row) => [describeStates(row.by_state), h("small", aboutGroup(row, plans))]),
         "grow wide",
       ],
       [

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from ringraft.api.work import campaigns
+from ringraft.auth.principals import ANYBODY
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.state.commands import SetFactors
@@ -72,7 +74,8 @@ async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: Fa
             "status": "cancelled", "campaign_id": "games", "count": 1
         }  # fmt: skip
         _, body, _ = await api.get("/campaigns/games")
-        assert (body["state"], body["target"]) == ("CANCELLED", None)
+        assert (body["state"], body["target"], body["why"]) == ("CANCELLED", None, "cancelled by admin")
+        assert campaigns._cancel({"campaign_id": "games"}, ANYBODY).why == "", "without a secret nobody is named"
         assert (await api.get("/campaigns/nobody"))[1]["code"] == "not_found"
 
 

@@ -98,6 +98,24 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
 
 
 @pytest.mark.parametrize(
+    ("dollars", "unpriced", "sentence"),
+    [
+        (1204.5, 0, "It cost $1,204.50."),
+        (0.0032, 0.25, "It cost $0.0032, without the 25% of its run time on machines that have no price."),
+        (None, 1, "To see dollars, start each worker with its price: --set node.cost_per_hour=0.40"),
+    ],
+)
+def test_the_end_has_the_cost_and_few_fields(node, run_at, dollars, unpriced, sentence):
+    node.answers["GET", "/loop/status"] = (200, {
+        "id": "l", "state": "done", "best": "a", "history": [], "settings": {"gate": False}, "games": 9, "busy_s": {},
+        "created_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:00:04Z",
+        "dollars": dollars, "unpriced_share": unpriced,
+    })  # fmt: skip
+    _, stdout, stderr = run_at(node.address, *START, "--wait")
+    assert sentence in stderr.splitlines() and lines_of(stdout) == ["id l", "state done", "best a"]
+
+
+@pytest.mark.parametrize(
     ("report", "finished", "step"),
     [
         ({"generation": 1, "generations": 3, "step": "promote"}, "1 of 3", "generation 2: evaluation"),

@@ -382,9 +382,17 @@ def test_list_and_show_agree_on_attempts_and_node(
 
 def test_a_terminal_gets_a_result_field_by_field(node: FakeNode, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringraft.cli.support.items.is_terminal", lambda: True)
-    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"moves": [1] * 900, "wins": 3}))
-    *_, moves, wins = run("wait", "a1")[1].splitlines()
-    assert (moves[-1], len(moves) < 250, wins.split()) == ("…", True, ["result.wins", "3"])
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"text": "x" * 900, "wins": 3}))
+    *_, text, wins = run("wait", "a1")[1].splitlines()
+    assert (text[-1], len(text) < 250, wins.split()) == ("…", True, ["result.wins", "3"])
+
+
+def test_the_moves_of_selfplay_are_printed_only_as_json(node: FakeNode, run: Any) -> None:
+    result = {"moves": [[77, 78], [79]], "winners": [0, 1], "seeds": [12345] * 20}
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", work_type="selfplay", result=result))
+    shown = run("wait", "a1")[1]
+    assert '"moves": "a list of 2; --json shows it", "winners": [0, 1], "seeds": "a list of 20' in shown
+    assert json.loads(run("wait", "a1", "--json")[1])["result"] == result
 
 
 @pytest.mark.parametrize("selection", [("--group", "g"), ("a", "b")])

@@ -1,0 +1,144 @@
+"""``ringraft elo compare | match``: a game's experiments side by side, and a match between two of them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import as_text, echo, echo_err, format_dollars, output_options, print_json
+from ringraft.cli.support.reasons import readable
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.training import plans
+from ringraft.cli.training.agents import BOUNDS
+from ringraft.cli.training.loops import HOW_TO_PRICE
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+Body = dict[str, Any]
+
+
+async def _comparison(client: Client, game: str | None, names: tuple[str, ...]) -> Body:
+    if game is None:
+        known = [row["config"] for row in (await client.get("/training/configs"))["items"]]
+        if not known:
+            raise CommandFailed(ExitCode.ERROR, "nothing has been trained yet; start with `ringraft loop start`")
+        game = next((key for key in known if ":" in key), known[0])
+    query = {"config": game} | ({"names": ",".join(names)} if names else {})
+    found: Body = await client.get("/training/experiments", params=query)
+    return found
+
+
+@click.command()
+@click.argument("game", required=False)
+@click.argument("names", nargs=-1, metavar="[NAME]…")
+@cluster_command
+@watchable
+async def compare(target: Target, game: str | None, names: tuple[str, ...]) -> int:
+    """Compare a game's experiments by Elo, cost and settings.
+
+    By default these are the 12 most recently active experiments of the most recently active game. The name - is the
+    training without a name. ± is half the 95 % interval, and DIFFERS has the parameters and settings that differ.
+    --json also has each experiment's Elo by generation, games, hours and dollars.
+
+    \b
+    Examples:
+      ringraft elo compare hex8
+      ringraft elo compare hex8 baseline wide --json
+    """
+    async with target.client() as client:
+        found = await _comparison(client, game, names)
+    if target.as_json:
+        print_json(found)
+        return ExitCode.OK
+    ranked = sorted(
+        found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
+    )
+    columns = ("NAME", "!ELO#", "!±#", "?GEN#", "?GAMES#", "HOURS#", "COST#", "+BEHIND#", "+LOOP", "!DIFFERS~")
+    empty = f"{found['config']} has no experiments; start one with `ringraft loop start name=NAME`"
+    print_table(columns, [_row(one, found["differences"]) for one in ranked], empty=empty)
+    if ranked and output_options().has_headings:
+        echo()
+        for line in _notes(found):
+            echo(line)
+    return ExitCode.OK
+
+
+def _row(one: Body, differences: Body) -> tuple[Any, ...]:
+    rating = (None, None) if one["elo"] is None else (f"{one['elo']:.0f}", f"{one['error']:.0f}")
+    behind = one["difference"] and "{:+d} ({:+d} to {:+d})".format(*(round(one["difference"][at]) for at in BOUNDS))
+    differs = [
+        f"{name}={as_text(one[part][name])}"
+        for part, names in differences.items()
+        for name in names
+        if name in one[part]
+    ]
+    cost = None if one["dollars"] is None else format_dollars(one["dollars"])
+    totals = (one["generations"], one["games"], f"{one['hours']:.2f}", cost)
+    return (one["name"], *rating, *totals, behind, one["loop"], " ".join(differs) or None)
+
+
+def _notes(found: Body) -> list[str]:
+    verdict, rows = found["verdict"], found["experiments"]
+    lines = [f"{verdict['answer']}. {verdict['detail']}", *map(_match_line, found["matches"])]
+    if verdict["state"] in ("unlinked", "unclear"):
+        names = " ".join(one["name"] for one in rows) if len(rows) == 2 else "NAME NAME"
+        lines.append(f"To play their best models: ringraft elo match {found['config']} {names} --wait")
+    if all(one["dollars"] is None for one in rows):
+        lines.append(HOW_TO_PRICE)
+    elif unpriced := [one["name"] for one in rows if one["unpriced_share"]]:
+        lines.append(f"The cost of {', '.join(unpriced)} leaves out the machines that have no price.")
+    if found["others"]:
+        lines.append(f"Not shown: {', '.join(found['others'])}")
+    return lines
+
+
+def _match_line(one: Body) -> str:
+    sides = " against ".join(
+        f"{name} (generation {number})" for name, number in zip(one["names"], one["generations"], strict=True)
+    )
+    if one["verdict"] is None:
+        outcome = f"{one['state']}, {one['games']} of {one['num_games']} games."
+    else:
+        record = f"won {one['wins']}, drew {one['draws']} and lost {one['losses']}"
+        outcome = f"{record}.\n  {one['verdict']['answer']}. {one['verdict']['detail']}"
+    return f"Match of {sides}: {outcome}" + (f"\n  {one['why']}" if one["why"] else "")
+
+
+@click.command()
+@click.argument("game")
+@click.argument("names", nargs=2, metavar="NAME NAME")
+@click.option("--games", type=click.IntRange(2, 100_000), default=None, help="The number of games. Default: 200.")
+@click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
+@cluster_command
+async def match(target: Target, game: str, names: tuple[str, str], games: int | None, wait: bool) -> int:
+    """Play the best models of two experiments against each other.
+
+    The games count for the ratings, and so put both experiments on one scale. Prints the match's id, which `ringraft
+    gauntlet cancel` takes.
+
+    \b
+    Examples:
+      ringraft elo match hex8 baseline wide --games 400 --wait
+    """
+    body = {"config": game, "names": list(names)} | ({} if games is None else {"num_games": games})
+    async with target.client() as client:
+        started = await client.post("/training/match", body, key=client.new_key())
+        for warning in started["warnings"]:
+            echo_err(f"warning: {readable(warning)}")
+        if not wait:
+            print_json(started) if target.as_json else print(started["id"])
+            return ExitCode.OK
+        echo_err(f"started {started['id']}, waiting")
+        report = await plans.follow(client, plans.GAUNTLET, started["id"])
+        listed = await client.get("/training/experiments", params={"config": game, "consistency": "linearizable"})
+    own = next((one for one in listed["matches"] if one["id"] == started["id"]), None)
+    if target.as_json:
+        print_json(own or report)
+    else:
+        echo(_match_line(own) if own else f"It is {report['state']}: ringraft gauntlet status {started['id']}")
+    return ExitCode.OK if report["state"] == "done" else ExitCode.WORK_FAILED

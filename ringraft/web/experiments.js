@@ -1,0 +1,202 @@
+// Compares the experiments of one variant, from /training/experiments.
+
+import { roleButton, toast, write } from "./actions.js";
+import { href, hrefWith } from "./address.js";
+import { chart, curveLook, overlay, swatch } from "./chart.js";
+import { h } from "./dom.js";
+import { compact, cost, count, duration, NONE, number, percent, record, signed } from "./format.js";
+import { isRunning, planBadge } from "./plans.js";
+import { session } from "./session.js";
+import { badge, card, choices, command, empty, muted, table, timeAgo } from "./widgets.js";
+
+const UNNAMED = "-";
+const COMPARED_MAX = 12;
+const VALUE_CHARS_MAX = 60;
+const VERDICT_COLORS = { clear: "green", unclear: "amber", unlinked: "amber" };
+const AXES = [
+  ["generation", "Generation"],
+  ["games", "Self-play games"],
+  ["hours", "Hours", number],
+  ["dollars", "Dollars", (dollars) => (dollars < 10 ? cost(dollars) : `$${compact(dollars)}`)],
+];
+
+const label = (name) => (name === UNNAMED ? "(no name)" : name);
+const allNames = ({ experiments, others }) => [...experiments.map((one) => one.name), ...others].sort();
+
+/** The cards of a comparison; null with fewer than two experiments. */
+export function comparisonCards(comparison) {
+  if (!comparison || allNames(comparison).length < 2) return null;
+  const { verdict, anchor, matches } = comparison;
+  // An experiment keeps its colour when others are left out.
+  const names = allNames(comparison);
+  const experiments = comparison.experiments.map((one) => ({ ...one, ...curveLook(names.indexOf(one.name)) }));
+  const top = experiments.find((one) => one.name === verdict.top);
+  // Intervals against the anchor would share its error, and so hide a clear difference.
+  const bands = top && ` Bands: 95% intervals relative to ${label(top.name)}, generation ${top.rated_generation}.`;
+  const scale = top?.is_anchored ? `Elo, with ${anchor} at 400.` : "Elo. No rating games reach the anchor.";
+  const entry = (one) =>
+    h("span", swatch(one), label(one.name), one.elo !== null && !one.is_anchored && " (unanchored)");
+  return [
+    card(
+      "Experiments",
+      { id: "experiments", aside: experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match") },
+      names.length > 2 && picker(comparison),
+      h("p", { id: "comparison" }, badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail),
+      top && h("div.legend", experiments.map(entry), h("span", scale, bands)),
+      h(
+        "div.plots.axes",
+        AXES.map((axis) => axisChart(experiments, axis)),
+      ),
+    ),
+    h(
+      "div.grid.comparison",
+      { class: experiments.length <= 3 && matches.length > 0 && "two" },
+      card(null, { id: "side-by-side", flush: true }, sideBySide(comparison, experiments, top ?? experiments[0])),
+      matches.length > 0 && card("Matches", { id: "matches" }, h("ul.matches", matches.map(matchRow))),
+    ),
+  ];
+}
+
+function picker(comparison) {
+  const shown = comparison.experiments.map((one) => one.name);
+  const toggled = (name) => (shown.includes(name) ? shown.filter((one) => one !== name) : [...shown, name]);
+  const link = (name) => hrefWith({ names: toggled(name).slice(-COMPARED_MAX).join(",") });
+  return choices(
+    "chips",
+    "Experiments to compare",
+    allNames(comparison).map((name) => [label(name), link(name), shown.includes(name)]),
+  );
+}
+
+function axisChart(experiments, [axis, xLabel, xFormat]) {
+  const curves = experiments
+    .map((one) => ({ ...one, points: one.curve.filter((point) => point[axis] !== null) }))
+    .filter(({ points }) => points.length > 0)
+    .map(({ name, color, isDashed, points }) => ({
+      label: label(name),
+      color,
+      isDashed,
+      style: "band",
+      x: points.map((point) => point[axis]),
+      values: points.map((point) => point.elo),
+      errors: points.map((point) => point.error_to_top ?? point.error),
+    }));
+  if (curves.length > 0)
+    return chart({ label: `Elo by ${xLabel.toLowerCase()}`, xLabel, xFormat, format: count, ...overlay(curves) });
+  if (axis === "dollars" && experiments.every((one) => one.dollars === null))
+    return empty("No prices", "To see dollars, start each worker with", command("--set node.cost_per_hour=0.40"));
+  return empty(
+    `No Elo by ${xLabel.toLowerCase()} yet`,
+    "It appears once a model that was trained here has rating games.",
+  );
+}
+
+function matchButton({ config, matches }, one, other, text) {
+  const names = [one.name, other.name];
+  const isPlaying = matches.some((match) => isRunning(match) && names.every((name) => match.names.includes(name)));
+  const start = async ({ currentTarget: button }) => {
+    button.disabled = true;
+    try {
+      const { warnings } = await write("training/match", { config, names });
+      toast(["The match is started.", ...warnings].join(" "), { isError: warnings.length > 0 });
+    } catch (error) {
+      const outcome = error.outcome === "unknown" ? "may have started" : "was not started";
+      toast(`The match ${outcome}. ${error.message}`, { isError: true });
+    }
+    button.disabled = false;
+    session.refresh();
+  };
+  const isReady = one.best !== null && other.best !== null;
+  const title = isReady
+    ? `The best models of ${names.map(label).join(" and ")} play 200 games`
+    : "Both need a best model";
+  const props = { title, disabled: isPlaying || !isReady, "data-match": names.join(","), key: isPlaying };
+  return roleButton("submitter", isPlaying ? "Playing…" : text, start, props);
+}
+
+const interval = ({ value, low, high }) => [h("b", signed(value)), muted(` (${signed(low)} to ${signed(high)})`)];
+
+function valueText(value) {
+  if (value === undefined) return muted(NONE);
+  const text = typeof value === "string" ? value : JSON.stringify(value);
+  return text.length > VALUE_CHARS_MAX ? h("span", { title: text }, `${text.slice(0, VALUE_CHARS_MAX)}…`) : text;
+}
+
+function eloCell(one) {
+  if (one.elo === null) return muted("Not rated yet");
+  const note = one.is_anchored ? "" : ", unanchored";
+  return [
+    h("b", count(one.elo)),
+    muted(` ± ${count(one.error)}`),
+    h("small", `generation ${one.rated_generation}${note}`),
+  ];
+}
+
+function costCell({ dollars, unpriced_share: unpriced }) {
+  if (dollars === null) return muted("No prices");
+  return [
+    cost(dollars),
+    unpriced > 0 && h("small", `${percent(Math.max(1, 100 * unpriced))} of its time had no price`),
+  ];
+}
+
+/** A column for each experiment. Of the loops' settings, only those that differ are listed. */
+function sideBySide(comparison, experiments, top) {
+  const { differences } = comparison;
+  const behind = (one) =>
+    one.difference ? interval(one.difference) : muted(one === top || one.elo === null ? NONE : "Not linked");
+  const loop = (one) => (one.loop ? h("a", { href: href(["plan", "loop", one.loop]) }, planBadge(one)) : muted(NONE));
+  const value = (part, name) => (one) => valueText(Object.hasOwn(one[part], name) ? one[part][name] : undefined);
+  const differing = (part) =>
+    differences[part].map((name) => [h("code", name), (one) => h("mark", value(part, name)(one))]);
+  const equal = [...new Set(experiments.flatMap((one) => Object.keys(one.params)))]
+    .filter((name) => !differences.params.includes(name))
+    .map((name) => [h("code.muted", name), (one) => muted(value("params", name)(one))]);
+  const rows = [
+    ["Elo", eloCell],
+    experiments.length > 2 && [`Against ${label(top.name)}`, behind],
+    experiments.length > 2 && ["", (one) => one !== top && matchButton(comparison, one, top, "Play a match")],
+    ["Cost", costCell],
+    ["Running time", (one) => (one.hours > 0 ? duration(3600 * one.hours) : muted(NONE))],
+    ["Self-play games", (one) => count(one.games)],
+    ["Generations", (one) => h("div.beside", count(one.generations), one.loop && loop(one))],
+    ...differing("params"),
+    ...differing("settings"),
+    new Set(experiments.map((one) => one.simulations)).size > 1 && [
+      "Rated with",
+      (one) => h("mark", one.simulations === null ? NONE : `${count(one.simulations)} simulations`),
+    ],
+    ...equal,
+  ];
+  const head = (one) => h("a.beside", { href: href(["training", one.config]) }, swatch(one), label(one.name));
+  return table(
+    "Experiments side by side",
+    [["", ([name]) => name], ...experiments.map((one) => [head(one), ([, cell]) => cell(one)])],
+    rows.filter(Boolean),
+  );
+}
+
+function matchRow(match) {
+  const { id, names, generations, verdict, why, games } = match;
+  const side = (index) => [
+    h("b", label(names[index])),
+    generations[index] && muted(` generation ${generations[index]}`),
+  ];
+  const progress = `${count(games)} of ${count(match.num_games)} games`;
+  return h(
+    "li",
+    { key: id },
+    h("div", side(0), " against ", side(1)),
+    verdict
+      ? h("p", badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail)
+      : h("p", planBadge({ state: match.state }), " ", progress),
+    why && h("p", { class: match.state === "failed" ? "error" : "muted" }, why),
+    h(
+      "small",
+      games > 0 && `Wins / draws / losses: ${record(match)} · `,
+      h("a", { href: href(["plan", "gauntlet", id]) }, id),
+      " · ",
+      timeAgo(match.created_at),
+    ),
+  );
+}

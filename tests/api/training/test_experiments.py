@@ -1,0 +1,146 @@
+"""Experiments side by side: their curves, whether they share a scale, their differences, and a match between them."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringraft.api.training import experiments
+from ringraft.training.planners import gauntlet
+from ringraft.training.planners.steps import FinishedItem
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import archive, finish, ok
+
+A, B, C, D = (digit * 64 for digit in "abcd")
+HEX = {"board_type": "hex5"}
+
+
+@pytest.fixture
+async def api():
+    async with one_node() as node, ApiClient(node) as api:
+        yield api
+
+
+async def generation(api, name, model):
+    """Ten games, and a training whose model becomes the best. Each takes a second."""
+    own = {"config": HEX, "game_dataset": {"name": name}}
+    await finish(api, {"work_type": "selfplay", **own}, result={"games": 10, "sha256": model[:-1] + "0"})
+    await finish(api, {"work_type": "training", **own}, result={"model": model})
+    await ok(api.post("/models", {"config": f"hex5_2p:{name}", "model": model}))
+
+
+async def games(api, candidate, opponent, wins, losses):
+    await ok(
+        api.post("/elo/result", HEX | {"candidate": candidate, "opponent": opponent, "wins": wins, "losses": losses})
+    )
+    await archive(api.node)
+
+
+async def compared(api, query=""):
+    found = await ok(api.get(f"/training/experiments?config=hex5{query}"))
+    return found, {one["name"]: one for one in found["experiments"]}
+
+
+async def step(api):
+    """Run the next step of a match, as a worker does."""
+    item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["plan"]})))["work"]
+    done = {name: FinishedItem.of(api.node.replica.machine.item(name)) for name in item["depends_on"]}
+    made = gauntlet.plan(item["work_id"], item["config"], done)
+    more = {"spawn": list(made.spawn), "then": made.then} if made.then else {}
+    await ok(api.post("/work/complete", lease_of(item) | {"result": dict(made.result), **more}))
+    await archive(api.node)
+    return item["config"]
+
+
+def lease_of(item):
+    return {"work_id": item["work_id"], "token": item["lease"]["token"]}
+
+
+async def test_curves_have_what_each_model_took_and_a_new_best_model_has_a_stand_in(api, monkeypatch):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "cost_per_hour": 3600, "slots": 2}
+    assert (await ok(api.post("/nodes/register", worker)))["knows_price"]
+    for model in (A, B, C, D):
+        await generation(api, "wide", model)
+    for candidate, opponent in ((A, "random"), (B, A), (C, B)):
+        await games(api, candidate, opponent, 30, 10)
+    found, rows = await compared(api)
+    wide = rows["wide"]
+    assert [(one["generation"], one["games"], one["dollars"]) for one in wide["curve"]] == [
+        (n, 10 * n, n) for n in (1, 2, 3)
+    ]
+    assert wide["curve"][2]["hours"] == pytest.approx(6 / 3600, abs=1e-5)
+    assert (wide["best_generation"], wide["rated_generation"], wide["elo"]) == (4, 3, wide["curve"][2]["elo"])
+    assert (wide["dollars"], wide["games"], found["anchor"], found["verdict"]["state"]) == (
+        4,
+        40,
+        "random",
+        "too_early",
+    )
+    monkeypatch.setattr(experiments, "POINTS_MAX", 2)
+    assert [one["generation"] for one in (await compared(api))[1]["wide"]["curve"]] == [1, 3]
+
+
+async def test_a_match_links_experiments_that_have_no_common_anchor(api):
+    for name, model in (("deep", A), ("deep", B), ("wide", C), ("wide", D)):
+        await generation(api, name, model)
+    await games(api, f"{B}@50", f"{A}@50", 30, 10)
+    await games(api, f"{D}@8", f"{C}@8", 25, 15)
+    found, rows = await compared(api)
+    assert (found["verdict"]["state"], found["anchor"], rows["wide"]["is_anchored"]) == ("unlinked", None, False)
+    assert rows["wide"]["dollars"] is None and rows["wide"]["curve"][0]["dollars"] is None
+
+    started = await ok(api.post("/training/match", {"config": "hex5", "names": ["deep", "wide"], "num_games": 40}))
+    [match] = (await compared(api))[0]["matches"]
+    assert (match["id"], match["state"], match["generations"], match["verdict"]) == (
+        started["id"],
+        "pending",
+        [2, 2],
+        None,
+    )
+    config = await step(api)
+    assert (config["candidate"], config["opponents"]) == (f"{B}@50", [f"{D}@8"]), "each plays as it is rated"
+    for _ in range(2):
+        item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["evaluation"]})))["work"]
+        await ok(api.post("/work/complete", lease_of(item) | {"result": {"wins": 5, "draws": 0, "losses": 15}}))
+    await step(api)
+    found, rows = await compared(api)
+    [match] = found["matches"]
+    assert (match["games"], match["wins"], match["verdict"]["answer"]) == (40, 10, "wide is stronger")
+    assert match["elo"]["value"] == pytest.approx(-191, abs=1), "a score of 25 %"
+    assert (found["verdict"]["state"], found["verdict"]["top"]) == ("clear", "wide")
+    assert rows["wide"]["curve"][-1]["error_to_top"] == 0 < rows["deep"]["curve"][-1]["error_to_top"]
+    assert rows["deep"]["difference"]["low"] < -191 < rows["deep"]["difference"]["high"] < 0
+
+
+async def test_gate_games_against_the_anchor_do_not_put_experiments_on_one_scale(api):
+    for name, first, second in (("deep", A, B), ("wide", C, D)):
+        await generation(api, name, first)
+        await generation(api, name, second)
+        config = HEX | {"candidate": f"{first}@8", "opponent": "random"}
+        gate = {"work_type": "evaluation", "work_id": f"{name}.judge.0", "config": config}
+        await finish(api, gate, result={"wins": 30, "draws": 0, "losses": 10})
+        await games(api, f"{second}@8", f"{first}@8", 30, 10)
+    found, rows = await compared(api)
+    assert (found["verdict"]["state"], rows["deep"]["is_anchored"], len(rows["deep"]["curve"])) == (
+        "unlinked",
+        False,
+        2,
+    )
+
+
+async def test_a_small_lead_is_not_clear(api):
+    for name, model, wins in (("deep", A, 30), ("wide", B, 28)):
+        await generation(api, name, model)
+        await games(api, model, "random", wins, 40 - wins)
+    verdict = (await compared(api))[0]["verdict"]
+    assert (verdict["state"], verdict["top"]) == ("unclear", "deep") and "deep over wide" in verdict["detail"]
+
+
+async def test_a_setting_that_repeats_its_default_is_no_difference(api):
+    for name, fields in (("a", {"num_games": 200}), ("b", {"simulations": 8, "window_games": 900}), ("c", {})):
+        await ok(api.post("/loop/start", HEX | {"name": name, "endless": True, **fields}))
+    found, rows = await compared(api, "&names=a,b")
+    assert (found["differences"]["settings"], found["others"]) == (["simulations", "window_games"], ["c"])
+    assert (rows["a"]["settings"]["simulations"], rows["a"]["state"]) == (50, "running")
+    for names, code, text in ((["a", "b"], 409, "has no best model yet"), (["a", "z"], 404, "its experiments are")):
+        status, body, _ = await api.post("/training/match", {"config": "hex5", "names": names})
+        assert status == code and text in body["detail"]
