@@ -8,6 +8,7 @@ import json
 import os
 import random
 import secrets
+import shlex
 import signal
 import subprocess
 import sys
@@ -23,7 +24,6 @@ import psutil
 
 from ringraft.pools.providers.rest import STAND_IN_KEY_PREFIX
 
-GPU_LIBRARY = Path(__file__).parent / "gpus"
 PASSED_VARIABLES = ("PATH", "LANG", "PIP_", "SSL_CERT_", "REQUESTS_CA_BUNDLE")
 """Prefixes of the variables that a machine inherits, so that it finds Python and its package index."""
 
@@ -137,8 +137,9 @@ class Market:
             return
         home = self.directory / str(rental.id)
         home.mkdir(parents=True)
+        words = [*words[:-1], _with_gpus(words[-1], rental)]
         environment = {name: value for name, value in os.environ.items() if name.startswith(PASSED_VARIABLES)}
-        environment |= {"HOME": str(home), **gpu_variables(rental.model, rental.gpu_count)}
+        environment["HOME"] = str(home)
         environment["PATH"] = f"{Path(sys.executable).parent}:{environment.get('PATH', os.defpath)}"
         with (home / "output.log").open("wb") as log:
             rental.process = subprocess.Popen(
@@ -170,6 +171,11 @@ class Market:
         self.stop(rental)
 
 
-def gpu_variables(model: Model, count: int) -> dict[str, str]:
-    """The environment in which a worker finds these GPUs."""
-    return {"PYTHONPATH": str(GPU_LIBRARY), "STAND_IN_GPUS": json.dumps([[model.driver_name, model.vram_gb]] * count)}
+def _with_gpus(script: str, rental: Rental) -> str:
+    """Declare the GPUs among a pool's worker's capabilities. A worker trusts that where NVIDIA's library is missing."""
+    key = "worker.capabilities="
+    given = [word.removeprefix(key) for word in shlex.split(script) if word.startswith(key)]
+    if not given:
+        return script
+    gpus = [{"name": rental.model.driver_name, "vram_gb": rental.model.vram_gb}] * rental.gpu_count
+    return f"{script} --set {shlex.quote(key + json.dumps(json.loads(given[-1]) | {'gpus': gpus}))}"

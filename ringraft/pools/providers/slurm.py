@@ -31,7 +31,7 @@ from ringraft.state.gpu_names import is_named
 WARNING_S: Final = 120
 """Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
 STOP_TIMEOUT_S: Final = 300
-"""A job ends this long after the signal to stop, even if its worker hangs."""
+"""A job ends this long after the signal to stop, or after a longer ``slurm.warning_s``, even if its worker hangs."""
 LOG_DIRECTORY: Final = ".local/state/ringraft/slurm"
 """Within the home directory."""
 LOG_DAYS: Final = 7
@@ -189,7 +189,8 @@ class Slurm:
             for number, line in enumerate(self.spec.options.get("setup", ()), 1)
         )
         log = "" if self._given("--output=") else LOG
-        return SCRIPT.format(log=log, setup=setup, command=start.command.rstrip(), stop_timeout_s=STOP_TIMEOUT_S)
+        stop_timeout_s = max(STOP_TIMEOUT_S, self.spec.options.get("warning_s", 0))
+        return SCRIPT.format(log=log, setup=setup, command=start.command.rstrip(), stop_timeout_s=stop_timeout_s)
 
 
 def _machine(job_id: str, state: str, node: str, reason: str, name: str) -> Machine:

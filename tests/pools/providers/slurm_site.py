@@ -20,7 +20,6 @@ import psutil
 import pytest
 
 from chaos.live import namespaces
-from chaos.providers.market import MODELS, gpu_variables
 from tests.integration.cluster import eventually
 
 PATH = f"{os.environ['PATH']}:/usr/sbin"
@@ -121,7 +120,7 @@ class Site:
         (folder / "munge.key").chmod(0o600)
         (folder / "bin/ssh").chmod(0o755)
         path = f"{Path(sys.executable).parent}:{PATH}"
-        self.export(PATH=path, TMPDIR=str(self.scratch), **gpu_variables(MODELS[1], 2))
+        self.export(PATH=path, TMPDIR=str(self.scratch))
 
 
 @contextlib.contextmanager
