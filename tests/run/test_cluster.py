@@ -543,7 +543,7 @@ def test_tensorboard_scalars_are_metrics_while_the_program_runs(cluster, queue, 
     python = sys.executable if module == "tensorboardX" else shutil.which("python3")
     if module != "tensorboardX" and subprocess.run([python, "-c", f"import {module}"], check=False).returncode:
         pytest.skip("the python3 on PATH has no torch or no tensorboard")
-    work_id = queue.run([python, "-c", TENSORBOARD_PROGRAM, module, str(tmp_path / "go")]).ids[0]
+    work_id = queue.run([python, "-c", TENSORBOARD_PROGRAM, module, str(tmp_path / "go")]).work_ids[0]
 
     def losses():
         return [point["train/loss"] for point in cluster.get("n1", f"/work/item/{work_id}/metrics").ok()["items"]]
