@@ -387,7 +387,6 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         ops.Add(NewItem("sweep", b"\x80", group="sweep")),
         ops.Cancel(group="sweep"),
     )
-    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (*map(Command, noticed),)))
     rented = (
         ops.SetPool("cheap", PoolOrder("vast", 2, b"\x80")),
         ops.RentMachine("cheap", "cheap-1", (machine.index + 1, 0), 400_000, "ab12", bytes(32)),
@@ -395,7 +394,8 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         ops.MoveMachine("cheap-1", "ended"),
         ops.RentMachine("cheap", "cheap-2", (machine.index + 1, 1), 400_000, "ab13", bytes(32)),
     )
-    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (*map(Command, rented),)))
+    batch = tuple(map(Command, (*noticed, *rented)))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, batch))
     tables = machine.tables
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
