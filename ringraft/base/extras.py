@@ -32,19 +32,21 @@ def install_hint(extra: str) -> str:
     return f"the extra ringraft[{extra}]; run `{shlex.join([*_installer(), *needed])}`"
 
 
-def requirements(extra: str) -> list[str]:
+def requirements(extra: str | None) -> list[str]:
     """Return an extra's requirements from the checkout, or else from the installed metadata.
 
-    Empty if neither exists.
+    None stands for the requirements that ringraft always has. Empty if neither source exists.
     """
     if PYPROJECT.is_file():
         project = tomllib.loads(PYPROJECT.read_text("utf-8")).get("project", {})
         if project.get("name") == "ringraft":
-            return list(project["optional-dependencies"][extra])
+            return list(project["dependencies"] if extra is None else project["optional-dependencies"][extra])
     try:
         declared = importlib.metadata.requires("ringraft") or []
     except importlib.metadata.PackageNotFoundError:
         return []
+    if extra is None:
+        return [line for line in declared if "extra ==" not in line]
     found = (re.fullmatch(rf"(.+?)\s*;\s*extra == ['\"]{extra}['\"]", line) for line in declared)
     return [match[1] for match in found if match]
 

@@ -59,19 +59,22 @@ def print_ready(node_id: str, url: str) -> None:
 
 
 def end_on_signals(shut_down: Callable[[], None]) -> None:
-    """The first SIGTERM or SIGINT stops gracefully, the second ends the process at once."""
-    asked = False
+    """The first SIGTERM or SIGINT stops gracefully, the second ends the process at once.
+
+    SIGUSR2 stops gracefully and is not counted. A supervisor passes on with it a signal that the node may have too.
+    """
+    received: set[str] = set()
 
     def stop(name: str) -> None:
-        nonlocal asked
-        if asked:
+        if name != "SIGUSR2" and received - {"SIGUSR2"}:
             log.warning("received a second stop signal; exiting at once action=end_at_once signal=%s", name)
             logging.shutdown()
             os._exit(EXIT_FAILED)
-        asked = True
-        log.info("received a stop signal action=signal signal=%s", name)
-        shut_down()
+        if not received:
+            log.info("received a stop signal action=signal signal=%s", name)
+            shut_down()
+        received.add(name)
 
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGUSR2):
         loop.add_signal_handler(number, stop, signal.Signals(number).name)

@@ -1,0 +1,209 @@
+"""Routes through which a bare machine installs the release that this voter runs."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import logging
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, BinaryIO, Final, TypeVar
+
+from aiohttp import web
+
+from ringraft.api.server.middleware import unauthenticated
+from ringraft.api.server.responses import FLAG, TEXT, TEXT_OR_NULL, array, shape
+from ringraft.api.server.route import Answer, Call, Reply, Route
+from ringraft.api.server.voters import voter_addresses
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_rejection
+from ringraft.base.join_token import PREFIX, JoinToken, JoinTokenError
+from ringraft.base.schema import Field, String
+from ringraft.client.tokens import digest_of, id_of
+from ringraft.release import archives
+from ringraft.state.decide.enrolment import NEW_TOKEN, join_refusal
+from ringraft.state.view import rfc3339
+from ringraft.tls.trust import authorities_of
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+DIRECTORY: Final = "release"
+DOWNLOADS_MAX: Final = 4
+"""Large archives that a voter sends at once, so that fifty new machines leave its link and event loop to Raft."""
+PIECE_BYTES: Final = 128 * 1024
+STALL_S: Final = 30.0
+"""A machine that takes no piece for this long loses its turn."""
+REPACK_S: Final = 60.0
+"""A failure to pack is remembered for this long."""
+GZIP_TYPE, ZIP_TYPE = "application/gzip", "application/zip"
+
+
+class Packer:
+    """Packs each part of the release once, in a thread, when it is first asked for."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[str, tuple[float, asyncio.Task[Any]]] = {}
+        self.stopped = threading.Event()
+        self.downloads = asyncio.Semaphore(DOWNLOADS_MAX)
+
+    async def get(self, name: str, make: Callable[[], T], within_s: float) -> T:
+        """Return the result of ``make``. Raises Problem: 503 while it runs, and 409 if it has failed."""
+        begun_s, task = self._tasks.get(name, (0.0, None))
+        if task is None or (task.done() and isinstance(task.result(), str) and time.monotonic() > begun_s + REPACK_S):
+            task = asyncio.create_task(asyncio.to_thread(_result_or_reason, make), name="pack-release")
+            self._tasks[name] = time.monotonic(), task
+        await asyncio.wait({task}, timeout=within_s)
+        if not task.done():
+            raise Problem("starting", "this voter is packing its release; retry later")
+        if isinstance(task.result(), str):
+            raise Problem("conflict", task.result())
+        result: T = task.result()
+        return result
+
+    def forget(self, name: str) -> None:
+        """Pack this part again at its next request."""
+        self._tasks.pop(name, None)
+
+    async def close(self) -> None:
+        """End the packing that is under way."""
+        self.stopped.set()
+        await asyncio.gather(*(task for _, task in self._tasks.values()), return_exceptions=True)
+
+
+PACKER: web.AppKey[Packer] = web.AppKey("packer", Packer)
+
+
+def _result_or_reason(make: Callable[[], T]) -> T | str:
+    try:
+        return make()
+    except (archives.CannotPack, OSError) as fault:
+        log.warning("the release cannot be served to bare machines action=release_not_packed: %s", fault)
+        return str(fault)
+
+
+async def installer(call: Call) -> Reply:
+    """Return the program that installs and supervises a worker."""
+    content = await call.request.app[PACKER].get("installer", archives.installer, call.left_s())
+    return Reply(content, content_type=ZIP_TYPE)
+
+
+async def manifest(call: Call) -> Reply:
+    """Describe the release and the way to the cluster. Machines poll this, so a failure to pack is no error."""
+    node_id = _admit(call)
+    release, fault = None, None
+    try:
+        release = await call.request.app[PACKER].get("package", archives.describe, call.left_s())
+    except Problem as problem:
+        fault = problem.detail
+    return Reply(
+        {
+            "release": release and release.release_id,
+            "fault": fault,
+            "python": archives.python_version(),
+            "platform": archives.platform_tag(),
+            "package": release and release.package_name,
+            "dependencies": release and release.dependencies.name,
+            "pip": release and release.pip and release.pip.name,
+            "voters": voter_addresses(call.node),
+            "authorities": authorities_of(call.node.channel),
+            "has_leader": call.service.status().acting_leader_id is not None,
+            "is_idle": node_id is not None and node_id.lower() not in call.node.replica.machine.tables.indexes.leases,
+        }
+    )
+
+
+async def archive(call: Call) -> web.StreamResponse:
+    """Send one of the archives that the manifest names."""
+    _admit(call)
+    packer, name = call.request.app[PACKER], call.params["name"]
+    release = await packer.get("package", archives.describe, call.left_s())
+    if name == release.package_name:
+        return await _send(call, io.BytesIO(release.package))
+    wanted = next((one for one in (release.dependencies, release.pip) if one and one.name == name), None)
+    if wanted is None:
+        raise Problem("not_found", f"this voter has no archive {name}; GET /release lists its archives")
+    directory = Path(call.node.settings.node.data_dir) / DIRECTORY
+    path = await packer.get(name, lambda: archives.pack(wanted, directory, packer.stopped), call.left_s())
+    try:
+        async with asyncio.timeout(call.left_s()):
+            await packer.downloads.acquire()
+    except TimeoutError:
+        raise Problem("rate_limited", f"this voter is sending its release to {DOWNLOADS_MAX} other machines") from None
+    try:
+        with await asyncio.to_thread(path.open, "rb") as file:
+            return await _send(call, file)
+    except FileNotFoundError:
+        packer.forget(name)
+        raise Problem("starting", "this voter is packing its release again; retry later") from None
+    finally:
+        packer.downloads.release()
+
+
+async def _send(call: Call, file: BinaryIO) -> web.StreamResponse:
+    response = web.StreamResponse(headers={"Content-Type": GZIP_TYPE})
+    response.content_length = file.seek(0, io.SEEK_END)
+    file.seek(0)
+    await response.prepare(call.request)
+    try:
+        while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
+            async with asyncio.timeout(STALL_S):
+                await response.write(piece)
+    except OSError:
+        if call.request.transport is not None:
+            call.request.transport.abort()
+    return response
+
+
+def _admit(call: Call) -> str | None:
+    """Accept a join token or any valid credential, and return a worker token's node id. Raises Problem."""
+    service, header = call.service, call.request.headers.get("Authorization")
+    if not service.has_log:
+        raise Problem("conflict", f"{service.node_id} is not a voter; send the request directly to a voter")
+    text = (header or "").removeprefix("Bearer ")
+    if not text.startswith(PREFIX):
+        principal = service.credentials.principal(header)
+        if principal is None or not principal.may((Role.READER,)):
+            raise unauthenticated()
+        return principal.node_id
+    try:
+        token = JoinToken.parse(text)
+    except JoinTokenError as error:
+        raise Problem("forbidden", f"the join token {error}", members={"reason": "wrong"}) from None
+    tables, wall_ms = call.node.replica.machine.tables, service.wall_ms()
+    if (refused := join_refusal(tables, id_of(token.credential), digest_of(token.credential), wall_ms)) is None:
+        return None
+    if service.status().acting_leader_id is None:
+        raise Problem("no_leader", "this voter has no leader, and may not know the join token yet")
+    if id_of(token.credential) not in tables.tokens and (token.expires_wall_ms or wall_ms) < wall_ms:
+        detail = f"the join token expired at {rfc3339(token.expires_wall_ms)}; {NEW_TOKEN}"
+        raise Problem("forbidden", detail, members={"reason": "expired"})
+    raise problem_from_rejection(refused)
+
+
+def routes() -> list[Route]:
+    names = dict.fromkeys(("release", "fault", "package", "dependencies", "pip"), TEXT_OR_NULL)
+    described = shape({**names, "python": TEXT, "platform": TEXT, "voters": array(TEXT), "authorities": array(TEXT),
+                       "has_leader": FLAG, "is_idle": FLAG})  # fmt: skip
+    example = {"release": "0.3.0-5d1c0a9e3b7f", "fault": None, "package": "package-0.3.0-5d1c0a9e3b7f",
+               "dependencies": "dependencies-4c1f09ab77e2", "pip": "pip-9f86d081884c", "python": "3.11",
+               "platform": "cpython-311-x86_64-linux-gnu", "voters": ["10.0.0.1:8770"], "authorities": [],
+               "has_leader": True, "is_idle": False}  # fmt: skip
+    needs = "Send a join token, or any other valid credential, as `Authorization: Bearer …`. No use is counted."
+    name = Field(String(128, 1, r"^[A-Za-z0-9.+!_-]+$", "an archive's name"), "A name from `GET /release`.")
+    refusals = ("unauthenticated", "forbidden", "conflict", "no_leader")
+    return [
+        Route("GET", "/release", manifest, (Role.OPEN,), "Describe the release that this voter serves", "nodes",
+              answers=[Answer(200, "Without `release`, `fault` says why. `is_idle` is true for the token of a worker "
+                                   "that holds no item.", described, example)],
+              is_local=True, problems=refusals, doc=needs),
+        Route("GET", "/release/installer", installer, (Role.OPEN,), "Get the installer for a bare machine", "nodes",
+              answers=[Answer(200, "A Python zip application.", TEXT, "PK…", ZIP_TYPE)], is_local=True,
+              problems=("conflict", "starting")),
+        Route("GET", "/release/archives/{name}", archive, (Role.OPEN,), "Download a part of the release", "nodes",
+              answers=[Answer(200, "A compressed tar archive of files for `site-packages`.", TEXT, "…", GZIP_TYPE)],
+              is_local=True, path_fields={"name": name}, doc=needs,
+              problems=(*refusals, "not_found", "starting", "rate_limited")),
+    ]  # fmt: skip

@@ -1,0 +1,239 @@
+"""Installs a voter's release beside the machine's own packages, without changing them.
+
+The dependencies are the voter's own files if they run here. Otherwise pip installs the release's hash-pinned locks from
+the machine's package index.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import gzip
+import http.client
+import importlib.util
+import json
+import os
+import shutil
+import sys
+import sysconfig
+import tarfile
+import tempfile
+import zipfile
+import zlib
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
+from ringraft.fleet.onhost.packages import LOCKS, install_lock, link_or_copy
+from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, run, write
+from ringraft.release.stub import say
+
+PLATFORM = str(sysconfig.get_config_var("SOABI"))
+CHECK_S = 600
+CHECK = """
+import importlib.util, ringraft.cli.worker, ringraft.node.run, numpy
+for name in ("pyspiel", "obstore"):
+    importlib.util.find_spec(name) and importlib.import_module(name)
+"""
+"""Loads the compiled modules, which fails if they need newer system libraries."""
+COMMAND = '#!/bin/sh\nexec "$(dirname "$0")/python" -I -m ringraft "$@"\n'
+PIECE_BYTES = 1 << 20
+PROGRESS_BYTES = 16 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Installed:
+    """An installed release. It is not removed while ``hold`` is open."""
+
+    release: str
+    python: Path
+    hold: IO[bytes]
+
+
+class Releases:
+    """The releases in one directory."""
+
+    def __init__(self, directory: Path, voters: Voters) -> None:
+        self._here = Prefix(str(directory))
+        self._voters = voters
+
+    def install(self, offer: Offer) -> Installed:
+        """Install the offered release unless it is there. Raises Unavailable, Refused."""
+        name = f"{offer.release}-{PLATFORM}"
+        directory = self._here.releases / name
+        try:
+            with self._lock():
+                if not (self._here.is_finished(name) and _python(directory).exists()):
+                    shutil.rmtree(directory, ignore_errors=True)
+                    try:
+                        self._build(offer, directory)
+                    except BaseException:
+                        shutil.rmtree(directory, ignore_errors=True)
+                        raise
+                return _held(directory)
+        except OSError as error:
+            raise Refused("install", f"cannot install into {self._here.releases}: {error}") from None
+
+    def newest(self) -> Installed | None:
+        """Return the release that was installed last for this Python."""
+        with self._lock():
+            notes = sorted(self._here.releases.glob(f"*-{PLATFORM}/release.json"), key=os.path.getmtime)
+            return _held(notes[-1].parent) if notes and _python(notes[-1].parent).exists() else None
+
+    def remove_unused(self) -> None:
+        """Remove the releases for this Python that no worker runs."""
+        with self._lock():
+            for note in self._here.releases.glob(f"*-{PLATFORM}/release.json"):
+                with note.open("r+b") as file:
+                    try:
+                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    except BlockingIOError:
+                        continue
+                note.unlink()
+                shutil.rmtree(note.parent, ignore_errors=True)
+
+    def _lock(self) -> IO[bytes]:
+        self._here.releases.mkdir(parents=True, exist_ok=True)
+        file = (self._here.releases / "lock").open("ab")
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return file
+
+    def _build(self, offer: Offer, directory: Path) -> None:
+        say(f"installing {offer.release} from {offer.address} into {directory}")
+        needs, platform = offer.manifest["dependencies"], offer.manifest["platform"]
+        try:
+            if platform != PLATFORM:
+                raise Refused("platform", f"the voter has {platform}, and this machine {PLATFORM}")
+            self._from_voter(offer, directory)
+        except Refused as refusal:
+            if refusal.code == "token":
+                raise
+            say(f"{refusal.detail}; installing the dependencies from the package index")
+            shutil.rmtree(directory, ignore_errors=True)
+            self._from_index(offer, directory)
+            needs = ""
+        write(directory / "release.json", json.dumps({"release": offer.release, "needs": needs}), 0o644)
+
+    def _from_voter(self, offer: Offer, directory: Path) -> None:
+        site, needs = _create_environment(directory), offer.manifest["dependencies"]
+        notes = self._here.releases.glob(f"*-{PLATFORM}/release.json")
+        if same := [note.parent for note in notes if json.loads(note.read_text("utf-8"))["needs"] == needs]:
+            shutil.copytree(_site(same[0]), site, copy_function=link_or_copy, dirs_exist_ok=True)
+            shutil.rmtree(site / "ringraft")
+        else:
+            self._unpack(offer, "dependencies", site)
+        self._unpack(offer, "package", site)
+        _finish(directory)
+
+    def _from_index(self, offer: Offer, directory: Path) -> None:
+        site = _create_environment(directory)
+        self._unpack(offer, "package", site)
+        with tempfile.TemporaryDirectory(dir=directory) as tools:
+            if not _copy_own_pip(Path(tools)):
+                if offer.manifest["pip"] is None:
+                    raise Refused("install", f"neither {sys.executable} nor the voter has pip; install it on either")
+                self._unpack(offer, "pip", Path(tools))
+            remedy = f"give it one, or Python {offer.manifest['python']} on the voters' platform"
+            # The first lock installs the pip that runs the second.
+            for pip, (lock, options) in zip((Path(tools), site), LOCKS.items(), strict=True):
+                path = site / "ringraft" / "requirements" / lock
+                install_lock(_python(directory), pip / "pip", path, options, remedy=remedy)
+        _finish(directory)
+
+    def _unpack(self, offer: Offer, part: str, site: Path) -> None:
+        with (
+            self._voters.get(offer.address, f"/release/archives/{offer.manifest[part]}") as answer,
+            tempfile.TemporaryFile(dir=site) as file,
+        ):
+            _download(answer, file, part)
+            file.seek(0)
+            try:
+                with gzip.open(file) as unzipped, tarfile.open(fileobj=unzipped, mode="r|") as archive:
+                    for member in archive:
+                        _extract(archive, member, site)
+                    unzipped.read()  # The checksum is verified at the end.
+            except (gzip.BadGzipFile, tarfile.TarError, zlib.error, EOFError) as error:
+                raise Refused("copy", f"the {part} archive of {offer.address} is damaged: {error}") from None
+
+
+def _download(answer: http.client.HTTPResponse, file: IO[bytes], part: str) -> None:
+    """Write the whole body to ``file``. Raises Unavailable, and OSError for the file."""
+    size = answer.length or 0
+    while file.tell() < size:
+        try:
+            piece = answer.read(PIECE_BYTES)
+        except (OSError, http.client.HTTPException) as error:
+            raise Unavailable(f"the download broke off: {error}") from None
+        if not piece:
+            raise Unavailable("the download broke off")
+        file.write(piece)
+        if file.tell() % PROGRESS_BYTES == 0:
+            say(f"downloading the {part}: {file.tell() >> 20} of {size >> 20} MiB")
+
+
+def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, site: Path) -> None:
+    name = Path(member.name)
+    if not member.isreg() or name.is_absolute() or ".." in name.parts:
+        raise tarfile.TarError(f"{member.name} is not a file of a package")
+    content = archive.extractfile(member)
+    assert content is not None
+    (site / name).parent.mkdir(parents=True, exist_ok=True)
+    with (site / name).open("wb") as target:
+        shutil.copyfileobj(content, target, PIECE_BYTES)
+    (site / name).chmod(member.mode & 0o755)
+
+
+def _python(directory: Path) -> Path:
+    return directory / "venv" / "bin" / "python"
+
+
+def _site(directory: Path) -> Path:
+    return directory / "venv" / "lib" / Path(sysconfig.get_path("stdlib")).name / "site-packages"
+
+
+def _create_environment(directory: Path) -> Path:
+    """Create an empty virtual environment, and return its ``site-packages``. Many images lack the module venv."""
+    base = Path(sys.executable if sys.prefix == sys.base_prefix else vars(sys)["_base_executable"]).resolve()
+    _site(directory).mkdir(parents=True)
+    (directory / "venv" / "lib64").symlink_to("lib")
+    write(directory / "venv" / "pyvenv.cfg", f"home = {base.parent}\ninclude-system-site-packages = false\n", 0o644)
+    write(_python(directory).with_name("ringraft"), COMMAND, 0o755)
+    _python(directory).symlink_to(base)
+    return _site(directory)
+
+
+def torch_directory() -> Path | None:
+    """Return the directory in which this Python finds PyTorch."""
+    found = importlib.util.find_spec("torch")
+    return Path(found.origin).parents[1] if found is not None and found.origin else None
+
+
+def _finish(directory: Path) -> None:
+    """Let the built-in trainer find the image's PyTorch, and check that the release starts. Raises Refused."""
+    torch, link = torch_directory(), _site(directory) / "image.pth"
+    link.unlink(missing_ok=True)
+    if torch is not None:
+        write(link, f"{torch}\n", 0o644)
+    code, output = run([str(_python(directory)), "-I", "-c", CHECK], CHECK_S)
+    if code:
+        last_line = output.strip().rpartition("\n")[2][-OUTPUT_CHARS:]
+        raise Refused("install", f"the installed release does not start: {last_line or f'exit code {code}'}")
+
+
+def _copy_own_pip(tools: Path) -> bool:
+    """Copy this Python's pip, which in its own place would take the image's packages for installed ones."""
+    pip, ensurepip = map(importlib.util.find_spec, ("pip", "ensurepip"))
+    if pip is not None and pip.origin:
+        shutil.copytree(Path(pip.origin).parent, tools / "pip")
+        return True
+    for wheel in Path(ensurepip.origin).parent.glob("_bundled/pip-*.whl") if ensurepip and ensurepip.origin else ():
+        with zipfile.ZipFile(wheel) as archive:
+            archive.extractall(tools)
+        return True
+    return False
+
+
+def _held(directory: Path) -> Installed:
+    hold = (directory / "release.json").open("rb")
+    fcntl.flock(hold, fcntl.LOCK_SH)
+    return Installed(json.load(hold)["release"], _python(directory), hold)

@@ -1,0 +1,97 @@
+"""A machine's requests to the voters for their release."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import random
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ringraft.fleet.onhost.prefix import Refused
+from ringraft.release import stub
+
+ENROLMENT_FILE = "join.json"
+"""The file in a worker's data directory that has its own token."""
+RETRYABLE = (404, 429, 503)
+"""404 is for an archive of the release that the voter ran before it restarted."""
+
+
+class Unavailable(Exception):
+    """A voter cannot answer now, but may later."""
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """One voter's answer to ``GET /release``."""
+
+    address: str
+    manifest: dict[str, Any]
+
+    @property
+    def release(self) -> str | None:
+        release: str | None = self.manifest["release"]
+        return release
+
+
+class Voters:
+    """The cluster's voters. Their addresses and authorities follow what a voter with a leader reports."""
+
+    def __init__(self, line: dict[str, Any], join_token: str, data_dir: Path) -> None:
+        self._given: list[str] = list(dict.fromkeys((line["first"], *line["addresses"])))
+        self._addresses = list(self._given)
+        self._authorities: str | None = line["authorities"]
+        self._join_token = join_token
+        self._data_dir = data_dir
+        self.failures: dict[str, Exception] = {}
+        """Why each voter made no offer in the last round."""
+
+    def offers(self) -> Iterator[Offer]:
+        """Ask the voters one by one, and yield their answers. Those that fail are asked last next time."""
+        self.failures = {}
+        for address in list(self._addresses):
+            try:
+                with self.get(address, "/release") as answer:
+                    manifest = json.load(answer)
+            except (Unavailable, Refused, OSError, ValueError, http.client.HTTPException) as error:
+                self.failures[address] = error
+                self._addresses.sort(key=address.__eq__)
+                continue
+            if manifest["has_leader"]:
+                self._follow(address, manifest)
+            yield Offer(address, manifest)
+
+    def _follow(self, address: str, manifest: dict[str, Any]) -> None:
+        # The line's addresses stay, because the voters may know each other only by private ones.
+        known = {*manifest["voters"], *self._given, address}
+        new = list(known.difference(self._addresses))
+        random.shuffle(new)
+        self._addresses = [*(one for one in self._addresses if one in known), *new]
+        if self._authorities is not None and manifest["authorities"]:
+            self._authorities = "".join(manifest["authorities"])
+
+    def get(self, address: str, path: str) -> http.client.HTTPResponse:
+        """Request ``path`` with the worker's own token, or else the join token. Raises Unavailable, Refused."""
+        for token in (*self._own_token(), self._join_token):
+            try:
+                answer = stub.get(address, path, self._authorities, token)
+                if answer.status == 200:
+                    return answer
+                with answer:
+                    detail = str(json.loads(answer.read(stub.ANSWER_BYTES_MAX))["detail"])
+            except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
+                raise Unavailable(str(error)) from None
+            if answer.status != 401:
+                break
+        if answer.status in RETRYABLE:
+            raise Unavailable(detail)
+        raise Refused("token" if answer.status in (401, 403) else "not_served", detail)
+
+    def _own_token(self) -> list[str]:
+        try:
+            token = json.loads((self._data_dir / ENROLMENT_FILE).read_text("utf-8"))["token"]
+        except (OSError, ValueError, KeyError):
+            return []
+        return [token] if token else []
