@@ -74,6 +74,8 @@ __all__ = [
 
 ENV_PREFIX = "RINGRAFT_"
 ENV_FAILPOINT = "RINGRAFT_FAILPOINT"
+ENV_JOIN_TOKEN = "RINGRAFT_JOIN_TOKEN"
+"""The short name of the variable for ``auth.join_token``. It counts as unset if it is empty."""
 ENV_RESERVED = frozenset(
     {"RINGRAFT_ADDR", "RINGRAFT_TOKEN", "RINGRAFT_TOKEN_FILE", "RINGRAFT_PYTHON", "RINGRAFT_VENV", ENV_FAILPOINT}
     | {"RINGRAFT_CA_FILE", "RINGRAFT_LOCK_TOKEN"}
@@ -195,7 +197,7 @@ def environment_with(**more: str) -> dict[str, str]:
 
 def inherited_environment() -> dict[str, str]:
     """Return this process's environment without ringraft's settings, for a child that is configured by flags."""
-    aliases = {name for name, *_ in (*ALIASES, *SWITCHES)}
+    aliases = {name for name, *_ in (*ALIASES, *SWITCHES)} | {ENV_JOIN_TOKEN}
     return {
         name: value
         for name, value in os.environ.items()
@@ -285,7 +287,10 @@ def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_G
         if not name.startswith(ENV_PREFIX) or name in ENV_RESERVED | ENV_EXECUTOR:
             continue
         key = name.removeprefix(ENV_PREFIX).lower().replace("__", ".")
-        if key in setting_types():
+        if name == ENV_JOIN_TOKEN:
+            if text.strip():
+                yield _Given("auth.join_token", text, name, ENV_RANK, is_text=True)
+        elif key in setting_types():
             yield _Given(key, text, name, ENV_RANK, is_text=True)
         else:
             # Compare without the prefix, which would make all names look similar.

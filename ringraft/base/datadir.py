@@ -43,6 +43,10 @@ class StartRefused(Exception):
     """The process refuses to start (exit code 2). The message gives the reason and the next step."""
 
 
+class DirectoryInUse(StartRefused):
+    """Another process has locked the data directory."""
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """A node's identity. ``cluster_id`` is None on a worker that has not reached its cluster yet."""
@@ -89,7 +93,7 @@ class DataDirectory:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as fault:
             os.close(lock)
-            raise StartRefused(
+            raise DirectoryInUse(
                 f"data directory {path} is in use by another process; stop that one, or name another with --data-dir"
             ) from fault
         if path.stat().st_mode & 0o067:  # The group may keep execute permission; see worker/user.py.

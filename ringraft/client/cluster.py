@@ -140,6 +140,13 @@ class Client:
         """
         self._trusted.update(base_url(address) for address in addresses)
 
+    def follow(self, addresses: Iterable[str]) -> None:
+        """Replace ``addresses`` as the voters change, and trust them (see ``trust``). The one in use stays in use."""
+        current = self.addresses[self._current]
+        self.addresses = tuple(dict.fromkeys(base_url(one, self._scheme) for one in addresses)) or self.addresses
+        self._trusted.update(self.addresses)
+        self._current = self.addresses.index(current) if current in self.addresses else 0
+
     def _credential(self, base: str) -> dict[str, str]:
         """The Authorization header for ``base``; empty unless that address is trusted.
 
@@ -371,8 +378,7 @@ class Client:
 
     async def connect(self, attempt: int) -> aiohttp.ClientWebSocketResponse:
         """Open the ``/work/stream`` WebSocket, at a different address for each ``attempt``. Raises aiohttp's errors."""
-        index = self._index_from(self._current + attempt)
-        base = self.addresses[index]
+        base = self.addresses[self._index_from(self._current + attempt)]
         try:
             async with asyncio.timeout(TRY_S):
                 ws = await self.session().ws_connect(
@@ -387,7 +393,8 @@ class Client:
         except (aiohttp.ClientConnectorError, TimeoutError):
             self._address_health.failed(strip_scheme(base))
             raise
-        self._current = index
+        if base in self.addresses:
+            self._current = self.addresses.index(base)
         return ws
 
 

@@ -43,6 +43,10 @@ class Unreachable(Exception):
     """The peer gave no usable response in time. The message gives the reason."""
 
 
+class Unauthenticated(Unreachable):
+    """The peer does not accept this node's credential."""
+
+
 class Transport(Protocol):
     """Delivers a heartbeat to another node."""
 

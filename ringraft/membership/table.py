@@ -251,6 +251,8 @@ class MemberTable:
             return MemberState.LEFT
         report = known.report
         heartbeat_state = self._heartbeat_state(now_s - known.at_s, now_s)
+        if report.relay and not report.swim:
+            return heartbeat_state  # A worker that has only a token cannot take part in SWIM.
         return self.detector.status_of(
             HeartbeatHistory(report.node_id, report.incarnation, known.first_s, known.at_s, heartbeat_state), now_s
         )

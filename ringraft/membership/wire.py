@@ -4,18 +4,22 @@ A heartbeat is ``{cluster_id, node_id, data_id, incarnation, roles, addresses, v
 applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``.
 
 A response is ``{accepted, reason, known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term,
-view, members, membership_mode, swim, report, holder}``. ``view`` is a version tag of the member list, and ``members``
-is null if the heartbeat's ``view`` is current. ``report`` is sent only to voters.
+view, members, membership_mode, swim, report, holder, voters, authorities}``. ``view`` is a version tag of the member
+list, and ``members`` is null if the heartbeat's ``view`` is current. ``voters`` and ``authorities`` come with
+``members``. ``report`` is sent only to voters.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from ringraft.base.address import split_address
 from ringraft.membership.base import Member, MemberState, Report
 from ringraft.membership.table import Holder
+from ringraft.tls.trust import AUTHORITIES_MAX, PEM_CHARS_MAX
 
 TEXT_MAX = 256
 ADDRESSES_MAX = 16
@@ -65,6 +69,10 @@ class Answer:
     """Distinguishes clusters with the same id. None before bootstrap, and from older voters."""
     holder: Holder | None = None
     """If the reason is ``node_id_in_use``: the running node that has the id. None from older voters."""
+    voters: tuple[str, ...] = ()
+    """The addresses of the voters in the Raft log. Empty without ``members``, and from older voters."""
+    authorities: tuple[str, ...] = ()
+    """The certificates of the authorities that the responder trusts, as PEM. Sent with ``voters``."""
 
 
 def report_fields(report: Report) -> dict[str, Any]:
@@ -134,7 +142,19 @@ def parse_answer(body: Mapping[str, Any]) -> Answer:
         report=_report(body["report"]) if isinstance(body.get("report"), Mapping) else None,
         founding_id=_text_or_none(body, "founding_id"),
         holder=_holder(body["holder"]) if isinstance(body.get("holder"), Mapping) else None,
+        voters=_addresses(body, "voters") if "voters" in body else (),
+        authorities=_texts(body, "authorities", AUTHORITIES_MAX, PEM_CHARS_MAX) if "authorities" in body else (),
     )
+
+
+def _addresses(body: Mapping[str, Any], name: str) -> tuple[str, ...]:
+    """The ``host:port`` among a list of texts."""
+    found = []
+    for text in _texts(body, name, MEMBERS_MAX):
+        with suppress(ValueError):
+            split_address(text)
+            found.append(text)
+    return tuple(found)
 
 
 def _holder(body: Mapping[str, Any]) -> Holder:
@@ -220,10 +240,10 @@ def _listed(body: Mapping[str, Any], name: str, count_max: int) -> list[Any]:
     return value
 
 
-def _texts(body: Mapping[str, Any], name: str, count_max: int) -> tuple[str, ...]:
+def _texts(body: Mapping[str, Any], name: str, count_max: int, chars_max: int = TEXT_MAX) -> tuple[str, ...]:
     values = _listed(body, name, count_max)
-    if not all(isinstance(value, str) and len(value) <= TEXT_MAX for value in values):
-        raise BadHeartbeat(f"{name}: must hold strings of at most {TEXT_MAX} characters")
+    if not all(isinstance(value, str) and len(value) <= chars_max for value in values):
+        raise BadHeartbeat(f"{name}: must hold strings of at most {chars_max} characters")
     return tuple(values)
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from ringraft.base.clock import Clock
 from ringraft.membership.base import Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
-from ringraft.membership.heartbeat import Leader, Transport, Unreachable
+from ringraft.membership.heartbeat import Leader, Transport, Unauthenticated, Unreachable
 from ringraft.membership.table import Holder, Timers
 from ringraft.membership.warnings import DedupedWarnings
 from ringraft.membership.watchers import Watchers
@@ -54,8 +54,13 @@ class WorkerMembership:
         resources: Callable[[], Mapping[str, Any]],
         learn_mode: Callable[[str], Awaitable[None]] | None = None,
         on_id_in_use: Callable[[str], None] = lambda reason: None,
+        learn_voters: Callable[[Sequence[str], Sequence[str]], Awaitable[None]] | None = None,
+        on_unauthenticated: Callable[[], None] = lambda: None,
     ) -> None:
-        """``on_id_in_use`` is called with the reason once another running node is known to have this node's id."""
+        """``on_id_in_use`` is called with the reason once another running node is known to have this node's id.
+
+        ``learn_voters`` is called with the voters' addresses and the cluster's authorities whenever a voter names them.
+        """
         assert join, "a worker needs the address of a voter"
         self._own = own
         self._cluster_id = cluster_id
@@ -69,6 +74,10 @@ class WorkerMembership:
         self._resources = resources
         self._learn_mode = learn_mode
         self._on_id_in_use = on_id_in_use
+        self._learn_voters = learn_voters
+        self._on_unauthenticated = on_unauthenticated
+        self.voter_addresses: tuple[str, ...] = ()
+        """The addresses of the voters in the Raft log, as a voter last named them."""
         self.admitted = asyncio.Event()
         """Set once the voters have accepted this node under its id. Until then it must not act under that id."""
         self._acceptances = 0
@@ -260,7 +269,7 @@ class WorkerMembership:
         voters = [
             member.addresses[0] for member in self._members.values() if "voter" in member.roles and member.addresses
         ]
-        candidates = list(dict.fromkeys((*self._join, *voters)))
+        candidates = list(dict.fromkeys((*self._join, *voters, *self.voter_addresses)))
         self._turn += 1
         return candidates[self._turn % len(candidates)]
 
@@ -274,6 +283,8 @@ class WorkerMembership:
             return parse_answer(await self._transport.send(address, body, timeout_s=self._timers.heartbeat_s))
         except (Unreachable, BadHeartbeat) as fault:
             log.debug("heartbeat failed action=heartbeat_failed to=%s fault=%s", address, fault)
+            if isinstance(fault, Unauthenticated):
+                self._on_unauthenticated()
             if not self.admitted.is_set():
                 message = "cannot register yet action=register_waits voter=%s error=%s"
                 self._refusals.log(log, address, message, address, str(fault))
@@ -292,6 +303,10 @@ class WorkerMembership:
         self._answered_s = self._clock.monotonic_s()
         self._target = _address(answer.leader_url) or target
         await self._learn(answer)
+        if answer.voters:
+            self.voter_addresses = answer.voters
+            if self._learn_voters is not None:
+                await self._learn_voters(answer.voters, answer.authorities)
         # The leader learns of every worker first, so its acceptance is enough. A follower must accept twice, which
         # happens only if the leader was unreachable in between.
         self._acceptances += 1

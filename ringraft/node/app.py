@@ -15,6 +15,7 @@ from aiohttp import web
 from ringraft import __version__
 from ringraft.api.app import SERVICE, build_app, start_loops
 from ringraft.api.server.context import LeaderLease
+from ringraft.api.server.voters import join_target
 from ringraft.archive.results import Results
 from ringraft.archive.store import Archive
 from ringraft.archive.usage import SAMPLE_S as USAGE_SAMPLE_S
@@ -22,6 +23,7 @@ from ringraft.archive.usage import Usage
 from ringraft.base.address import split_address
 from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import DataDirectory, Identity, StartRefused, propose_cluster_id
+from ringraft.base.join_token import JoinTarget
 from ringraft.base.loops import Loops
 from ringraft.client import Client
 from ringraft.consensus.raft import RaftConsensus
@@ -41,6 +43,7 @@ from ringraft.membership.machines import Machine, machines
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.certificate import open_channel, watch_certificate_files
 from ringraft.node.detection import Detection
+from ringraft.node.enrolment.keeper import Enrolment
 from ringraft.node.file_transfer import build_announcer, open_client
 from ringraft.node.gc import LOOK_S, GcPolicy
 from ringraft.node.gossip import PeersFile, bootstrap_addresses, build_gossip, open_book, promoted_models
@@ -83,8 +86,10 @@ CONNECTIONS_MAX = 1024
 class Node:
     """One process of a cluster. ``replica``, ``consensus`` and ``archive`` are None unless the node is a voter."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, enrolment: Enrolment | None = None) -> None:
+        """``enrolment`` is the identity of a worker that has a join token."""
         self.settings = settings
+        self._enrolment = enrolment
         self.clock = SystemClock()
         self.loops = Loops(self.clock, self.fail)
         self._gc = GcPolicy(clock=self.clock, items=lambda: self.voter.replica.items_held if self.voter else 0)
@@ -122,7 +127,7 @@ class Node:
         self.started_s = self.clock.monotonic_s()
         self._ended: asyncio.Future[int]
         self._is_graceful = True
-        self._refusal: str | None = None
+        self._refusal: StartRefused | None = None
 
     # The interface that the API uses.
 
@@ -260,7 +265,7 @@ class Node:
         code = await self._ended
         await self.stop(graceful=self._is_graceful and code == EXIT_DONE)
         if self._refusal is not None:
-            raise StartRefused(self._refusal)
+            raise self._refusal
         return code
 
     async def reset_at_start(self) -> None:
@@ -280,9 +285,15 @@ class Node:
 
     def _refuse(self, reason: str) -> None:
         """Shut down because this node's configuration conflicts with the cluster."""
-        log.error("node is stopping action=node_refused reason=%s", reason)
-        self._refusal = reason
+        self._end_refused(StartRefused(reason))
+
+    def _end_refused(self, refusal: StartRefused) -> None:
+        log.error("node is stopping action=node_refused reason=%s", refusal)
+        self._refusal = refusal
         self._end(EXIT_FAILED)
+
+    def _id_in_use(self, reason: str) -> None:
+        self._end_refused(StartRefused(reason) if self._enrolment is None else self._enrolment.id_in_use(reason))
 
     async def stop(self, *, graceful: bool) -> None:
         """Stop the node. A graceful stop first drains the worker, transfers leadership and announces the departure."""
@@ -322,7 +333,7 @@ class Node:
             self._load.close()
         if self._files is not None:
             self._files.close()
-        if self._directory is not None:
+        if self._directory is not None and self._enrolment is None:
             self._directory.close()
 
     def _end(self, code: int) -> None:
@@ -340,13 +351,26 @@ class Node:
         """Return the voters' addresses by id, as far as this node knows them."""
         return self.voter.addresses() if self.voter is not None else self._initial_voters()
 
+    def join_target(self) -> JoinTarget:
+        """Return the public part of this cluster's join tokens. The node must be a voter."""
+        return join_target(self)
+
+    def _open_place(self, bound: socket.socket, host: str) -> DataDirectory:
+        """Settle the node's addresses and its channel, and return its locked data directory."""
+        node, enrolment = self.settings.node, self._enrolment
+        self._address = node.advertise or address_of(bound, host if enrolment is None else enrolment.host)
+        self._advertised = tuple(dict.fromkeys((self._address, *node.advertise_also)))
+        if enrolment is not None:
+            self.channel = enrolment.channel
+            self.url = self.channel.incoming().url(address_of(bound, host))
+            return enrolment.directory
+        self.channel = open_channel(self.settings, self._advertised)
+        self.url = self.channel.url(self._address)
+        return DataDirectory.open(node.data_dir.absolute())
+
     async def _open(self, bound: socket.socket, host: str) -> None:
         settings = self.settings
-        self._address = settings.node.advertise or address_of(bound, host)
-        self._advertised = tuple(dict.fromkeys((self._address, *settings.node.advertise_also)))
-        self.channel = open_channel(settings, self._advertised)
-        self.url = self.channel.url(self._address)
-        self._directory = directory = DataDirectory.open(settings.node.data_dir.absolute())
+        self._directory = directory = self._open_place(bound, host)
         directory.finish_reset()
         proposed = None
         if settings.node.is_voter and directory.cluster_id() is None:
@@ -429,6 +453,8 @@ class Node:
                 self.store_upkeep = start_store(
                     self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops
                 )
+        if self._enrolment is not None:
+            self.loops.continuous("enrolment", self._keep_enrolled)
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))
@@ -503,7 +529,9 @@ class Node:
             learn_mode=lambda mode: self._membership_mode.learn(mode),
             consensus=self.consensus,
             registered=self._registered,
-            on_id_in_use=self._refuse,
+            on_id_in_use=self._id_in_use,
+            learn_voters=self._learn_voters,
+            on_unauthenticated=self._enrolment.note_refusal if self._enrolment is not None else lambda: None,
         )
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=self.fail)
@@ -572,6 +600,17 @@ class Node:
     async def _learn_cluster(self, cluster_id: str, founding_id: str | None) -> None:
         """Store the cluster's id, so that this node never sends results to another cluster."""
         await self._store_identity(replace(self.identity, cluster_id=cluster_id, founding_id=founding_id))
+
+    async def _learn_voters(self, addresses: Sequence[str], authorities: Sequence[str]) -> None:
+        """On a worker: follow the voters as they change."""
+        assert self._own_client is not None
+        self._own_client.follow(self._network.trusted_addresses())
+        if self._enrolment is not None:
+            await self._enrolment.learn(addresses, authorities)
+
+    async def _keep_enrolled(self) -> None:
+        assert self._enrolment is not None
+        self._end_refused(await self._enrolment.keep_token_valid())
 
     async def _store_identity(self, identity: Identity) -> None:
         assert self._directory is not None

@@ -70,11 +70,10 @@ def _build_transfers(
 ) -> StoreTransfers:
     settings, own_id = network.settings, network.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
-    trusted = {network.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
+    has_only_token = secret is None and settings.auth.token is not None
     signer = NodeSigner(*settings.auth.keys())
 
     def credential(peer: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
-        # An address that a node advertises is not trusted. Credentials are sent only to configured addresses.
         if secret is not None and peer.node_id is not None:
             principal = Principal(own_id, Role.PEER, own_id)
             signature = signer.sign(
@@ -89,28 +88,35 @@ def _build_transfers(
             return {SIGNATURE_HEADER: signature}
         token = settings.auth.token
         bearer = secret or (token.reveal() if token is not None else None)
-        return {"Authorization": f"Bearer {bearer}"} if bearer is not None and origin(peer.url) in trusted else {}
+        return {"Authorization": f"Bearer {bearer}"} if bearer is not None and is_trusted(peer) else {}
 
     def nodes() -> Sequence[Peer]:
         leader_id = network.leader().node_id
         voters = [name for name, member in network.membership.members().items() if "voter" in member.roles]
         names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
-        return [*_peers(network, names), *(Peer(network.channel.url(address)) for address in settings.cluster.join)]
+        return [*_peers(network, names), *given()]
+
+    def given() -> Sequence[Peer]:
+        return [Peer(network.channel.url(address)) for address in network.given_addresses()]
 
     def targets(sha256: str) -> Sequence[Peer]:
         members = network.membership.members().values()
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
         # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
         voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
+        learned = set(network.learned_addresses())
+        if has_only_token and learned and learned.isdisjoint(network.given_addresses()):
+            # This worker was given other addresses than the voters' own, which it may be unable to reach.
+            if found := [peer for peer in nodes() if urlsplit(peer.url).netloc in network.given_addresses()]:
+                return [*found, *accepting(_peers(network, voters))]
         return accepting(_peers(network, voters)) or ([] if network.consensus is not None else accepting(nodes()))
 
     def accepting(peers: Sequence[Peer]) -> Sequence[Peer]:
-        """A token is sent only to configured addresses, so the others would refuse an upload."""
-        has_only_token = secret is None and settings.auth.token is not None
-        return [peer for peer in peers if not has_only_token or origin(peer.url) in trusted]
+        """A token is sent only to trusted addresses, so the others would refuse an upload."""
+        return [peer for peer in peers if not has_only_token or is_trusted(peer)]
 
-    def origin(url: str) -> str:
-        return network.channel.url(urlsplit(url).netloc)
+    def is_trusted(peer: Peer) -> bool:
+        return urlsplit(peer.url).netloc in network.trusted_addresses()
 
     return StoreTransfers(
         files,

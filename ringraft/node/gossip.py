@@ -48,7 +48,7 @@ PUBLISHED_NAME: Final = re.compile(ID_PATTERN)
 class HttpGossip:
     """Sends gossip as signed ``POST /gossip`` requests, so that no credential goes to an address learned from a peer.
 
-    A node that has a token and not the cluster secret sends the token, to configured addresses only.
+    A node that has a token and not the cluster secret sends the token, to ``trusted`` addresses only.
     """
 
     def __init__(
@@ -58,12 +58,13 @@ class HttpGossip:
         book: AddressBook,
         clock: Clock,
         channel: Channel = CLEAR,
+        trusted: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         auth = settings.auth
         self._node_id: str = settings.node.node_id
         self._signer = NodeSigner(*auth.keys())
         self._token = auth.token if auth.secret is None else None
-        self._trusted = frozenset((*settings.cluster.join, *settings.cluster.voters.values()))
+        self._trusted = trusted
         self._bytes_max = settings.http.body_bytes_max
         self._client = client
         self._book = book
@@ -101,7 +102,7 @@ class HttpGossip:
 
     def _credential(self, node_id: str, address: str, raw: bytes) -> dict[str, str]:
         if self._token is not None:
-            return {"Authorization": f"Bearer {self._token.reveal()}"} if address in self._trusted else {}
+            return {"Authorization": f"Bearer {self._token.reveal()}"} if address in self._trusted() else {}
         signature = self._signer.sign(
             Principal(self._node_id, Role.PEER, self._node_id),
             sender=self._node_id,
@@ -201,7 +202,9 @@ def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dic
 
     return Gossiper(
         core,
-        transport=HttpGossip(all_settings, network.client, network.book, network.clock, network.channel),
+        transport=HttpGossip(
+            all_settings, network.client, network.book, network.clock, network.channel, network.trusted_addresses
+        ),
         book=network.book,
         clock=network.clock,
         members=network.membership.members,

@@ -54,6 +54,8 @@ class MembershipContext:
     channel: Channel = CLEAR
     registered: Callable[[str], Registered] = lambda node_id: Registered()
     on_id_in_use: Callable[[str], None] = lambda reason: None
+    learn_voters: Callable[[Sequence[str], Sequence[str]], Awaitable[None]] | None = None
+    on_unauthenticated: Callable[[], None] = lambda: None
 
 
 def build_membership(context: MembershipContext) -> VoterMembership | WorkerMembership:
@@ -80,6 +82,8 @@ def build_membership(context: MembershipContext) -> VoterMembership | WorkerMemb
             resources=context.resources,
             learn_mode=context.learn_mode,
             on_id_in_use=context.on_id_in_use,
+            learn_voters=context.learn_voters,
+            on_unauthenticated=context.on_unauthenticated,
         )
     assert context.identity.cluster_id is not None
     return VoterMembership(

@@ -70,9 +70,22 @@ class Network:
         url = self.peer_url(first_hop)
         return NodeRoute(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "") if url is not None else None
 
+    def learned_addresses(self) -> Sequence[str]:
+        """On a worker: the ``host:port`` of the voters in the Raft log, as a voter last named them."""
+        return self.membership.voter_addresses if isinstance(self.membership, WorkerMembership) else ()
+
+    def given_addresses(self) -> Sequence[str]:
+        """The ``host:port`` in ``cluster.join``. Those of a join token only lead to the first voter that answers."""
+        is_superseded = self.settings.auth.join_token is not None and self.learned_addresses()
+        return () if is_superseded else self.settings.cluster.join
+
+    def trusted_addresses(self) -> Sequence[str]:
+        """The ``host:port`` that may get this node's credential. An address that a worker advertises never does."""
+        return (*self.given_addresses(), *self.settings.cluster.voters.values(), *self.learned_addresses())
+
     def cluster_addresses(self) -> Sequence[str]:
         """Return the URLs of other nodes that can answer for the cluster, best first."""
-        addresses = [*self.settings.cluster.join, *self.voter_addresses().values()]
+        addresses = [*self.given_addresses(), *self.voter_addresses().values(), *self.learned_addresses()]
         members = self.membership.members().values()
         addresses += [member.addresses[0] for member in members if "voter" in member.roles and member.addresses]
         known = [self.leader().url, *map(self.channel.url, addresses)]

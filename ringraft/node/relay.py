@@ -72,8 +72,8 @@ def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Tun
         credential=credential,
         serve=Responder(
             network.client,
-            own_url=network.channel.url(listens_at),
-            options=lambda: network.channel.towards(own_id),
+            own_url=network.channel.incoming().url(listens_at),
+            options=lambda: network.channel.incoming().towards(own_id),
             sign_caller=sign_caller,
             body_bytes_max=settings.http.batch_body_bytes_max,
             idle_s=config.idle_s,

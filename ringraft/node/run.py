@@ -12,6 +12,7 @@ from ringraft.archive.store import sqlite_fault
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
+from ringraft.node.enrolment.keeper import Enrolment, StartAgain
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, exit_immediately, print_ready
 from ringraft.settings.tree import Settings
 from ringraft.telemetry import trace
@@ -32,28 +33,22 @@ def run(settings: Settings) -> int:
     if settings.node.is_voter and (too_old := sqlite_fault()) is not None:
         print(f"ringraft: {too_old}", file=sys.stderr)
         return EXIT_REFUSED
+    process = _Process(settings)
     try:
-        start_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
-    except OSError as fault:
-        print(f"ringraft: node.log_dir {settings.node.log_dir}: {fault.strerror}", file=sys.stderr)
-        return EXIT_REFUSED
-    node = Node(settings)
-    try:
-        start_tracing(settings)
         # uvloop saves a voter about a tenth of its CPU time. A worker's time goes to its items.
         with asyncio.Runner(loop_factory=None if settings.node.is_worker else uvloop.new_event_loop) as runner:
-            code = runner.run(_run(node))
+            code = runner.run(process.run())
     except StartRefused as refusal:
         print(f"ringraft: {refusal}", file=sys.stderr)
         code = EXIT_REFUSED
     except Exception:
-        if not node.has_run_swim:
+        if not process.has_run_swim:
             raise
         log.exception("node crashed action=node_broke")
         code = EXIT_FAILED
     finally:
         trace.tracer.close()
-    if node.has_run_swim:
+    if process.has_run_swim:
         exit_immediately(code)
     return code
 
@@ -72,21 +67,58 @@ def start_tracing(settings: Settings) -> None:
         raise StartRefused(f"OpenTelemetry rejects the OTEL_* variables: {fault}") from None
 
 
-async def _run(node: Node) -> int:
-    starting = asyncio.create_task(node.start(), name="start")
+def _start_telemetry(settings: Settings) -> None:
+    """Start the log and the traces under the node's id. Raises StartRefused."""
+    try:
+        start_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
+    except OSError as fault:
+        raise StartRefused(f"node.log_dir {settings.node.log_dir}: {fault.strerror}") from None
+    start_tracing(settings)
 
-    def end() -> None:
-        # Nothing is acknowledged before the ready line, so a start can be cancelled.
-        if starting.done():
-            node.request_shutdown()
-        else:
-            starting.cancel()
 
-    end_on_signals(end)
-    await asyncio.wait({starting})
-    if starting.cancelled():
-        log.info("the node was stopped before it was ready action=start_cancelled")
+class _Process:
+    """Runs the node. A worker with a join token first enrols, and starts again if it turns out to be a clone."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._enrolment: Enrolment | None = None
+        self._node: Node | None = None
+        self._starting: asyncio.Task[Node]
+        self._is_ending = False
+
+    @property
+    def has_run_swim(self) -> bool:
+        return self._node is not None and self._node.has_run_swim
+
+    async def run(self) -> int:
+        end_on_signals(self._end)
+        while not self._is_ending:
+            self._starting = asyncio.create_task(self._start(), name="start")
+            await asyncio.wait({self._starting})
+            if self._starting.cancelled():
+                log.info("the node was stopped before it was ready action=start_cancelled")
+                break
+            node = self._starting.result()
+            print_ready(node.identity.node_id, node.url)
+            try:
+                return await node.run_until_ended()
+            except StartAgain:
+                trace.tracer.close()
         return EXIT_DONE
-    starting.result()
-    print_ready(node.identity.node_id, node.url)
-    return await node.run_until_ended()
+
+    async def _start(self) -> Node:
+        settings = self._settings
+        if settings.auth.join_token is not None:
+            start_logging(settings.node.log_level.value, None, settings.node.node_id)
+            self._enrolment = self._enrolment or Enrolment(settings)
+            settings = await self._enrolment.begin()
+        _start_telemetry(settings)
+        self._node = Node(settings, self._enrolment)
+        await self._node.start()
+        return self._node
+
+    def _end(self) -> None:
+        self._is_ending = True
+        # Nothing is acknowledged before the ready line, so a start can be cancelled.
+        if not self._starting.cancel() and self._node is not None:
+            self._node.request_shutdown()

@@ -23,6 +23,7 @@ from ringraft.base import schema
 from ringraft.base.address import PORT_MAX, split_address
 from ringraft.base.as_typed import coerce
 from ringraft.base.credentials import CredentialError, parse_value
+from ringraft.base.join_token import JoinToken, JoinTokenError
 from ringraft.base.store_url import parse_store_url
 from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
@@ -101,6 +102,8 @@ def convert(key: str, raw: Any, *, text: bool) -> Any:
     match key:
         case "node.node_id" if raw is None:
             return None  # The host name is filled in later.
+        case "auth.join_token" if raw is not None:
+            return _join_token(raw)
         case "cluster.voters":
             return _voters(_pairs(raw) if text else raw)
         case "cluster.nodes":
@@ -167,6 +170,13 @@ def _valid(expected: schema.Schema, raw: Any) -> Any:
 def _check(expected: schema.Schema, value: Any) -> None:
     if faults := schema.Checker(expected).faults(value):
         raise Fault(faults[0].message)
+
+
+def _join_token(raw: Any) -> Secret:
+    try:
+        return Secret(JoinToken.parse(str(raw)).encode())
+    except JoinTokenError as error:
+        raise Fault(str(error)) from None
 
 
 def _secret(value: str) -> Secret:

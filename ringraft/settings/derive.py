@@ -10,9 +10,10 @@ from typing import Any
 
 from ringraft.base.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
 from ringraft.base.credentials import CredentialError, read_credentials
+from ringraft.base.join_token import JoinToken
 from ringraft.base.schema import NODE_ID_CHARS_MAX
 from ringraft.settings import exposure
-from ringraft.settings.choices import NodeRole
+from ringraft.settings.choices import NodeRole, RelayMode
 from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token
 
 DEFAULT_RANK, PROFILE_RANK, FILE_RANK, ALIAS_RANK, ENV_RANK, FLAG_RANK = range(6)
@@ -29,6 +30,7 @@ SECRET_CHARS_ADVISED = 16
 
 ADDRESS_SETTINGS = ("node.bind", "node.advertise", "cluster.", "membership.swim_")
 DERIVED_SETTINGS = {
+    "auth.join_token": ("cluster.", "auth."),
     "membership.profile": ("raft.", "membership.", "consensus.election_timeout_s"),
     "raft.heartbeat_ms": ("raft.election_", "consensus.election_timeout_s"),
     "raft.election_max_ms": ("consensus.election_timeout_s",),
@@ -82,6 +84,7 @@ class Values:
 def derive(values: Values) -> None:
     """Fill in the settings that the user left out, in place, and add errors and warnings to ``values``."""
     _derive_node_id(values)
+    _derive_from_join_token(values)
     _derive_secrets(values)
     _derive_bind(values)
     _derive_roles(values)
@@ -101,6 +104,27 @@ def _derive_node_id(values: Values) -> None:
 def host_node_id() -> str:
     """Return the id of a node on this machine whose settings name none."""
     return re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname()).lstrip("._-")[:NODE_ID_CHARS_MAX] or "node"
+
+
+def _derive_from_join_token(values: Values) -> None:
+    """Make the node a worker that needs nothing else, also on a machine that has the settings of another node."""
+    token = values.by_key["auth.join_token"]
+    if token is None:
+        return
+    if NodeRole.VOTER in values.by_key["node.roles"]:
+        origin = values.origins["auth.join_token"]
+        values.faults.append(
+            f"auth.join_token ({origin}) makes a worker, not a voter; leave it out, or use ringraft-worker"
+        )
+    for key in ("auth.secret", "auth.secret_file", "auth.token_file", "tls.cert_file", "tls.key_file", "tls.ca_file"):
+        if values.by_key[key] is not None:
+            values.warnings.append(f"{key} ({values.origins[key]}) is not used by a worker with a join token")
+            values.derive(key, None, "auth.join_token")
+    addresses = (*values.by_key["cluster.join"], *JoinToken.parse(token.reveal()).target.addresses)
+    implied = {"node.roles": (NodeRole.WORKER,), "cluster.voters": {}, "cluster.join": tuple(dict.fromkeys(addresses))}
+    defaults = {"node.bind": "127.0.0.1:0", "relay.mode": RelayMode.ALWAYS}
+    for key, value in (implied | {key: one for key, one in defaults.items() if values.is_default(key)}).items():
+        values.derive(key, value, "auth.join_token")
 
 
 def _derive_secrets(values: Values) -> None:

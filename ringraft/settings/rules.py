@@ -143,7 +143,13 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
     if node.advertise is not None and split_address(node.advertise)[1] == 0:
         yield f"node.advertise {node.advertise}: port 0 cannot be reached; give the actual port"
     yield from _broken_advertising(settings)
-    if not is_loopback(node.bind) and not settings.knows_callers:
+    has_join_token = settings.auth.join_token is not None
+    if not is_loopback(node.bind) and has_join_token:
+        yield (
+            f"node.bind {node.bind} can be reached from other machines, but a worker with a join token has no "
+            "certificate and needs no open port; leave out --bind"
+        )
+    elif not is_loopback(node.bind) and not settings.knows_callers:
         yield (
             f"node.bind {node.bind} can be reached from other machines, and there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or bind to 127.0.0.1"
@@ -153,7 +159,8 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
             yield f"worker.secrets: {name!r} must be {run_config.VARIABLE.what}; write NAME: FILE"
     if len(settings.worker.secrets) > run_config.MEMBERS_MAX:
         yield f"worker.secrets has {len(settings.worker.secrets)} entries; the limit is {run_config.MEMBERS_MAX}"
-    if settings.worker.allow_code and not settings.knows_callers and settings.auth.approved_bundles_dir is None:
+    is_open = not (settings.knows_callers or has_join_token)
+    if settings.worker.allow_code and is_open and settings.auth.approved_bundles_dir is None:
         yield (
             "worker.allow_code would let every user of this machine run code here, because there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or use ringraft dev"
@@ -161,7 +168,7 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
     if node.is_worker and not node.is_voter and not cluster.join:
         yield (
             f"node {node.node_id} is a worker and has no voter to contact; name a voter with --join host:port "
-            "(cluster.join)"
+            "(cluster.join), or pass --join-token"
         )
 
 

@@ -154,10 +154,11 @@ class AuthSettings:
     secret: Secret | None
     secret_file: Path | None
     token_file: Path | None
+    join_token: Secret | None
     insecure_transport: bool
     approved_bundles_dir: Path | None
     token: Secret | None
-    """The content of ``token_file``. This is not a setting."""
+    """The content of ``token_file``, or the token of a worker that has enrolled. This is not a setting."""
 
     def keys(self) -> tuple[str | None, ...]:
         """Return the accepted cluster secrets, the signing one first. ``(None,)`` if there is no secret."""

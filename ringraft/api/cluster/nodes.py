@@ -9,9 +9,10 @@ from ringraft.api.server.bodies import REGISTRATION, WORK_TYPE_ALIASES
 from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
-from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, enum, shape
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.verbs import Verb, capabilities, games_offer
+from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import (
@@ -39,6 +40,7 @@ from ringraft.membership.wire import (
 )
 from ringraft.state.commands import DrainNode, Op, RegisterNode, UndrainNode
 from ringraft.state.model import Command
+from ringraft.tls.trust import authorities_of
 
 _REPORT = {
     "node_id": Field(NODE_ID, required=True),
@@ -118,6 +120,8 @@ async def heartbeat(call: Call) -> Reply:
         answer = call.node.membership.heartbeat(call.body)
     except BadHeartbeat as error:
         raise Problem("invalid_field", str(error)) from None
+    if answer.get("members") is not None:
+        answer |= {"voters": voter_addresses(call.node), "authorities": authorities_of(call.node.channel)}
     return Reply({**answer, "founding_id": founding_id_of(call.node)})
 
 
@@ -141,6 +145,8 @@ def _membership_routes() -> list[Route]:
             "report": {"type": ["object", "null"]},
             "holder": {"type": ["object", "null"]},
             "founding_id": TEXT_OR_NULL,
+            "voters": array(TEXT),
+            "authorities": array(TEXT),
         },
     )
     example = {

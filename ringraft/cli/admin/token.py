@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
+import re
 import secrets
+import unicodedata
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +19,10 @@ from ringraft.cli.support.output import ago, echo_err, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
-ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
+ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer", "join")
 DAY_S = 86_400
+JOIN_TTL_S = 7 * DAY_S
+UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": DAY_S, "w": 7 * DAY_S}
 
 
 @click.group()
@@ -30,42 +35,55 @@ def token() -> None:
     """
 
 
+class Ttl(click.ParamType[float]):
+    """A duration such as 90s, 30m, 12h or 7d, as seconds. ``never`` is infinite."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        text = unicodedata.normalize("NFKC", str(value)).strip().lower()
+        found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?([smhdw])", text)
+        if text != "never" and (found is None or not float(found[1])):
+            self.fail(f"{value!r} is not a duration above 0 with a unit, such as 30m, 12h or 7d, or never", param, ctx)
+        return math.inf if found is None else float(found[1]) * UNITS_S[found[2]]
+
+
 @token.command()
 @click.argument("role", type=click.Choice(ROLES))
 @click.option("--node-id", help="The node that may use the token. Required for role worker.")
 @click.option("--name", help="A name for the token's owner. Tokens with the same role and name count as one user.")
-@click.option("--expires-days", type=click.FloatRange(0, min_open=True), metavar="DAYS", help="Default: never expires.")
+@click.option("--ttl", "ttl_s", type=Ttl(), help="Lifetime, such as 12h, or never. Default: 7d for join, else never.")
+@click.option("--expires-days", type=click.FloatRange(0, min_open=True), metavar="DAYS", help="The lifetime in days.")
+@click.option("--uses", type=click.IntRange(1), metavar="N", help="For role join: enrol at most N workers.")
 @click.option(
     "--out", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to this file, with mode 0600."
 )
 @cluster_command
-async def create(
-    target: Target, role: str, node_id: str | None, name: str | None, expires_days: float | None, out: Path | None
-) -> int:
+async def create(target: Target, role: str, out: Path | None, **wanted: Any) -> int:
     """Create a token and print it, once.
 
-    The cluster stores only the token's digest.
+    The cluster stores only the token's digest. A token with the role join is all that a new worker needs.
 
     \b
     Examples:
+      ringraft token create join --ttl 12h --uses 20
       ringraft token create submitter --name alice --expires-days 90
       ringraft token create worker --node-id gpu-1 --out gpu-1.token
     """
-    from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
+    from ringraft.base.join_token import JoinToken
+    from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, id_of, make_token
 
-    if (role == "worker") != (node_id is not None):
-        raise click.UsageError("--node-id is required for role worker, and allowed only for it")
+    body = _request(role, **wanted)
     if out is not None:
         require_path(out.parent, option="--out", kind="directory", code=ExitCode.ERROR)
     new_token = make_token(secrets.token_hex(TOKEN_ID_BYTES))
-    body: dict[str, Any] = {"role": role, "token_id": new_token.split("_", 2)[1], "sha256": digest_of(new_token).hex()}
-    body |= {"node_id": node_id} if node_id is not None else {}
-    body |= {"name": name} if name is not None else {}
-    body |= {"expires_in_s": expires_days * DAY_S} if expires_days is not None else {}
+    body |= {"token_id": id_of(new_token), "sha256": digest_of(new_token).hex()}
     async with target.client() as client:
         answer = await client.post("/admin/tokens", body, key=client.new_key())
+    if role == "join":
+        new_token = JoinToken.from_answer(answer, new_token).encode()
     if out is not None:
-        _write_token(out, new_token)
+        _write_token(out, new_token, answer["token_id"])
     if target.as_json:
         print_json({**answer, "token": None if out is not None else new_token})
     elif out is None:
@@ -75,10 +93,40 @@ async def create(
         f"token {answer['token_id']} is valid{until}"
         + (f", saved in {out}" if out is not None else "; it cannot be shown again")
     )
+    if role == "join":
+        _explain_joining(answer["join"])
     return ExitCode.OK
 
 
-def _write_token(path: Path, new_token: str) -> None:
+def _request(
+    role: str, node_id: str | None, name: str | None, ttl_s: float | None, expires_days: float | None, uses: int | None
+) -> dict[str, Any]:
+    """The body of ``POST /admin/tokens`` for these options. Raises UsageError."""
+    if role != "join" and (role == "worker") != (node_id is not None):
+        raise click.UsageError("--node-id is required for role worker, and allowed only for it and for role join")
+    if uses is not None and role != "join":
+        raise click.UsageError("--uses is only for role join")
+    if expires_days is not None:
+        if ttl_s is not None:
+            raise click.UsageError("--ttl and --expires-days both set the lifetime; keep one")
+        ttl_s = expires_days * DAY_S
+    elif ttl_s is None and role == "join":
+        ttl_s = JOIN_TTL_S
+    body = {"role": role, "node_id": node_id, "name": name, "uses": uses, "expires_in_s": ttl_s}
+    return {field: value for field, value in body.items() if value not in (None, math.inf)}
+
+
+def _explain_joining(target: dict[str, Any]) -> None:
+    from ringraft.base.address import is_loopback
+
+    if all(map(is_loopback, target["addresses"])):
+        echo_err("the voters listen on loopback, so only workers on their machine can join")
+    elif not target["fingerprints"]:
+        echo_err("warning: the cluster has no TLS, so anyone on a worker's path to it can read the token")
+    echo_err("on each machine, run: ringraft-worker --join-token TOKEN")
+
+
+def _write_token(path: Path, new_token: str, token_id: str) -> None:
     """Write the token atomically, because a node may be reading the file."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
@@ -89,7 +137,7 @@ def _write_token(path: Path, new_token: str) -> None:
         raise CommandFailed(
             ExitCode.ERROR,
             f"--out {path} cannot be written ({error.strerror}); "
-            f"revoke the token with: ringraft token revoke {new_token.split('_')[1]}",
+            f"revoke the token with: ringraft token revoke {token_id}",
         ) from None
 
 
@@ -110,27 +158,36 @@ async def list_tokens(target: Target) -> int:
         return ExitCode.OK
     shown = [
         (row["token_id"], row["role"], row["node_id"], row["name"], ago(row["created_at"]), row["by"],
-         "expired" if row["is_expired"] else row["expires_at"] or "never")
+         "expired" if row["is_expired"] else row["expires_at"] or "never", _uses(row))
         for row in rows
     ]  # fmt: skip
-    print_table(("TOKEN ID", "ROLE", "NODE", "NAME", "?CREATED", "?BY", "EXPIRES"), shown, empty="no tokens")
+    print_table(("TOKEN ID", "ROLE", "NODE", "NAME", "?CREATED", "?BY", "EXPIRES", "USED"), shown, empty="no tokens")
     return ExitCode.OK
+
+
+def _uses(row: dict[str, Any]) -> str | None:
+    """How many workers a join token has enrolled."""
+    return None if "used" not in row else str(row["used"]) + (f" of {row['uses']}" if row["uses"] else "")
 
 
 @token.command()
 @click.argument("token_id")
+@click.option("--workers", is_flag=True, help="For a join token: also revoke the workers that enrolled with it.")
 @cluster_command
-async def revoke(target: Target, token_id: str) -> int:
+async def revoke(target: Target, token_id: str, workers: bool) -> int:
     """Revoke a token on every node.
+
+    Revoking a join token stops new joins only.
 
     \b
     Examples:
       ringraft token revoke 5d1c0a9e3b7f
     """
     async with target.client() as client:
-        answer = await client.post("/admin/tokens/revoke", {"token_id": token_id}, key=client.new_key())
+        body = {"token_id": token_id} | ({"workers": True} if workers else {})
+        answer = await client.post("/admin/tokens/revoke", body, key=client.new_key())
     if target.as_json:
         print_json(answer)
     else:
-        echo_err(f"token {answer['token_id']} is revoked")
+        echo_err(f"token {answer['token_id']} is revoked" + (f", with {answer['workers']} workers" if workers else ""))
     return ExitCode.OK

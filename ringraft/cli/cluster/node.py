@@ -11,11 +11,13 @@ from typing import Any
 
 import click
 
+from ringraft.base.join_token import PREFIX as JOIN_TOKEN_PREFIX
 from ringraft.cli.admin.recover import empty_log_command
 from ringraft.cli.cluster.members import members
 from ringraft.cli.cluster.nodes import drain, list_nodes, loglevel, mode, node_config, reset_node, shutdown, undrain
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, options
+from ringraft.cli.support.process_list import hide_from_process_list
 from ringraft.cli.support.settings import overrides
 
 PR_SET_PDEATHSIG = 1
@@ -34,6 +36,9 @@ PRIORITY = click.option(
 )
 JOIN = click.option("--join", metavar="HOST:PORT,…", help="Nodes of an existing cluster to join.")
 TOKEN_FILE = click.option("--token-file", metavar="FILE", help="File with this worker's API token.")
+JOIN_TOKEN = click.option(
+    "--join-token", metavar="TOKEN", help="Join as a worker; no other option is needed. Env: RINGRAFT_JOIN_TOKEN."
+)
 COMMON = (
     click.option(
         "--tls", "tls_directory", metavar="DIR", help="Directory of this node's certificate, from ringraft tls."
@@ -54,7 +59,7 @@ COMMON = (
 
 
 @click.group(invoke_without_command=True)
-@options((NODE_ID, BIND, ADVERTISE, DATA_DIR, PEERS, JOIN, PRIORITY, TOKEN_FILE))
+@options((NODE_ID, BIND, ADVERTISE, DATA_DIR, PEERS, JOIN, PRIORITY, TOKEN_FILE, JOIN_TOKEN))
 @click.option("--port", help="Change only the port of --bind.")
 @click.option("--voter", is_flag=True, help="Keep a copy of the Raft log, and vote in elections.")
 @click.option("--worker", "works", is_flag=True, help="Run work items.")
@@ -94,14 +99,16 @@ def voter(**given: Any) -> int:
 
 
 @click.command()
-@options((NODE_ID, JOIN, DATA_DIR, BIND, ADVERTISE, TOKEN_FILE), COMMON)
+@options((JOIN_TOKEN, NODE_ID, JOIN, DATA_DIR, BIND, ADVERTISE, TOKEN_FILE), COMMON)
 def worker(**given: Any) -> int:
     """Start a worker, which claims and runs work items.
 
-    Without --bind it listens on a free loopback port.
+    Without --bind it listens on a free loopback port. With a token from "ringraft token create join" it gets a node id
+    and a token of its own, and keeps them in a directory under data/joined.
 
     \b
     Examples:
+      ringraft-worker --join-token rrj1_…
       ringraft-worker --node-id w1 --join 127.0.0.1:8770 --data-dir data/w1
     """
     given["bind"] = given["bind"] or "127.0.0.1:0"
@@ -121,6 +128,7 @@ node.add_command(shutdown)
 
 
 def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = False) -> int:
+    hide_from_process_list(JOIN_TOKEN_PREFIX)
     from ringraft.config import default_files, load_settings
 
     if not __debug__:

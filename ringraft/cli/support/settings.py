@@ -17,6 +17,7 @@ FLAG_KEYS = {
     "peers": "cluster.voters",
     "join": "cluster.join",
     "token_file": "auth.token_file",
+    "join_token": "auth.join_token",
     "insecure_transport": "auth.insecure_transport",
     "cert_file": "tls.cert_file",
     "key_file": "tls.key_file",
