@@ -83,7 +83,7 @@ def test_receivers_are_managed_by_admins_and_a_dead_one_is_shown_and_delays_noth
     with mailbox() as box, webhook() as hanging, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert "no receivers" in cluster.cli("notify", "test", code=1).stderr
-        refused = cluster.cli("notify", "add", "slak://hunter2", code=2).stderr
+        refused = cluster.cli("notify", "add", "slak://hunter2", code=1).stderr
         assert "unknown scheme slak://" in refused and "hunter2" not in refused
         (tmp_path / "url").write_text(f"# the team's mail\n{box.url}\n")
         mail = cluster.cli("notify", "add", "--url-file", str(tmp_path / "url")).stdout.strip()

@@ -29,9 +29,9 @@ from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.datasets import joined, size_of, span_of
 from ringraft.state.decide.loop import STAGES
 from ringraft.state.loops import campaign_id
-from ringraft.state.records import ACTIVE, FAILED, CampaignOrder, EndlessOrder, LoopRecord, ShapeKey
+from ringraft.state.records import ACTIVE, FAILED, CampaignOrder, EndlessOrder, LoopRecord
 from ringraft.state.scheduling.games import game_of
-from ringraft.state.scheduling.policy import eligible_workers, is_quarantined, unsatisfiable_because
+from ringraft.state.scheduling.stuck import why_waits
 from ringraft.state.tables import Tables
 from ringraft.state.training import unpacked_map
 from ringraft.state.view import cost_view, rfc3339, seconds, window_view
@@ -162,13 +162,23 @@ class Loops(plans.Plans):
         return await super()._row(call, first) if record is None else plans.scalars(await self._view(call, record))
 
     async def _with_others(self, call: Call, rows: list[Body], limit: int, *, is_first: bool) -> list[Body]:
-        """The first page has every unfinished loop however old, and the newest endless ones, which have no steps."""
+        """The first page has the loops that need attention however old, and the newest endless ones (no steps).
+
+        Those are the unfinished loops, and the failed ones that no other loop has followed.
+        """
         records = call.node.replica.machine.tables.loops
-        unfinished = [one for one in records.values() if not one.has_ended]
-        rows = [row for row in rows if row["id"] not in records or records[row["id"]].has_ended]
-        ended = [one for one in records.values() if one.order and one.has_ended]
+        newest_ms = {
+            one.key: one.created_wall_ms for one in sorted(records.values(), key=lambda one: one.created_wall_ms)
+        }
+        current = {
+            name: one
+            for name, one in records.items()
+            if not one.has_ended or (one.state == FAILED and newest_ms[one.key] <= one.changed_wall_ms)
+        }
+        rows = [row for row in rows if row["id"] not in current]
+        ended = [one for name, one in records.items() if one.order and name not in current]
         ended.sort(key=lambda one: one.created_wall_ms, reverse=True)
-        others = [*unfinished, *ended[:limit]] if is_first else []
+        others = [*current.values(), *ended[:limit]] if is_first else []
         return rows + [plans.scalars(await self._view(call, one)) for one in others]
 
     async def _view(self, call: Call, record: LoopRecord) -> Body:
@@ -215,7 +225,7 @@ class Loops(plans.Plans):
             shapes = self._shapes(call, config)
         except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
             return None  # A step that was added by hand. It fails with the reason.
-        return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := _why_waits(tables, each))), None)
+        return next((f"its {each[0]} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None)
 
 
 def _id_of(tables: Tables, given: str) -> str:
@@ -236,15 +246,6 @@ def _why_worker_waits(tables: Tables, record: LoopRecord) -> str | None:
     """Name an item of the loop that needs a missing file, or cannot upload its own."""
     live = (tables.items[work_id] for work_id in tables.indexes.loop_items.get(record.loop_id, ()))
     return next((f"its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None)
-
-
-def _why_waits(tables: Tables, needs: ShapeKey) -> str | None:
-    if (paused := tables.paused.get(needs[0])) is not None:
-        return f"the work type {needs[0]} is paused" + (f": {paused.why}" if paused.why else "")
-    if is_quarantined(tables, needs):
-        return f"{needs[0]}/{needs[1]} is in quarantine until its game is fixed: {tables.faults[needs[:2]].error}"
-    why = unsatisfiable_because(tables, needs)
-    return why or (None if eligible_workers(tables, needs) else "every worker that can run them is down or drained")
 
 
 def settings_of(record: LoopRecord) -> Body:

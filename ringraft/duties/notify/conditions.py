@@ -10,6 +10,7 @@ from ringraft.membership.machines import Machine
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.commands import AddNotice
 from ringraft.state.decide.item import shortened
+from ringraft.state.loops import campaign_id
 from ringraft.state.records import ACTIVE, PAUSED, ShapeKey
 from ringraft.state.scheduling.campaigns import shape_of
 from ringraft.state.scheduling.policy import is_quarantined
@@ -22,6 +23,11 @@ SETTLE_S: Final = 5.0
 LISTED_MAX: Final = 8
 LINE_CHARS_MAX: Final = 230
 DISK_CODES: Final = ("disks_full", "disk_filling")
+FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
+FORECAST_CLEAR_S: Final = 21_600.0
+"""A forecast wavers, and a new leader has none at first. It counts as gone only after this long."""
+WORKER_DISK_S: Final = 60.0
+"""A worker gets this long to make room in its cache."""
 
 
 class Condition(NamedTuple):
@@ -51,8 +57,10 @@ def of_work(tables: Tables, settings: NotifySettings) -> Iterator[Condition]:
     for name, loop in tables.loops.items():
         live = [tables.items[work_id] for work_id in tables.indexes.loop_items.get(name, ())]
         shapes = {item.spec.shape for item in live if not item.is_leased}
-        for order in () if loop.order is None or loop.has_ended else (loop.order.play, loop.order.train):
-            shapes.add(shape_of(tables, order))
+        if loop.order is not None and not loop.has_ended:
+            train = loop.order.train
+            is_due = tables.tallies[campaign_id(train)].fresh >= (train.games or 0)
+            shapes |= {shape_of(tables, order) for order in (loop.order.play, train) if is_due or order is not train}
         of_loops |= {shape[:2] for shape in shapes}
         if loop.state != ACTIVE:
             continue
@@ -62,7 +70,7 @@ def of_work(tables: Tables, settings: NotifySettings) -> Iterator[Condition]:
             yield Condition("loop_failed", (f"stuck:{name}", key), title, _quarantine(tables, held), to_page, SETTLE_S)
         elif why := next((f"Its item {one.spec.work_id} is {one.waiting}" for one in live if one.waiting), None):
             yield Condition("loop_failed", (f"stuck:{name}",), title, why, to_page, settings.stuck_s)
-        elif not any(item.is_leased for item in live) and (why := _why_stuck(tables, shapes)):
+        elif why := _why_stuck(tables, shapes):
             yield Condition("loop_failed", (f"stuck:{name}",), title, why, to_page, settings.stuck_s)
     waiting = {key[:2] for key, one in tables.indexes.classes.items() if one.ready}
     for held in (waiting | {key[:2] for key in tables.indexes.open_campaigns}) & tables.faults.keys() - of_loops:
@@ -121,15 +129,16 @@ def of_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[C
         )
 
 
-def of_disks(files: Mapping[str, Any]) -> Iterator[Condition]:
+def of_disks(tables: Tables, files: Mapping[str, Any]) -> Iterator[Condition]:
     """``files`` is the status of the file replication."""
     for one in files["problems"]:
         if one["code"] in DISK_CODES:
             degree = 3 if one["code"] == "disks_full" else 2 if one["is_urgent"] else 1
-            keys = ("disks:filling", "disks:urgent", "disks:full")[:degree]
+            keys = (*FORECAST_KEYS, "disks:full")[:degree]
             title = "The disks of the voters are full" if degree == 3 else "A disk is filling up"
             yield Condition("disk", keys, title, f"{one['detail']}; {one['fix']}", "files")
     for node in files["nodes"]:
         if node["is_short"] and node["is_up"]:
             name, text = node["node_id"], f"It has {node['room_bytes'] / 2**30:.1f} GiB left for files."
-            yield Condition("disk", (f"disk:{name.lower()}",), f"The disk of {name} is nearly full", text, "files")
+            key, after_s = f"disk:{name.lower()}", 0.0 if name.lower() in tables.voters else WORKER_DISK_S
+            yield Condition("disk", (key,), f"The disk of {name} is nearly full", text, "files", after_s)

@@ -8,7 +8,7 @@ from typing import Final
 
 from ringraft.base.topics import page_of
 from ringraft.state.commands import AddNotice
-from ringraft.state.decide.notice import ERRORS_MAX, NO_GROUP, OTHER_GROUPS
+from ringraft.state.decide.notice import NO_GROUP, OTHER_GROUPS
 from ringraft.state.model import FINAL
 from ringraft.state.records import GroupTallyRecord
 from ringraft.state.tables import Tables
@@ -96,8 +96,9 @@ def _commonest_error(tallies: Sequence[GroupTallyRecord]) -> Iterator[str]:
         counts[kind] += count
     for kind, count in counts.most_common(1):
         _, _, work_id, text = next(one for one in errors if one[0] == kind)
-        least = "at least " if any(len(one.errors) >= ERRORS_MAX for one in tallies) else ""
-        if sum(one.failed for one in tallies) == 1:
+        failed = sum(one.failed for one in tallies)
+        least = "at least " if counts.total() < failed else ""
+        if failed == 1:
             yield f"{work_id}: {text}"
         else:
             yield f"The commonest error ({least}{count} of them, such as {work_id}): {text}"

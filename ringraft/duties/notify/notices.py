@@ -9,7 +9,7 @@ from typing import Final
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.notify import groups
-from ringraft.duties.notify.conditions import Condition, notice_of
+from ringraft.duties.notify.conditions import FORECAST_CLEAR_S, FORECAST_KEYS, Condition, notice_of
 from ringraft.replica.replica import Replica
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.commands import ForgetNoticed, Op
@@ -44,8 +44,11 @@ class Watch:
             if one.keys[-1] not in tables.conditions and now_s - self._since_s[one.keys[-1]] >= one.after_s:
                 due.setdefault(one.topic, []).append(one)
         yield from map(notice_of, due.values())
-        if over := tuple(key for key, since_s in self._gone_s.items() if now_s - since_s >= self._clear_s):
+        if over := tuple(key for key, since_s in self._gone_s.items() if now_s - since_s >= self._wait_s(key)):
             yield ForgetNoticed(over)
+
+    def _wait_s(self, key: str) -> float:
+        return max(self._clear_s, FORECAST_CLEAR_S) if key in FORECAST_KEYS else self._clear_s
 
 
 class Notices:

@@ -28,6 +28,8 @@ GROUPS_MAX = 512
 """The most groups with a tally of their own. The items of further ones are counted together, as ``OTHER_GROUPS``."""
 ERRORS_MAX = 6
 """The kinds of error that a tally tells apart. A further kind replaces the rarest."""
+EARLIER_ERRORS_MAX = 100
+"""The most errors that are read of the items that failed before there was a receiver."""
 TEXT_CHARS_MAX = 2000
 ERROR_CHARS_MAX = 600
 NO_GROUP, OTHER_GROUPS = "", "*"
@@ -162,7 +164,7 @@ def follow_items(tables: Tables, changes: Sequence[tuple[Item, Item]], at: Entry
         name = _tally_name(tables, ended, tallies)
         known = None if name is None else tallies.get(name) or tables.group_tallies.get(name)
         if name is not None and (known is not None or step > 0):
-            tallies[name] = _counted(known or GroupTallyRecord(name), ended, step, at)
+            tallies[name] = _counted(known or _new_tally(tables, name, at), ended, step, at)
     records: Records = {("group_tally", name): one for name, one in tallies.items()}
     return Decision(Done({}), records=records) if records else None
 
@@ -179,6 +181,18 @@ def _tally_name(tables: Tables, item: Item, changed: dict[str, GroupTallyRecord]
     if spec.parent is not None and spec.new.work_type in (PLAN_TYPE, "evaluation"):
         return None
     return group if len(tables.group_tallies) + len(changed) < GROUPS_MAX else OTHER_GROUPS
+
+
+def _new_tally(tables: Tables, name: str, at: EntryContext) -> GroupTallyRecord:
+    """A tally begins with the items that ended before there was a receiver."""
+    since_ms = min(one.created_wall_ms for one in tables.receivers.values())
+    items = (tables.items[work_id] for work_id in tables.indexes.groups.get(name, ()))
+    earlier = [item for item in items if item.end is not None and item.end.wall_ms < since_ms]
+    failed = sorted((item for item in earlier if item.state is WorkState.FAILED), key=lambda item: item.spec.seq)
+    tally, completed = GroupTallyRecord(name), sum(item.state is COMPLETED for item in earlier)
+    for item in failed[:EARLIER_ERRORS_MAX]:
+        tally = _counted(tally, item, 1, at)
+    return replace(tally, completed=completed, failed=len(failed), cancelled=len(earlier) - completed - len(failed))
 
 
 def _counted(tally: GroupTallyRecord, item: Item, step: int, at: EntryContext) -> GroupTallyRecord:

@@ -106,6 +106,17 @@ def test_failures_in_a_group_that_goes_on_are_told_once_and_a_retry_takes_them_b
     assert one.topic == "group_finished" and "3 completed" in one.text
 
 
+def test_a_group_that_began_before_the_first_receiver_has_its_earlier_failures():
+    queue = Told()
+    queue.done(ops.RemoveReceiver("r"))
+    queue.add(4)
+    queue.end("no engine", "no engine", None)
+    queue.done(ops.SetReceiver("r", (b"sealed",), TOPICS), step_ms=1)
+    queue.end(None)
+    [one] = queue.after(5000)
+    assert "2 failed, 2 completed" in one.text and "(2 of them" in one.text
+
+
 def test_more_groups_than_have_a_tally_are_one_notice(monkeypatch):
     monkeypatch.setattr(notice, "GROUPS_MAX", 10)
     queue = Told()
@@ -204,11 +215,14 @@ def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
         "problems": [{"code": code, "is_urgent": False, "detail": "d", "fix": "f"} for code in ("disk_filling", "x")],
         "nodes": [{"node_id": "n1", "is_short": True, "is_up": True, "room_bytes": 1 << 29}],
     }
-    queue, present = Told(), [*conditions.of_nodes(tables, up, SETTINGS), *conditions.of_disks(disks)]
+    queue, present = Told(), [*conditions.of_nodes(tables, up, SETTINGS), *conditions.of_disks(tables, disks)]
     workers, disk, voter = queue.after(0, present) + queue.after(30_000, present)
     assert workers.title == "Worker 1 is out of service, and 1 more" and workers.text.count("no GPU") == 2
     assert "A disk is filling up" in disk.text and "n1 is nearly full: It has 0.5 GiB" in disk.text
     assert voter.title == "Voter n3 is down" and "2 of 3 voters are up. If another" in voter.text
+    queue.watch = Watch(SETTINGS.clear_s)
+    assert queue.after(0) + queue.after(30 * MINUTE_MS) == []
+    assert list(queue.tables.conditions) == ["disks:filling"], "a new leader needs time for its forecast"
 
 
 def test_the_outbox_is_bounded_and_a_receiver_learns_what_it_missed():
