@@ -79,8 +79,9 @@ def test_a_loop_that_fails_as_its_leader_is_killed_sends_one_message(started, ho
 
 @pytest.mark.long
 def test_receivers_are_managed_by_admins_and_a_dead_one_is_shown_and_delays_nothing(started, hook, tmp_path):
-    cluster = started()
-    with mailbox() as box, webhook() as hanging, socket.socket() as closed:
+    proxy = webhook()
+    cluster = started(environment=SECURED | {"http_proxy": f"http://{proxy.address}", "no_proxy": ""})
+    with proxy, mailbox() as box, webhook() as hanging, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         assert "no receivers" in cluster.cli("notify", "test", code=1).stderr
         refused = cluster.cli("notify", "add", "slak://hunter2", code=1).stderr
@@ -122,7 +123,7 @@ def test_receivers_are_managed_by_admins_and_a_dead_one_is_shown_and_delays_noth
         cluster.cli("notify", "remove", dead, code=1)
         for path in ("/notify/status", "/admin/audit", "/events", "/status", "/raft/log", "/metrics"):
             assert b"hunter2" not in cluster.get("n1", path).raw
-        assert cluster.nodes[cluster.leader()].terminate() == 0
+        assert cluster.nodes[cluster.leader()].terminate() == 0 and not proxy.requests
         assert files_containing(cluster.directory, "hunter2") == []
 
 

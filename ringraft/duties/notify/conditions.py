@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.base.topics import page_of
 from ringraft.membership.machines import Machine
+from ringraft.pools.status import conditions as pool_conditions
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.commands import AddNotice
 from ringraft.state.decide.item import shortened
@@ -23,6 +24,12 @@ SETTLE_S: Final = 5.0
 LISTED_MAX: Final = 8
 LINE_CHARS_MAX: Final = 230
 DISK_CODES: Final = ("disks_full", "disk_filling")
+POOL_TITLES: Final = {
+    "pool_budget_low": "has nearly spent its budget",
+    "pool_budget_spent": "has spent its budget",
+    "pool_paused": "has paused itself",
+    "pool_not_deleted": "cannot give a machine back",
+}
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
 FORECAST_CLEAR_S: Final = 21_600.0
 """A forecast wavers, and a new leader has none at first. It counts as gone only after this long."""
@@ -127,6 +134,16 @@ def of_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[C
         yield Condition(
             "idle_gpus", keys, title, f"Idle for {span} or more, at ${cost:.2f} an hour: {listed}", "machines"
         )
+
+
+def of_pools(tables: Tables, wall_ms: int) -> Iterator[Condition]:
+    """Budgets that run out, and pools that have paused themselves or go on paying. A raised budget is a new one."""
+    for one in pool_conditions(tables, wall_ms):
+        budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
+        codes = ("pool_budget_low", one.code) if one.code == "pool_budget_spent" else (one.code,)
+        title = f"Pool {one.pool} {POOL_TITLES.get(one.code, 'needs attention')}"
+        keys = tuple(f"{code}:{one.pool}:{budget}" for code in codes)
+        yield Condition("budget", keys, title, f"{one.detail}; {one.fix}", "machines")
 
 
 def of_disks(tables: Tables, files: Mapping[str, Any]) -> Iterator[Condition]:

@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ringraft.config import inherited_environment
+
 PROGRAM: Final = str(Path(__file__).with_name("apprise_process.py"))
 SEND_S: Final = 60.0
 
@@ -36,9 +38,18 @@ async def send(url: str, parts: Sequence[Part], kind: str = "info", limit_s: flo
 
 async def _run(request: dict[str, object], limit_s: float) -> str:
     pipe, nowhere = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
+    # Like every other client in ringraft, it connects directly.
+    direct = {name: value for name, value in inherited_environment().items() if not name.lower().endswith("_proxy")}
     try:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-PWignore", PROGRAM, stdin=pipe, stdout=pipe, stderr=nowhere, start_new_session=True
+            sys.executable,
+            "-PWignore",
+            PROGRAM,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=nowhere,
+            env=direct,
+            start_new_session=True,
         )
     except OSError as error:
         raise NotSent(f"the leader cannot start Apprise: {error.strerror}") from None

@@ -83,3 +83,15 @@ async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
     third = await start(api, **ENDLESS | {"board_type": "hex8"})
     for problem in (await status(), (await api.post("/loop/cancel", {"id": "wide"}))[1]):
         assert second in problem["detail"] and third in problem["detail"] and first not in problem["detail"]
+
+
+async def test_a_failed_loop_is_listed_however_many_newer_loops_there_are(api):
+    failed = await start(api, **ENDLESS)
+    for _ in range(20):
+        item = (await api.post("/work/claim", {"node_id": "w1"}))[1]["work"]
+        lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+        await api.post("/work/fail", lease | {"error": "no engine", "retryable": False})
+    for name in "ab":
+        await api.post("/loop/cancel", {"id": await start(api, **ENDLESS | {"name": name})})
+    rows = (await api.get("/loop/list?limit=1&consistency=linearizable"))[1]["items"]
+    assert [row["state"] for row in rows if row["id"] == failed] == ["failed"]
