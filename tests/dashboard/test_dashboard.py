@@ -14,6 +14,7 @@ from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
+from tests.api.training import experiments
 from tests.breadth import by_tier
 from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
@@ -281,6 +282,34 @@ async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
         for path, text in advice.items():
             await page.go(f"#/{path}")
             await page.shows("main", text)
+
+
+async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
+    async with one_node(secret=None) as node, ApiClient(node, None) as ask:
+        for name, model, wins in (("deep", experiments.A, 30), ("wide", experiments.B, 28)):
+            await experiments.generation(ask, name, model)
+            await experiments.games(ask, f"{model}@8", "random", wins, 40 - wins)
+        for name, labels in (
+            ("deep", {}),
+            ("wide", {"stage_requirements": {"train": {"labels": {"x": HOSTILE[:40]}}}}),
+        ):
+            loop = await ok(ask.post("/loop/start", {"board_type": "hex5", "name": name, "endless": True, **labels}))
+            await ok(ask.post("/loop/cancel", {"id": loop["id"]}))
+        await page.open(node.url + "/#/training")
+        await page.shows("#comparison", "Not clear")
+        assert "node.cost_per_hour" in await page.text("#experiments") and "$" not in await page.text(".page")
+        assert await page.evaluate("document.querySelectorAll('#experiments canvas').length") == 3
+        assert [HOSTILE[:4] in text for text in await page.column("#side-by-side mark")] == [False, True]
+        await page.click("[data-match]")
+        await page.shows("[data-match]", "Playing")
+        await experiments.step(ask)
+        await experiments.lose_match(ask, 10)
+        await page.reload()
+        await page.shows("#matches", "wide is stronger")
+        await page.width(390)
+        await page.until(f"{TOO_WIDE}.length === 0")
+        await page.click("#side-by-side th a")
+        await page.shows("#dataset", "10 in the window")
 
 
 async def test_long_lists_are_paged_and_an_archived_failure_is_retried(page):

@@ -37,6 +37,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
         wait_s: float = 0.0,
         built_in: Executors | None = None,
         batches: bool = False,
+        cost_per_hour: float | None = None,
     ) -> Worker:
         worker = Worker(
             node_id="w1",
@@ -46,6 +47,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
             config=config or Config(WORKLOADS),
             poll_s=0.05,
             clock=clock,
+            cost_per_hour=cost_per_hour,
             open_stream=(lambda: cluster) if batches else None,
             built_in=built_in or built_in_executors(),
             staging=Staging(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), transfer, wait_s=wait_s),

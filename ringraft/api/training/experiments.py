@@ -90,7 +90,7 @@ def _measured(line: Line) -> list[str]:
     if (confirmed := [model for model in own if not line.rated[model].is_provisional]) or line.best not in line.rated:
         return confirmed
     # Only gate games reach the anchor, but the models may have played each other.
-    best = line.rated[line.best].model
+    best = line.rated[str(line.best)].model
     linked = [model for model in own if line.ratings.difference(line.rated[model].model, best) is not None]
     return linked if len(linked) > 1 else []
 

@@ -33,8 +33,8 @@ GAMES_MAX: Final = 100_000
 LISTED_MAX: Final = 5
 BODY: Final = Object(
     {
-        "config": Field(NAME, "A game or a variant.", required=True, refers=True),
-        "names": Field(Array(setups.EXPERIMENT, 2, 2, unique=True), setups.WHAT, required=True, refers=True),
+        "config": Field(NAME, "A game or a variant.", required=True),
+        "names": Field(Array(setups.EXPERIMENT, 2, 2, unique=True), setups.WHAT, required=True),
         "num_games": Field(Integer(2, GAMES_MAX), f"{GAMES} when left out."),
     }
 )

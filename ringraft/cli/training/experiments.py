@@ -118,8 +118,8 @@ def _match_line(one: Body) -> str:
 async def match(target: Target, game: str, names: tuple[str, str], games: int | None, wait: bool) -> int:
     """Play the best models of two experiments against each other.
 
-    The games count for the ratings, and so put both experiments on one scale. Prints the match's id, which `ringraft
-    gauntlet cancel` takes.
+    The games count for the ratings, and so put both experiments on one scale. Prints the match's id, which ringraft
+    gauntlet cancel takes.
 
     \b
     Examples:

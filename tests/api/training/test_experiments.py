@@ -5,13 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ringraft.api.training import experiments
-from ringraft.training.planners import gauntlet
-from ringraft.training.planners.steps import FinishedItem
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import archive, finish, ok
-
-A, B, C, D = (digit * 64 for digit in "abcd")
-HEX = {"board_type": "hex5"}
+from tests.api.finishing import finish, ok
+from tests.api.training.experiments import HEX, A, B, C, D, games, generation, lose_match, step
 
 
 @pytest.fixture
@@ -20,39 +16,9 @@ async def api():
         yield api
 
 
-async def generation(api, name, model):
-    """Ten games, and a training whose model becomes the best. Each takes a second."""
-    own = {"config": HEX, "game_dataset": {"name": name}}
-    await finish(api, {"work_type": "selfplay", **own}, result={"games": 10, "sha256": model[:-1] + "0"})
-    await finish(api, {"work_type": "training", **own}, result={"model": model})
-    await ok(api.post("/models", {"config": f"hex5_2p:{name}", "model": model}))
-
-
-async def games(api, candidate, opponent, wins, losses):
-    await ok(
-        api.post("/elo/result", HEX | {"candidate": candidate, "opponent": opponent, "wins": wins, "losses": losses})
-    )
-    await archive(api.node)
-
-
 async def compared(api, query=""):
     found = await ok(api.get(f"/training/experiments?config=hex5{query}"))
     return found, {one["name"]: one for one in found["experiments"]}
-
-
-async def step(api):
-    """Run the next step of a match, as a worker does."""
-    item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["plan"]})))["work"]
-    done = {name: FinishedItem.of(api.node.replica.machine.item(name)) for name in item["depends_on"]}
-    made = gauntlet.plan(item["work_id"], item["config"], done)
-    more = {"spawn": list(made.spawn), "then": made.then} if made.then else {}
-    await ok(api.post("/work/complete", lease_of(item) | {"result": dict(made.result), **more}))
-    await archive(api.node)
-    return item["config"]
-
-
-def lease_of(item):
-    return {"work_id": item["work_id"], "token": item["lease"]["token"]}
 
 
 async def test_curves_have_what_each_model_took_and_a_new_best_model_has_a_stand_in(api, monkeypatch):
@@ -98,10 +64,7 @@ async def test_a_match_links_experiments_that_have_no_common_anchor(api):
     )
     config = await step(api)
     assert (config["candidate"], config["opponents"]) == (f"{B}@50", [f"{D}@8"]), "each plays as it is rated"
-    for _ in range(2):
-        item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["evaluation"]})))["work"]
-        await ok(api.post("/work/complete", lease_of(item) | {"result": {"wins": 5, "draws": 0, "losses": 15}}))
-    await step(api)
+    await lose_match(api, 2)
     found, rows = await compared(api)
     [match] = found["matches"]
     assert (match["games"], match["wins"], match["verdict"]["answer"]) == (40, 10, "wide is stronger")

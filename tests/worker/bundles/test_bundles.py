@@ -256,6 +256,29 @@ async def test_only_a_setup_gets_the_workers_proxies_and_package_indexes(start, 
     assert await printed(cluster, "a") == ["proxy", "index"]
 
 
+async def test_worker_keeps_its_games_when_the_voters_cannot_take_its_price_yet(make, cluster, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
+    post, sent = cluster.post, []
+    answers = [
+        ApiError(422, {"code": "unknown_field"}),
+        {"knows_games": True},
+        {"knows_games": True, "knows_price": True},
+    ]
+
+    async def upgrading(path, body=None, **options):
+        if path != "/nodes/register":
+            return await post(path, body, **options)
+        sent.append(("games" in body, body.get("cost_per_hour"), body.get("slots")))
+        if isinstance(answer := answers.pop(0), ApiError):
+            raise answer
+        return answer
+
+    monkeypatch.setattr(cluster, "post", upgrading)
+    await make(Config(slots=3), cost_per_hour=0.4).start()
+    await until(lambda: not answers)
+    assert sent == [(True, 0.4, 3), (True, None, None), (True, 0.4, 3)]
+
+
 async def test_worker_registers_its_games_once_the_voters_support_games(start, cluster, monkeypatch):
     monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
     post, named = cluster.post, []

@@ -1,0 +1,48 @@
+"""Trains experiments and plays their matches on an in-process node."""
+
+from __future__ import annotations
+
+from ringraft.training.planners import gauntlet
+from ringraft.training.planners.steps import FinishedItem
+from tests.api.finishing import archive, finish, ok
+
+A, B, C, D = (digit * 64 for digit in "abcd")
+HEX = {"board_type": "hex5"}
+
+
+async def generation(api, name, model):
+    """Ten games, and a training whose model becomes the best. Each takes a second."""
+    own = {"config": HEX, "game_dataset": {"name": name}}
+    await finish(api, {"work_type": "selfplay", **own}, result={"games": 10, "sha256": model[:-1] + "0"})
+    await finish(api, {"work_type": "training", **own}, result={"model": model})
+    await ok(api.post("/models", {"config": f"hex5_2p:{name}", "model": model}))
+
+
+async def games(api, candidate, opponent, wins, losses):
+    await ok(
+        api.post("/elo/result", HEX | {"candidate": candidate, "opponent": opponent, "wins": wins, "losses": losses})
+    )
+    await archive(api.node)
+
+
+async def step(api):
+    """Run the next step of a match, as a worker does."""
+    item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["plan"]})))["work"]
+    done = {name: FinishedItem.of(api.node.replica.machine.item(name)) for name in item["depends_on"]}
+    made = gauntlet.plan(item["work_id"], item["config"], done)
+    more = {"spawn": list(made.spawn), "then": made.then} if made.then else {}
+    await ok(api.post("/work/complete", lease_of(item) | {"result": dict(made.result), **more}))
+    await archive(api.node)
+    return item["config"]
+
+
+def lease_of(item):
+    return {"work_id": item["work_id"], "token": item["lease"]["token"]}
+
+
+async def lose_match(api, items):
+    """The first experiment wins a quarter of the games of a match whose first step has run."""
+    for _ in range(items):
+        item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["evaluation"]})))["work"]
+        await ok(api.post("/work/complete", lease_of(item) | {"result": {"wins": 5, "draws": 0, "losses": 15}}))
+    await step(api)

@@ -1,0 +1,40 @@
+"""``ringraft elo compare`` and ``elo match`` against an in-process node."""
+
+import asyncio
+import json
+
+from ringraft.cli.training import plans
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import ok
+from tests.api.training.experiments import HEX, A, B, games, generation, lose_match, step
+
+
+async def test_experiments_are_compared_and_a_match_is_followed_to_its_verdict(run_at, monkeypatch):
+    monkeypatch.setattr(plans, "POLL_S", 0.01)
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+
+        def run(*words):
+            return asyncio.create_task(asyncio.to_thread(run_at, node.url, "elo", *words))
+
+        for name, model, wins in (("deep", A, 30), ("wide", B, 28)):
+            await generation(api, name, model)
+            await games(api, f"{model}@8", "random", wins, 40 - wins)
+        for name, epochs in (("deep", 3), ("wide", 4)):
+            loop = await ok(api.post("/loop/start", HEX | {"name": name, "endless": True, "epochs": epochs}))
+            await ok(api.post("/loop/cancel", {"id": loop["id"]}))
+        lines = (await run("compare"))[1].splitlines()
+        assert [(line.split()[0], line.split()[-1]) for line in lines[1:3]] == [
+            ("deep", "epochs=3"),
+            ("wide", "epochs=4"),
+        ]
+        assert "ringraft elo match hex5_2p deep wide" in lines[-2] and "node.cost_per_hour" in lines[-1]
+
+        waiting = run("match", "hex5", "deep", "wide", "--games", "40", "--wait", "--json")
+        while not (waiting.done() or node.replica.machine.tables.indexes.pending.get("plan")):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await step(api)
+        await lose_match(api, 2)
+        code, stdout, _ = await waiting
+        assert (code, json.loads(stdout)["verdict"]["answer"]) == (0, "wide is stronger")
+        code, _, stderr = await run("compare", "hex5", "wdie")
+        assert code != 0 and "has no experiment" in stderr and "wide" in stderr
