@@ -22,6 +22,7 @@ from ringraft.api.cluster import (
     nodes,
     raft,
     relay,
+    release,
 )
 from ringraft.api.files import check as file_check
 from ringraft.api.files import routes as data
@@ -98,6 +99,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *machines.routes(),
         *progress.routes(),
         *experiments.routes(),
+        *release.routes(),
         *dashboard.routes(),
     ]
     described = Answer(200, "The OpenAPI 3.1 document.", MAP, {"openapi": "3.1.0"})
@@ -142,6 +144,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[ELO_SYNC] = EloSync(service)
     app[FILE_CHECK] = FileCheck(service)
     app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
+    app[release.PACKER] = release.Packer()
+    app.on_cleanup.append(lambda app: app[release.PACKER].close())
     app[OUTPUT_SYNC] = OutputSync(service)
     app.on_cleanup.append(lambda app: app[OUTPUT_SYNC].close())
     if node.local_adds is not None:

@@ -17,6 +17,8 @@ from ringraft.base.join_token import JoinToken
 
 LINE_CHARS_MAX: Final = 4048
 """The longest start command of Vast.ai. A terminal's line may have 4,095 characters."""
+HOME: Final = "~/.local/share/ringraft"
+"""Holds a directory for each cluster, and its ``memory``: the addresses and fingerprints that were learned later."""
 PYTHONS: Final = "python3 python python3.14 python3.13 python3.12 python3.11 /opt/conda/bin/python"
 EXEC_UNLESS_TYPED: Final = "case $- in *i*) rr=;; *) rr=exec;; esac; $rr"
 """Signals to a script's shell must reach the worker, and a shell into which the line is pasted must outlive it."""
@@ -47,7 +49,8 @@ def start_command(
     line = {
         "addresses": list(target.addresses),
         "fingerprints": list(target.fingerprints),
-        "cluster": hashlib.sha256(f"{target.cluster_id} {target.founding_id}".encode()).hexdigest()[:12],
+        "cluster": _short_hash(target.founding_id),
+        "memory": f"{HOME}/voters-{_short_hash(target.founding_id, *target.fingerprints)}.json",
         "node_id": parsed.node_id,
         "lost_after_s": lost_after_s,
         "lost_command": lost_command,
@@ -62,6 +65,10 @@ def start_command(
             "give the worker fewer settings, or put them into /etc/ringraft/ringraft.yaml of its image"
         )
     return text
+
+
+def _short_hash(*texts: str) -> str:
+    return hashlib.sha256(" ".join(texts).encode()).hexdigest()[:8]
 
 
 def _as_flag(value: object) -> str:

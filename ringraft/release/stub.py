@@ -4,6 +4,7 @@ It is compressed into the line, so it is short and uses only the standard librar
 commands for months: the two routes, and the way in which the installer is started, must not change.
 """
 
+import contextlib
 import hashlib
 import http.client
 import json
@@ -97,6 +98,9 @@ def main(line: dict[str, Any]) -> None:
     # The first process of a container ignores signals that have no handler.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit())
+    with contextlib.suppress(OSError, ValueError), open(os.path.expanduser(line["memory"])) as memory:
+        learned, line["fingerprints"] = json.load(memory)
+        line["addresses"] = list({*line["addresses"], *learned})
     begun_s, addresses = time.monotonic(), line["addresses"]
     random.shuffle(addresses)
     while True:

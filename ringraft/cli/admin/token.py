@@ -58,8 +58,16 @@ class Ttl(click.ParamType[float]):
 @click.option(
     "--out", type=click.Path(path_type=Path), metavar="FILE", help="Write the token to this file, with mode 0600."
 )
+@click.option(
+    "--command", "as_command", is_flag=True, help="For role join: print a shell line for a machine without ringraft."
+)
+@click.option(
+    "--set", "assignments", multiple=True, metavar="KEY=VALUE", help="With --command: a worker setting. Repeatable."
+)
 @cluster_command
-async def create(target: Target, role: str, out: Path | None, **wanted: Any) -> int:
+async def create(
+    target: Target, role: str, out: Path | None, as_command: bool, assignments: tuple[str, ...], **wanted: Any
+) -> int:
     """Create a token and print it, once.
 
     The cluster stores only the token's digest. A token with the role join is all that a new worker needs.
@@ -67,34 +75,45 @@ async def create(target: Target, role: str, out: Path | None, **wanted: Any) -> 
     \b
     Examples:
       ringraft token create join --ttl 12h --uses 20
+      ringraft token create join --command --set worker.allow_code=true
       ringraft token create submitter --name alice --expires-days 90
       ringraft token create worker --node-id gpu-1 --out gpu-1.token
     """
     from ringraft.base.join_token import JoinToken
     from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, id_of, make_token
+    from ringraft.release.line import start_command
 
     body = _request(role, **wanted)
+    if (as_command and role != "join") or (assignments and not as_command):
+        raise click.UsageError("--command is only for role join, and --set only for --command")
+    settings = _worker_settings(assignments) if assignments else {}
     if out is not None:
         require_path(out.parent, option="--out", kind="directory", code=ExitCode.ERROR)
     new_token = make_token(secrets.token_hex(TOKEN_ID_BYTES))
     body |= {"token_id": id_of(new_token), "sha256": digest_of(new_token).hex()}
     async with target.client() as client:
         answer = await client.post("/admin/tokens", body, key=client.new_key())
-    if role == "join":
-        new_token = JoinToken.from_answer(answer, new_token).encode()
+        if role == "join":
+            new_token = JoinToken.from_answer(answer, new_token).encode()
+        try:
+            printed = {"token": new_token} | ({"command": start_command(new_token, settings)} if as_command else {})
+        except ValueError as error:
+            await client.post("/admin/tokens/revoke", {"token_id": answer["token_id"]}, key=client.new_key())
+            raise CommandFailed(ExitCode.USAGE, str(error)) from None
+    text = printed.get("command", new_token)
     if out is not None:
-        _write_token(out, new_token, answer["token_id"])
+        _write_token(out, text, answer["token_id"])
     if target.as_json:
-        print_json({**answer, "token": None if out is not None else new_token})
+        print_json(answer | (printed if out is None else dict.fromkeys(printed)))
     elif out is None:
-        print(new_token)
+        print(text)
     until = f" until {answer['expires_at']}" if answer["expires_at"] else ""
     echo_err(
         f"token {answer['token_id']} is valid{until}"
         + (f", saved in {out}" if out is not None else "; it cannot be shown again")
     )
     if role == "join":
-        _explain_joining(answer["join"])
+        _explain_joining(answer["join"], as_command)
     return ExitCode.OK
 
 
@@ -116,14 +135,36 @@ def _request(
     return {field: value for field, value in body.items() if value not in (None, math.inf)}
 
 
-def _explain_joining(target: dict[str, Any]) -> None:
+def _worker_settings(assignments: tuple[str, ...]) -> dict[str, str]:
+    """Check the names and types here, where a mistake costs no rented time. Raises UsageError."""
+    from ringraft.cli.support.settings import overrides
+    from ringraft.settings.convert import Fault, convert, nearest, setting_types
+
+    settings = overrides({}, assignments, {})
+    for key, value in settings.items():
+        if key not in setting_types():
+            raise click.UsageError(f"--set: unknown setting {key}{nearest(key, setting_types())}")
+        if "\n" in value:
+            raise click.UsageError(f"--set: the value of {key} has a line break; write it on one line")
+        try:
+            convert(key, value, text=True)
+        except Fault as fault:
+            raise click.UsageError(f"--set: {key} {fault}") from None
+    return settings
+
+
+def _explain_joining(target: dict[str, Any], as_command: bool) -> None:
     from ringraft.base.address import is_loopback
 
     if all(map(is_loopback, target["addresses"])):
         echo_err("the voters listen on loopback, so only workers on their machine can join")
     elif not target["fingerprints"]:
-        echo_err("warning: the cluster has no TLS, so anyone on a worker's path to it can read the token")
-    echo_err("on each machine, run: ringraft-worker --join-token TOKEN")
+        more = ", and replace the code that the line runs" if as_command else ""
+        echo_err(f"warning: the cluster has no TLS, so anyone on a worker's path to it can read the token{more}")
+    if as_command:
+        echo_err("run the line on each machine, or make it the start command; it needs only Python 3.11 or newer")
+    else:
+        echo_err("on each machine, run: ringraft-worker --join-token TOKEN (without ringraft there: use --command)")
 
 
 def _write_token(path: Path, new_token: str, token_id: str) -> None:

@@ -92,7 +92,7 @@ def places(line: dict[str, Any], words: list[str]) -> tuple[Path, Path, list[str
     parser.add_argument("--set", action="append", default=[])
     given, rest = parser.parse_known_args(words)
     settings = {key.strip(): value for key, _, value in (one.partition("=") for one in given.set)}
-    directory = Path(given.dir or _default_directory("worker.user" in settings) / line["cluster"])
+    directory = Path(given.dir or _default_directory(line, "worker.user" in settings) / line["cluster"])
     named = settings.pop("node.data_dir", None) or os.environ.get("RINGRAFT_NODE__DATA_DIR")
     data_dir = Path(given.data_dir or named or directory / f"data-{line['node_id'] or socket.gethostname()}")
     directory, data_dir = (Path(os.path.abspath(os.path.expanduser(one))) for one in (directory, data_dir))
@@ -100,12 +100,11 @@ def places(line: dict[str, Any], words: list[str]) -> tuple[Path, Path, list[str
     return directory, data_dir, ["--data-dir", str(data_dir), *assignments, *rest]
 
 
-def _default_directory(has_user: bool) -> Path:
+def _default_directory(line: dict[str, Any], has_user: bool) -> Path:
     if has_user and os.geteuid() == 0:
         return SHARED_DIRECTORY
-    home = Path(os.path.expanduser("~"))
     # A container's user may have no home.
-    return home / ".local" / "share" / "ringraft" if os.access(home, os.W_OK) else Path("ringraft-worker")
+    return Path(line["memory"]).parent if os.access(os.path.expanduser("~"), os.W_OK) else Path("ringraft-worker")
 
 
 def _claim(data_dir: Path) -> IO[bytes] | None:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import hashlib
 import http.client
 import json
+import os
 import random
+import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ringraft.fleet.onhost.prefix import Refused
+from ringraft.fleet.onhost.prefix import Refused, has_content, write
 from ringraft.release import stub
 
 ENROLMENT_FILE = "join.json"
@@ -43,6 +47,7 @@ class Voters:
         self._given: list[str] = list(dict.fromkeys((line["first"], *line["addresses"])))
         self._addresses = list(self._given)
         self._authorities: str | None = line["authorities"]
+        self._memory = Path(os.path.expanduser(line["memory"]))
         self._join_token = join_token
         self._data_dir = data_dir
         self.failures: dict[str, Exception] = {}
@@ -71,6 +76,16 @@ class Voters:
         self._addresses = [*(one for one in self._addresses if one in known), *new]
         if self._authorities is not None and manifest["authorities"]:
             self._authorities = "".join(manifest["authorities"])
+        if (self._authorities is None) == (not manifest["authorities"]):
+            self._remember(manifest)
+
+    def _remember(self, manifest: dict[str, Any]) -> None:
+        """Let the same line start again after the voters or their authority have been replaced."""
+        fingerprints = [hashlib.sha256(ssl.PEM_cert_to_DER_cert(one)).hexdigest() for one in manifest["authorities"]]
+        text = json.dumps([manifest["voters"], fingerprints])
+        with contextlib.suppress(OSError):
+            if self._memory.is_absolute() and not has_content(self._memory, text, 0o600):
+                write(self._memory, text, 0o600)
 
     def get(self, address: str, path: str) -> http.client.HTTPResponse:
         """Request ``path`` with the worker's own token, or else the join token. Raises Unavailable, Refused."""
