@@ -1,0 +1,200 @@
+"""The line for a bare machine, run by ``sh`` against real voters with TLS."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from ringraft.base.join_token import JoinToken
+from ringraft.release.line import start_command
+from tests.integration.cluster import eventually, fresh
+from tests.node.enrolment.kit import JoinCluster, join_id
+from tests.node.processes import ROOT
+from tests.release.kit import SLOW_S, BareMachine
+
+pytestmark = pytest.mark.timeout(900)
+
+PROGRAM = "import json, sys, ringraft.worker.task; print(json.dumps({'python': sys.executable}))"
+EXECUTORS = {"echo": {"command": ["python3", "-c", PROGRAM]}}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = JoinCluster(tmp_path_factory.mktemp("cluster"))
+    try:
+        yield cluster.start()
+    finally:
+        cluster.close()
+
+
+@pytest.fixture
+def own_cluster(tmp_path):
+    """A voter that runs a copy of the package, which a test may change."""
+    cluster = JoinCluster(tmp_path)
+    for name in ("ringraft", "config", "requirements"):
+        shutil.copytree(ROOT / name, tmp_path / "build" / name)
+    shutil.copy(ROOT / "pyproject.toml", tmp_path / "build")
+    # Without the extras there is less to pack.
+    change(cluster, "release/archives.py", "WORKER_EXTRAS = ()")
+    cluster.nodes["n1"].build = tmp_path / "build"
+    try:
+        yield cluster.start()
+    finally:
+        cluster.close()
+
+
+def change(cluster, file, line):
+    with (cluster.directory / "build" / "ringraft" / file).open("a") as source:
+        source.write(f"{line}\n")
+
+
+@pytest.fixture
+def machines(tmp_path):
+    made = []
+
+    def make(**options):
+        made.append(BareMachine(tmp_path / fresh("home"), **options))
+        return made[-1]
+
+    yield make
+    for machine in made:
+        machine.kill()
+
+
+def test_a_wrong_an_expired_and_a_revoked_token_are_told_apart(cluster, machines):
+    revoked, expired = cluster.join_token(), cluster.join_token(expires_in_s=1)
+    parsed = JoinToken.parse(revoked)
+    wrong = replace(parsed, credential=parsed.credential + "x").encode()
+    cluster.revoke(join_id(revoked))
+    started = {"is wrong": machines().start(start_command(wrong)), "revoked": machines().start(start_command(revoked))}
+    eventually(lambda: cluster.tokens()[join_id(expired)]["is_expired"])
+    started["expired at"] = machines().start(start_command(expired))
+    for words, machine in started.items():
+        assert words in machine.ends_with(2)
+        assert machine.releases() == [] and list(machine.home.glob("*.pyz")) == []
+
+
+def test_a_server_with_another_authority_is_not_trusted(cluster, machines):
+    token = JoinToken.parse(cluster.join_token())
+    other = replace(token, target=replace(token.target, fingerprints=("ab" * 32,)))
+    machine = machines().start(start_command(other.encode()))
+    assert "does not have the join token's fingerprint" in machine.ends_with(2)
+    assert not (machine.home / ".local").exists()
+
+
+def test_a_python_that_is_too_old_is_named_and_a_newer_one_is_found(cluster, machines):
+    line, machine = start_command(cluster.join_token()), machines(name="hidden")
+    old = machine.home / "bin" / "python3"
+    old.write_text('#!/bin/sh\n[ "$1" = -V ] && echo Python 3.8.10\n')
+    old.chmod(0o755)
+    if not os.path.exists("/opt/conda/bin/python"):
+        assert "needs Python 3.11 or newer, with ssl, on PATH; found: Python 3.8.10" in machine.start(line).ends_with(2)
+    (machine.home / "bin" / "hidden").rename(machine.home / "bin" / "python3.12")
+    assert "/dev/null/data cannot be used" in machine.start(line + " --data-dir /dev/null/data").ends_with(2)
+
+
+def test_the_command_checks_settings_and_the_length(cluster):
+    def refusal(*words):
+        return cluster.cli("token", "create", "join", "--command", *words, code=2).stderr
+
+    assert "did you mean worker.allow_code?" in refusal("--set", "worker.alow_code=true")
+    assert "node.cost_per_hour must be" in refusal("--set", "node.cost_per_hour=cheap")
+    assert "the limit is 4048" in refusal("--set", f"node.log_dir=/{'x' * 2000}")
+
+
+def test_a_machine_that_never_reaches_its_cluster_ends_itself(cluster, machines):
+    token = JoinToken.parse(cluster.join_token())
+    gone = replace(token, target=replace(token.target, addresses=("127.0.0.1:1",))).encode()
+    machine = machines()
+    machine.environment["MACHINE_KEY"] = "its own"
+    machine.start(start_command(gone, lost_after_s=0.5, lost_command='echo "$MACHINE_KEY" > ended'))
+    assert "the cluster is lost" in machine.ends_with(3)
+    assert (machine.home / "ended").read_text() == "its own\n"
+
+
+def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_cluster, machines):
+    cluster = own_cluster
+    settings = ("--set", "worker.executors=" + json.dumps(EXECUTORS), "--set", "node.cost_per_hour=0.4")
+    made = json.loads(cluster.cli("token", "create", "join", "--command", "--uses", 1, "--json", *settings).stdout)
+    machine = machines().start(made["command"])
+    first = machine.ready()
+    work_id = cluster.add(work_type="echo")
+    eventually(lambda: cluster.item(work_id)["state"] == "COMPLETED", SLOW_S)
+    assert cluster.item(work_id)["result"]["python"] == str(machine.home / "bin" / "python3")
+
+    os.kill(first["pid"], signal.SIGKILL)
+    assert machine.ready(2)["node_id"] == first["node_id"]
+    assert "action=worker_stopped" in machine.stop()
+
+    cluster.revoke(made["token_id"])
+    assert machine.start(made["command"]).ready()["node_id"] == first["node_id"]
+    assert "installing" not in machine.errors()
+    again = subprocess.run(["sh", "-c", made["command"]], env=machine.environment, capture_output=True, timeout=SLOW_S)
+    assert again.returncode == 2 and b"already runs a worker" in again.stderr
+
+
+@pytest.mark.long
+def test_a_worker_follows_an_upgrade_and_ends_its_machine_when_the_cluster_is_lost(own_cluster, machines):
+    cluster, voter = own_cluster, own_cluster.nodes["n1"]
+    hold = {"hold": {"command": [sys.executable, "-c", "import time; time.sleep(900)"]}}
+    line = start_command(cluster.join_token(), {"worker.executors": hold}, lost_after_s=40, lost_command="echo > ended")
+    voter.kill()
+    machine = machines().start(line)
+    machine.says("no voter answers; trying again")
+    voter.start().wait_ready()
+    first = machine.ready()
+    (old,) = machine.releases()
+    work_id = cluster.add(work_type="hold")
+    eventually(lambda: cluster.item(work_id)["state"] == "RUNNING", SLOW_S)
+
+    voter.terminate()
+    change(cluster, "__init__.py", "IS_NEW = True")
+    voter.start().wait_ready()
+    machine.says("starts when the worker holds no item")
+    assert cluster.item(work_id)["state"] == "RUNNING"
+    cluster.post("n1", "/work/cancel", {"work_id": work_id}).ok()
+    assert machine.ready(2)["node_id"] == first["node_id"]
+    (new,) = machine.releases()
+    assert new != old and "IS_NEW" in next(new.glob("venv/lib/*/*/ringraft/__init__.py")).read_text()
+
+    voter.kill()
+    assert "the cluster is lost" in machine.ends_with(3)
+    assert (machine.home / "ended").exists()
+
+
+@pytest.mark.long
+def test_the_same_line_starts_after_the_authority_was_replaced(own_cluster, machines):
+    cluster, voter = own_cluster, own_cluster.nodes["n1"]
+    line = start_command(cluster.join_token())
+    machine = machines().start(line)
+    first = machine.ready()
+    new = cluster.vault.renew_authority(keep=cluster.vault.made.certificate)
+    for is_last in (False, True):
+        machine.stop()
+        voter.terminate()
+        if is_last:
+            cluster.vault.ca_file.write_bytes(new)
+            cluster.vault.issue("n1")
+        voter.start().wait_ready()
+        assert machine.start(line).ready()["node_id"] == first["node_id"]
+        (stored,) = machine.home.glob(".local/share/ringraft/*/data-*/join.json")
+        eventually(lambda stored=stored: new.decode() in json.loads(stored.read_text())["authorities"])
+
+
+@pytest.mark.long
+def test_a_signal_to_every_process_still_stops_the_worker_gracefully(cluster, machines):
+    machine = machines().start(start_command(cluster.join_token()))
+    worker = machine.ready()
+    (release,) = machine.releases()
+    subprocess.run([release / "venv/bin/python", "-I", "-c", "import pyspiel, cmaes"], check=True)
+    for pid in (worker["pid"], machine.process.pid):
+        os.kill(pid, signal.SIGTERM)
+    errors = machine.ends_with(0)
+    assert "action=worker_stopped" in errors and "end_at_once" not in errors
