@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.dotted import flat
 from ringraft.data.output import Point
 
 X_FIELDS: Final = ("step", "global_step", "iteration", "iter", "epoch")
@@ -45,7 +46,7 @@ def divergences(points: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]
     found: dict[str, dict[str, Any]] = {}
     counts = Counter[str]()
     for point in points:
-        for name, value in point.items():
+        for name, value in flat(point).items():
             if type(value) in (int, float):
                 counts[name] += 1
                 found.pop(name, None)
@@ -58,4 +59,5 @@ def divergences(points: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]
 
 def only(points: Sequence[Mapping[str, Any]], name: str) -> list[dict[str, Any]]:
     """The points of one metric, with nothing else but their step."""
-    return [{key: one[key] for key in (x_field(one), name) if key is not None} for one in points if name in one]
+    having = (point for point in map(flat, points) if name in point)
+    return [{key: point[key] for key in (x_field(point), name) if key is not None} for point in having]

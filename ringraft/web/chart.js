@@ -62,6 +62,14 @@ export function chart(spec) {
 
 const isListed = (series) => series.style !== "faint";
 
+/** A canvas drops a whole line if one of its points is very far outside. */
+function drawable(values, { isLog, fit }) {
+  if (isLog) return values.map((value) => (value > 0 ? value : null));
+  if (!fit) return values;
+  const reach = 1000 * Math.max(...fit.map(Math.abs), Number.MIN_VALUE);
+  return values.map((value) => (value === null ? null : Math.max(-reach, Math.min(reach, value))));
+}
+
 /** Ticks at powers of ten, and between them while there is room. */
 function logTicks(low, high, most) {
   const first = Math.floor(Math.log10(low));
@@ -122,8 +130,7 @@ class DataChart extends HTMLElement {
   #draw() {
     const spec = this.#spec;
     if (spec === null || this.clientWidth === 0) return;
-    const drawable = (values) => (spec.isLog ? values.map((value) => (value > 0 ? value : null)) : values);
-    const data = [spec.x, ...spec.series.map((series) => drawable(series.values))];
+    const data = [spec.x, ...spec.series.map((series) => drawable(series.values, spec))];
     const looks = spec.series.map((one) => [one.label, one.style, one.color, one.isDashed]);
     const wanted = {
       form: JSON.stringify([this.#color("text"), spec.xLabel, spec.isLog, spec.x.every(Number.isInteger), looks]),
@@ -152,7 +159,7 @@ class DataChart extends HTMLElement {
       space: this.#spec.xFormat ? 64 : 44,
     };
     const logarithmic = {
-      splits: (plot, _, low, high) => logTicks(low, high, Math.max(3, Math.floor(plot.height / 36))),
+      splits: (plot, _, low, high) => logTicks(low, high, Math.max(3, Math.floor(plot.height / 28))),
       filter: (_, ticks) => ticks,
     };
     const titled = { label: xLabel, labelFont: font, labelSize: 14 };

@@ -29,7 +29,8 @@ ending, size = config["ending"], config["size"]
 print("\\x1b[32mloading\\x1b[0m 10%\\rloading 100%", flush=True)
 with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as metrics:
     for step in range(1, 21):
-        print(json.dumps({"step": step, "loss": 2 / step, "accuracy": 1 - 1 / step}), file=metrics)
+        loss = 2 / step * config.get("scale", 1) if step < config.get("nan_from", 99) else float("nan")
+        print(json.dumps({"step": step, "loss": loss, "accuracy": 1 - 1 / step}), file=metrics)
 if ending == "wait":
     while not os.path.exists(gate):
         time.sleep(0.1)

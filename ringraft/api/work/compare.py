@@ -25,6 +25,7 @@ from ringraft.archive.row import item_of
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base import dotted
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Array, Boolean, Field, Integer, String
 from ringraft.base.timeslice import in_slices
@@ -197,7 +198,7 @@ def routes() -> list[Route]:
         "state": FILTERS["state"],
         "diverged": Field(Boolean(), "true: only the rows that diverged; false: only the others."),
         "sort": Field(
-            String(2 * fields.NAME_CHARS_MAX, 1),
+            String(2 * dotted.NAME_CHARS_MAX, 1),
             "A column for lowest first, or `-` and a column for highest first. Default: the best row first.",
         ),
         "limit": Field(Integer(1, ROWS_MAX), f"The page size. Default: {PAGE_DEFAULT}."),

@@ -6,6 +6,7 @@ Terminal plotting libraries bring global state and dependencies that a few curve
 from __future__ import annotations
 
 import math
+import statistics
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -18,6 +19,8 @@ BRAILLE: Final = 0x2800
 DOTS: Final = ((0x01, 0x02, 0x04, 0x40), (0x08, 0x10, 0x20, 0x80))
 """The bit of each dot of a cell, by column and row."""
 COLOURS: Final = ("cyan", "yellow", "green", "magenta", "blue", "default")
+BLOW_UP: Final = 3
+"""The y axis leaves out a diverged curve's values that are this many times its first and its median value."""
 CURVES_MAX: Final = 26
 """Each of several curves has a letter, so that they can be told apart without colours."""
 
@@ -39,12 +42,11 @@ def marker(number: int) -> Text:
 def text_plot(curves: Sequence[Curve], x_name: str, columns: int, *, is_log: bool = False) -> list[Text]:
     """The lines of a plot with labelled axes. Empty without points. With ``is_log``, every y must be positive.
 
-    A cross on the x axis marks where a curve diverged. Such a curve does not stretch the y axis of the others.
+    A cross on the x axis marks where a curve diverged. Its last steps may leave the plot at the top.
     """
     from rich.text import Text
 
-    sound = [curve for curve in curves if curve.points and curve.diverged_at is None] or curves
-    if not (ys := [y for curve in sound for _, y in curve.points]):
+    if not (ys := [y for curve in curves for y in _in_view(curve)]):
         return []
     crosses = [curve.diverged_at for curve in curves if curve.diverged_at is not None]
     xs = [x for curve in curves for x, _ in curve.points] + crosses
@@ -65,6 +67,15 @@ def text_plot(curves: Sequence[Curve], x_name: str, columns: int, *, is_log: boo
     first, last = f"{min(xs):.10g}", f"{max(xs):.10g}"
     x_labels = first + x_name.center(max(0, width - len(first) - len(last))) + last
     return [*lines, axis, Text(f"{'':{margin}}  {x_labels}")]
+
+
+def _in_view(curve: Curve) -> list[float]:
+    """The values that the y axis shows. A run's last steps before it diverges would flatten all the rest."""
+    ys = [y for _, y in curve.points]
+    if curve.diverged_at is None or not ys:
+        return ys
+    limit = BLOW_UP * max(abs(ys[0]), statistics.median_low(map(abs, ys)))
+    return [y for y in ys if abs(y) <= limit]
 
 
 def _cells(curves: Sequence[Sequence[tuple[int, int]]], width: int) -> list[list[Text | str | tuple[str, str]]]:

@@ -101,7 +101,7 @@ async def read(
     except ApiError as error:
         if error.code != "invalid_field":
             raise
-        raise CommandFailed(ExitCode.USAGE, str(error)) from None
+        raise CommandFailed(ExitCode.USAGE, error.detail) from None
 
 
 async def print_if_comparable(target: Target, found: Sequence[items.Item]) -> bool:

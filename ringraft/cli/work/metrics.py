@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.dotted import flat
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -132,14 +133,14 @@ def _number(value: Any) -> float | None:
 
 
 def _names(answers: Iterable[Mapping[str, Any]]) -> dict[str, None]:
-    points = (point for answer in answers for point in answer["items"])
+    points = (flat(point) for answer in answers for point in answer["items"])
     return dict.fromkeys(name for point in points for name, value in point.items() if _number(value) is not None)
 
 
 def _only(answer: dict[str, Any], names: Sequence[str]) -> dict[str, Any]:
     if not names:
         return answer
-    chosen = [point for point in answer["items"] if point.keys() & names]
+    chosen = [point for point in map(flat, answer["items"]) if point.keys() & names]
     kept = (answer["x"], *names)
     return answer | {"items": [{key: value for key, value in one.items() if key in kept} for one in chosen]}
 
@@ -148,7 +149,7 @@ def _print_points(answers: Answers, *, is_group: bool) -> None:
     if output_format() is OutputFormat.CSV:
         from ringraft.cli.support.spreadsheet import print_csv
 
-        points = [(work_id, point) for work_id, answer in answers.items() for point in answer["items"]]
+        points = [(work_id, flat(point)) for work_id, answer in answers.items() for point in answer["items"]]
         names = list(dict.fromkeys(name for _, point in points for name in point))
         print_csv(["work_id", *names], ([work_id, *map(point.get, names)] for work_id, point in points))
     elif len(answers) == 1 and not is_group:
@@ -195,7 +196,8 @@ def _plot(name: str, answers: Answers, *, is_log: bool) -> None:
 def _points(name: str, answer: Mapping[str, Any]) -> tuple[str, list[tuple[float, float]]]:
     """The name of the x axis, and the metric's points."""
     x = answer["x"] or ""
-    rows = [(point.get(x), value) for point in answer["items"] if (value := _number(point.get(name))) is not None]
+    points = map(flat, answer["items"])
+    rows = [(point.get(x), value) for point in points if (value := _number(point.get(name))) is not None]
     if all(type(at) in (int, float) for at, _ in rows):
         return x, rows
     return "point", [(number, value) for number, (_, value) in enumerate(rows, 1)]

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from ringraft.base import run_config, values
+from ringraft.base.dotted import NAME_CHARS_MAX, flat
 
 Cell = bool | int | float | str | None
 
@@ -18,7 +19,6 @@ NOT_FINITE: Final = {
 }  # fmt: skip
 """The API's spelling of each number that is not finite, by the ways in which programs print it."""
 TEXT_CHARS_MAX: Final = 500
-NAME_CHARS_MAX: Final = 200
 OPTION: Final = re.compile(r"--?([A-Za-z][\w.-]*)(?:=(.*))?", re.DOTALL)
 ASSIGNMENT: Final = re.compile(r"\+{0,2}([A-Za-z_][\w./-]*)=(.*)", re.DOTALL)
 """``lr=0.1``, or Hydra's ``+optimizer.lr=0.1``."""
@@ -28,7 +28,7 @@ def config_parameters(config: Mapping[Any, Any]) -> dict[str, Cell]:
     """The values of a config. A list is one value, as JSON."""
     return {
         name: value if value is None or isinstance(value, int | float) else _text(value)
-        for name, value in _flat(config).items()
+        for name, value in flat(config).items()
     }
 
 
@@ -41,7 +41,7 @@ def run_parameters(config: Mapping[str, Any]) -> dict[str, Cell]:
     variables = {name: text for name, text in config.get("env", {}).items() if not _is_template(text, own)}
     files = {name: config[name] for name in ("bundle", "setup", "inputs") if name in config}
     found = dict(own)
-    for more in (_arguments(tuple(config.get("command", ())), tuple(own)), variables, _flat(files)):
+    for more in (_arguments(tuple(config.get("command", ())), tuple(own)), variables, flat(files)):
         for name, text in more.items():
             found.setdefault(name, text)
     return {name[:NAME_CHARS_MAX]: _text(text) or None for name, text in found.items()}
@@ -77,7 +77,7 @@ def numbers(reported: Any) -> dict[str, Cell]:
     A result that is a single number is named ``result``.
     """
     found: dict[str, Cell] = {}
-    for name, value in (_flat(reported) if isinstance(reported, dict) else {"result": reported}).items():
+    for name, value in (flat(reported) if isinstance(reported, dict) else {"result": reported}).items():
         if isinstance(value, int | float):
             found[name] = value
         elif isinstance(value, str) and len(value) <= TEXT_CHARS_MAX:
@@ -91,16 +91,6 @@ def typed(text: str) -> Cell:
     if (number := values.number(text)) is not None:
         return number
     return {"true": True, "false": False}.get(text.lower(), text)
-
-
-def _flat(nested: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for key, value in nested.items():
-        if isinstance(value, dict):
-            found |= _flat(value, f"{prefix}{key}.")
-        else:
-            found[f"{prefix}{key}"[:NAME_CHARS_MAX]] = value
-    return found
 
 
 def _text(value: Any) -> str:

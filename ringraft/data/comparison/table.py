@@ -137,7 +137,7 @@ class Builder:
             del column.cells[len(table.work_ids) :]
         for column in parameters.values():
             yield from self._decode(column)
-        table.curves = [name for name in metrics if name not in X_FIELDS]
+        table.curves = [name for name, one in metrics.items() if name not in X_FIELDS and not _is_boolean(one)]
         for reported in (results, metrics):
             for name, column in list(reported.items()):
                 if (yield from _repeats(column, parameters.get(name))):
@@ -181,6 +181,10 @@ class Builder:
 
 def _same(first: Cell, second: Cell) -> bool:
     return first == second and (type(first) is bool) == (type(second) is bool)
+
+
+def _is_boolean(column: Column) -> bool:
+    return isinstance(next(value for value in column.cells if value is not None), bool)
 
 
 def _repeats(column: Column, parameter: Column | None) -> Generator[None, None, bool]:

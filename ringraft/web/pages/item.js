@@ -7,7 +7,7 @@ import { affected, applyToRows } from "../bulk.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
 import { bytes, cause, count, dateTime, duration, NONE, plural, someOf, words } from "../format.js";
-import { metricPlots } from "../metrics.js";
+import { metricPlots, scaleControls } from "../metrics.js";
 import "../output.js";
 import { session } from "../session.js";
 import {
@@ -69,7 +69,7 @@ export function view(data, { path: [, id], params }) {
     );
   }
   const { item, why, attempts, metrics, dependencies } = data;
-  const plots = metricPlots(metrics);
+  const plots = metricPlots(metrics, params);
   return [
     header(item),
     session.health.leader_id === null &&
@@ -83,7 +83,7 @@ export function view(data, { path: [, id], params }) {
         "div.stack",
         why && whyCard(why),
         outputCard(item, attempts, params),
-        plots && card("Metrics", { id: "metrics" }, plots),
+        plots && card("Metrics", { id: "metrics", aside: scaleControls(params) }, plots),
         attempts.length > 0 && attemptsCard(attempts),
       ),
       h(

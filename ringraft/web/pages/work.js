@@ -1,9 +1,11 @@
 // Work: live and finished items, with filters, search, and cancel and retry of a selection.
+// A group opens on its results.
 
 import { roleButton } from "../actions.js";
 import { href, hrefWith, pageNumber, setParams } from "../address.js";
 import { get } from "../api.js";
 import { affected, applyToRows } from "../bulk.js";
+import { bestLine, comparisonView, loadComparison } from "../comparison.js";
 import { h } from "../dom.js";
 import {
   cause,
@@ -56,7 +58,15 @@ const keyOf = (row) => (row.kind === "group" ? `group ${row.group}` : `item ${ro
 
 export const title = ({ params }) => params.group ?? "Work";
 
+/** A loop's items are of several kinds, and the results have no search. */
+function wantsResults(params) {
+  if (!params.group || params.view) return params.group && params.view === "results";
+  return !isLoopId(params.group) && !["q", "work_type", "node_id", "error", "span"].some((name) => params[name]);
+}
+
 export async function load({ params }) {
+  const comparison = wantsResults(params) && (await loadComparison(params));
+  if (comparison && (params.view || comparison.table.columns.length > 0)) return { comparison };
   const filters = Object.fromEntries(FILTERS.map((name) => [name, params[name]]));
   const search = {
     ...filters,
@@ -70,7 +80,8 @@ export async function load({ params }) {
   return { found, types: Object.keys(queue.by_type), plans: hasLoops ? await listPlans() : [] };
 }
 
-export function view({ found, types, plans }, { params }) {
+export function view({ comparison, found, types, plans }, { params }) {
+  if (comparison) return resultsView(comparison, params);
   const search = href("work", { ...params, page: null });
   if (search !== selectedIn) selection.clear();
   selectedIn = search;
@@ -79,14 +90,13 @@ export function view({ found, types, plans }, { params }) {
     found.searched_since &&
     `Items that finished before ${dateTime(found.searched_since)} are left out. Search for an exact id, or open a group.`;
   return [
-    heading("Work"),
-    workTabs("work"),
+    params.group ? groupHeading(params, found.by_state, "items") : [heading("Work"), workTabs("work")],
     filterBar(
       params,
       [...new Set([...types, ...found.items.flatMap((row) => row.work_types ?? row.work_type)])].sort(),
     ),
     stateChips(found.by_state, params),
-    params.group && groupSummary(params.group, found.by_state),
+    params.group && stateBar(found.by_state),
     card(
       null,
       { id: "items", flush: true },
@@ -95,6 +105,29 @@ export function view({ found, types, plans }, { params }) {
     ),
     cut && h("p.muted", cut),
     selection.size > 0 && selectionBar(),
+  ];
+}
+
+function resultsView(comparison, params) {
+  const { by_state: byState, diverged } = comparison.table;
+  return [
+    groupHeading(params, byState, "results"),
+    h("div.split", bestLine(comparison, params), stateChips(byState, params, diverged)),
+    comparisonView(comparison, params),
+  ];
+}
+
+function groupHeading({ group }, byState, current) {
+  const rows = [{ kind: "group", group, by_state: byState }];
+  const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
+  const tab = (view) => [words(view), href("work", { group, view }), view === current];
+  return [
+    h(
+      "div",
+      { id: "group" },
+      heading([muted(isLoopId(group) ? "Training loop" : "Group"), group], isLoopId(group) ? loopLink(group) : buttons),
+    ),
+    choices("tabs", "Pages about the group", ["results", "items"].map(tab)),
   ];
 }
 
@@ -123,26 +156,19 @@ function filterBar(params, types) {
   );
 }
 
-function stateChips(byState, params) {
+function stateChips(byState, params, diverged = 0) {
+  const only = (state) => hrefWith({ state, diverged: null });
+  const divergedChip = [h("i.dot.amber"), "Diverged ", h("b", count(diverged))];
   const states = Object.keys(STATE_COLORS).filter((state) => byState[state] || state === params.state);
   return choices("chips", "Filter by state", [
-    [["All ", h("b", count(sum(Object.values(byState))))], hrefWith({ state: null }), !params.state],
+    [["All ", h("b", count(sum(Object.values(byState))))], only(null), !params.state && !params.diverged],
     ...states.map((state) => [
       [h("i.dot", { class: STATE_COLORS[state] }), `${words(state)} `, h("b", count(byState[state] ?? 0))],
-      hrefWith({ state }),
+      only(state),
       state === params.state,
     ]),
+    ...(diverged > 0 ? [[divergedChip, hrefWith({ state: null, diverged: 1 }), Boolean(params.diverged)]] : []),
   ]);
-}
-
-function groupSummary(group, byState) {
-  const rows = [{ kind: "group", group, by_state: byState }];
-  const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
-  return card(
-    `${isLoopId(group) ? "Training loop" : "Group"} ${group}`,
-    { id: "group", aside: isLoopId(group) ? loopLink(group) : buttons },
-    h("div.progress", stateBar(byState), muted(describeStates(byState))),
-  );
 }
 
 function verbButton(verb, rows, text) {

@@ -1,0 +1,21 @@
+"""Dotted names for nested values: ``{"val": {"loss": 1}}`` has ``val.loss``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+NAME_CHARS_MAX: Final = 200
+"""A longer name is cut. Otherwise a long key above many values would multiply their size."""
+
+
+def flat(nested: Mapping[Any, Any], prefix: str = "") -> dict[str, Any]:
+    """The values that are no mappings, by their dotted names."""
+    found: dict[str, Any] = {}
+    for key, value in nested.items():
+        name = f"{prefix}{key}"[:NAME_CHARS_MAX]
+        if isinstance(value, dict):
+            found |= flat(value, f"{name}.")
+        else:
+            found[name] = value
+    return found
