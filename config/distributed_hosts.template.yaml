@@ -42,9 +42,10 @@ nodes:
     provider: vast
     gpu: RTX_5090
     labels: {region: eu}
+    # settings: {worker: {allow_code: true}}   # settings of this machine alone
 
 # By default voters run no work items. If you have no other machines, give them both roles:
 # node: {roles: [voter, worker]}
-# Any setting of config/defaults.yaml may go here too. A node that other machines connect to needs the cluster secret:
+# Any setting of config/defaults.yaml may go here too, for all machines. A node that you start by hand needs:
 # node: {bind: "0.0.0.0:8770"}
 # auth: {secret_file: /etc/ringraft/secret}

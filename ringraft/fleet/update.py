@@ -141,7 +141,8 @@ class Update:
         if seen["current"] != target and target not in seen["command_versions"]:
             seen = {**seen, "command_versions": (await probe(self.pool, host))["command_versions"]}
         self._probed[host.name] = seen
-        if not is_current and not self.options.skips(host):
+        has_started_so = runs and set(changes) <= {"secret"}
+        if not has_started_so and not self.options.skips(host):
             await self._check_start(host, target, seen)
         facts = {"from": seen["current"], "to": target, "is_current": is_current, "needs_restart_for": changes}
         detail = f"already runs {target}" if is_current else restart_notice(changes) if changes else f"has {target}"

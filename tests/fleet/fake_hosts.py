@@ -129,6 +129,7 @@ class FakeRemote:
     def on_configure(self, files: dict[str, str], unit: str | None, dry: bool) -> dict[str, Any]:
         earlier, authority = self.fleet.settings[self.name], self.fleet.authorities.get(self.name)
         wanted = files.get("node.yaml", earlier)
+        held = self.fleet.secrets.get(self.name)
         if not dry:
             self.fleet.settings[self.name] = wanted
             if files.get("ca.pem", authority) is not None:
@@ -137,6 +138,7 @@ class FakeRemote:
                 self.fleet.authorities.pop(self.name, None)
             self.fleet.secrets |= {self.name: files["secret"].strip()} if "secret" in files else {}
         changed = ["node.yaml"] if wanted != earlier else []
+        changed += ["secret"] if "secret" in files and files["secret"].strip() != held else []
         return {"changed": changed, "earlier": {"node.yaml": earlier, "ca.pem": authority}}
 
     def on_settings(self) -> dict[str, Any]:

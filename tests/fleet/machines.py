@@ -22,7 +22,7 @@ import ringraft
 
 ROOT = Path(__file__).parents[2]
 SSHD = shutil.which("sshd") or "/usr/sbin/sshd"
-RUN_S = 170.0
+RUN_S = 600.0
 DEPENDENCIES = "fleet_test_dependencies"
 
 
@@ -144,7 +144,7 @@ class Machines:
 
     def environment(self) -> dict[str, str]:
         """Return the environment without the ringraft settings and SSH configuration of the current user."""
-        ours = ("RINGR", "P2P_", "SSH_")
+        ours = ("RINGR", "P2P_", "SSH_", "XDG_")
         kept = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
         return {**kept, "HOME": str(self.directory), "PYTHONPATH": str(ROOT), "COLUMNS": "100"}
 
@@ -155,8 +155,15 @@ class Machines:
         common += ["--prefix", str(self.prefix), "--python", self.python, "--user", "root"]
         return self.as_operator(sys.executable, "-m", "ringraft", "fleet", verb, *common, *rest)
 
-    def write_hosts(self, voters: Sequence[str], settings: Mapping[str, Any] | None = None) -> None:
+    def ringraft(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Run any ``ringraft`` command as the operator."""
+        return self.as_operator(sys.executable, "-m", "ringraft", *words)
+
+    def write_hosts(self, voters: Sequence[str], settings: Mapping[str, Any] | None = None, **own: Any) -> None:
+        """Write the host list. ``own`` has the settings of single hosts by name."""
         nodes = {name: {"host": self.address(name), "port": 22, "key_file": str(self.key)} for name in self.names}
+        for name, values in own.items():
+            nodes[name]["settings"] = values
         content = {"voters": list(voters), "nodes": nodes, **(settings or {})}
         (self.directory / "hosts.yaml").write_text(yaml.safe_dump(content, sort_keys=False))
 
@@ -168,6 +175,10 @@ class Machines:
         except (OSError, ValueError):
             return None
         return str(noted["release"])
+
+    def pids(self) -> dict[str, int]:
+        """Return the pid with which each machine's node was last started."""
+        return {name: json.loads((self.disk(name) / "node.pid").read_text())["pid"] for name in self.names}
 
     def cut(self, name: str) -> None:
         """Take a machine's network link down, so that connections to it time out."""

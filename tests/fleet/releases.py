@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
-from tests.fleet.machines import Machines, make_locks
+from tests.fleet.machines import ROOT, Machines, make_locks
 
 BROKEN = {"ringraft/node/run.py": "\nraise RuntimeError('this release is broken')\n"}
 
@@ -26,3 +29,27 @@ def prepare(machines: Machines) -> Machines:
     (machines.directory / "secret").write_text("s" * 40 + "\n")
     make_locks(machines.directory)
     return machines
+
+
+def succeeds(completed: subprocess.CompletedProcess[str]) -> subprocess.CompletedProcess[str]:
+    assert completed.returncode == 0, f"{completed.args}\n{completed.stdout}\n{completed.stderr}"
+    return completed
+
+
+@contextmanager
+def writing(machines: Machines, voters: Sequence[str], token_file: str) -> Iterator[dict[str, Any]]:
+    """Add items at a steady rate meanwhile, and check that no write failed or was lost. Yields the counts."""
+    addresses = ",".join(f"{machines.address(name)}:8770" for name in voters)
+    script = str(ROOT / "tests" / "fleet" / "load.py")
+    load = machines.operator_starts(sys.executable, script, addresses, token_file, "tls/ca.pem")
+    wrote: dict[str, Any] = {}
+    try:
+        yield wrote
+        wrote |= json.loads(load.communicate("", timeout=60)[0])
+    finally:
+        if load.poll() is None:
+            load.kill()
+            load.communicate()
+    print(wrote)
+    assert wrote["failures"] == []
+    assert wrote["kept"] == wrote["acknowledged"] > 100

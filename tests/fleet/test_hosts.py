@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.config import ConfigError, load_settings
+from ringraft.fleet.drift import Equipment, changed_settings, settings_files
 from ringraft.fleet.hosts import cluster_file, node_file, read_cluster
 
 ROOT = Path(__file__).parents[2]
@@ -127,3 +128,96 @@ def test_an_unknown_host_error_suggests_the_nearest_name() -> None:
     assert len(cluster.choose([])) == 4
     with pytest.raises(ConfigError, match=r"runpod-h10.*runpod-h100"):
         cluster.choose(["runpod-h10"])
+
+
+def listed(own: str, shared: str = "") -> str:
+    return f"voters: [a]\nnodes:\n  a: {{host: 127.0.0.1}}\n  b: {{host: 127.0.0.2, {own}}}\n{shared}\n"
+
+
+@pytest.mark.parametrize("is_deployed", [True, False])
+@pytest.mark.parametrize("own", ["{worker: {slots: 02}}", "{worker.slots: '2', x-why: small}"])
+def test_a_hosts_own_settings_override_the_shared_ones_there_alone(tmp_path, own, is_deployed):
+    path = write(tmp_path, listed(f"settings: {own}", "worker: {slots: 8, lease_s: 50}"))
+    cluster = read_cluster(path)
+    for host, slots in zip(cluster.hosts, (8, 2), strict=True):
+        files = [path]
+        if is_deployed:
+            texts = settings_files(cluster, host, "/opt", Equipment(False, False, False, False))
+            files = [tmp_path / name for name in texts]
+            for file in files:
+                file.write_text(texts[file.name])
+        worker = load_settings({"node.node_id": host.name}, env={}, files=files).worker
+        assert (worker.slots, worker.lease_s) == (slots, 50)
+
+
+@pytest.mark.parametrize(
+    ("own", "message"),
+    [
+        ("[a]", "settings must be a map"),
+        ("{worker: true}", "worker must be a map of settings"),
+        ("{worker: {alow_code: true}}", "worker.alow_code is unknown (did you mean worker.allow_code?)"),
+        ("{allow_code: true}", "(did you mean worker.allow_code?)"),
+        ("{workr: {slots: 1}}", "(did you mean worker?)"),
+        ("{worker: {slots: many}}", "worker.slots must be an integer"),
+        ("{worker: {slots: 1}, worker.slots: 2}", "worker.slots is set twice"),
+        ("{queue: {items_max: 5}}", "must be the same on all nodes"),
+        ("{auth: {secret: s3cr3t}}", "does not belong in a host list"),
+        ("{node: {port: 9}}", "use the entry's api_port"),
+    ],
+)
+def test_invalid_settings_of_a_host_are_refused_with_the_host_and_the_key(tmp_path, own, message):
+    with pytest.raises(ConfigError, match="entry b") as refused:
+        read_cluster(write(tmp_path, listed(f"settings: {own}")))
+    assert message in str(refused.value) and "s3cr3t" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("own", "shared", "message"),
+    [
+        ("worker: {slots: 1}", "", "are written as settings: {worker:"),
+        ("port: 22", "worker: {slot: 1}", "did you mean worker.slots?"),
+        ("port: 22", "node: {data_dir: /mnt}", "node.data_dir has no effect"),
+    ],
+)
+def test_a_setting_that_would_not_apply_is_warned_of(tmp_path, own, shared, message):
+    (warning,) = read_cluster(write(tmp_path, listed(own, shared))).warnings
+    assert message in warning
+
+
+@pytest.mark.parametrize(
+    ("own", "shared", "exposed"),
+    [
+        ("{}", "worker: {allow_code: true}", ""),
+        ("{}", "worker: {allow_code: yes}\nnode: {roles: [voter, worker]}", "a"),
+        ("{}", "worker: {allow_code: true, user: jobs}\nnode: {roles: [voter, worker]}", ""),
+        ("{worker: {allow_code: true}}", "node: {roles: [voter, worker]}", ""),
+        ("{worker: {allow_code: true}}", "membership: {mode: swim}", "b"),
+        ("{worker: {user: null}}", "membership: {mode: swim}\nworker: {allow_code: true, user: jobs}", "b"),
+    ],
+)
+def test_the_hosts_on_which_shipped_code_reads_the_secret_are_known(tmp_path, own, shared, exposed):
+    cluster = read_cluster(write(tmp_path, listed(f"settings: {own}", shared)))
+    assert "".join(host.name for host in cluster.hosts if cluster.code_reads_secret(host)) == exposed
+
+
+@pytest.mark.parametrize(
+    ("after", "join", "changes"),
+    [
+        (listed("port: 2222", "  c: {host: 127.0.0.3}"), [], []),
+        (listed("port: 22", "queue: {items_max: 5}"), [], []),
+        (listed("port: 22"), ["127.0.0.9:8770"], []),
+        (
+            listed("port: 22", "node: {roles: [voter, worker]}\ngossip: {fanout: 2}"),
+            [],
+            ["gossip.fanout", "node.roles"],
+        ),
+        (listed("port: 22").replace("127.0.0.1", "127.0.0.1, cpus: 4"), [], ["nodes.a.cpus"]),
+    ],
+    ids=["other hosts", "a limit in the log", "how it joined", "settings", "its entry"],
+)
+def test_only_what_a_node_reads_at_its_start_calls_for_a_restart(tmp_path, after, join, changes):
+    def files(text, join):
+        cluster = read_cluster(write(tmp_path, text))
+        return settings_files(cluster, cluster.hosts[0], "/opt", Equipment(False, True, True, False), join)
+
+    assert changed_settings("a", files(listed("port: 22"), join), files(after, [])) == changes

@@ -255,3 +255,34 @@ def test_ask_sends_the_first_secret_during_a_rotation(host: Host, tmp_path: Path
         )  # fmt: skip
     assert answer["body"] == {"node_id": "n1"}
     assert node.credentials == {"Bearer in-use"}
+
+
+def test_the_files_that_a_running_node_has_loaded_are_remembered_until_it_restarts(host: Host) -> None:
+    host.release("a")
+    host.ok("switch", release="a")
+    host.ok("configure", files={"node.yaml": "first", "secret": "old"}, unit=None, dry=False)
+    host.ok("start")
+    (host.prefix / "loaded.json").unlink()  # as if systemd or an older release had started it
+    for text in ("second", "third"):
+        host.ok("configure", files={"node.yaml": text, "secret": "old\nnew"}, unit=None, dry=False)
+    found = host.ok("settings")
+    assert (found["loaded"]["node.yaml"], found["written"]["node.yaml"], found["replaced"]) == (
+        "first",
+        "third",
+        ["secret"],
+    )
+    host.ok("stop", wait_s=5)
+    host.ok("start")
+    found = host.ok("settings")
+    assert (found["loaded"], found["replaced"]) == (found["written"], [])
+
+
+@pytest.mark.parametrize(("has_unit", "etc"), [(False, 0o700), (True, 0o755)])
+def test_an_opened_prefix_shows_others_the_releases_and_no_secret(host: Host, has_unit: bool, etc: int) -> None:
+    host.release("a")
+    host.ok("configure", files={"secret": "s"}, unit=None, dry=False)
+    subprocess.run(["chmod", "-R", "go-rwx", str(host.prefix.parent)], check=True)
+    assert str(host.prefix.parent) in host.ok("open_prefix", user="nobody", has_unit=has_unit)["closed"]
+    expected = {".": 0o711, "etc": etc, "etc/secret": 0o600, "logs": 0o700, "incoming": 0o700, "releases/a": 0o755}
+    expected |= {"releases/a/venv/bin/python": 0o755, "releases/a/release.json": 0o644}
+    assert {name: (host.prefix / name).stat().st_mode & 0o777 for name in expected} == expected

@@ -20,7 +20,7 @@ import pytest
 import ringraft
 from tests.docs.pages import listed
 from tests.fleet.machines import ROOT, Machines, make_wheel, missing
-from tests.fleet.releases import BROKEN, outcome, prepare, release_options
+from tests.fleet.releases import BROKEN, outcome, prepare, release_options, succeeds, writing
 
 WHY_NOT = missing()
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
@@ -43,8 +43,9 @@ def test_a_broken_release_is_rolled_back_and_a_lost_machine_restored(alone: Mach
     """Uses one machine for speed: deploy, fail an update, and then restore the machine from a backup."""
     alone.write_hosts(["n1"])
     options = release_options(alone)
-    completed = alone.fleet("deploy", "--wheel", str(make_wheel(alone.directory, "7.0.0")), *options, "--json")
-    assert completed.returncode == 0, completed
+    (alone.directory / "secret").unlink()
+    succeeds(alone.fleet("deploy", "--wheel", str(make_wheel(alone.directory, "7.0.0")), *options[:4]))
+    assert json.loads(succeeds(alone.ringraft("status", "--json")).stdout), "the secret is made and the context saved"
     first = alone.running("n1")
     assert first is not None and first.startswith("7.0.0-")
     (secret,) = [path for path in (alone.disk("n1") / "etc").iterdir() if path.name == "secret"]
@@ -113,15 +114,7 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_is_rolled_back(four: Mac
     before = {name: four.running(name) for name in four.names}
     assert len(set(before.values())) == 1
     assert (four.disk("w1") / "etc" / "secret").read_text().startswith("rrt_"), "only voters get the cluster secret"
-    addresses = ",".join(f"{four.address(name)}:8770" for name in voters)
-    load = four.operator_starts(
-        sys.executable,
-        str(ROOT / "tests" / "fleet" / "load.py"),
-        addresses,
-        str(four.directory / "secret"),
-        str(four.directory / "tls" / "ca.pem"),
-    )
-    try:
+    with writing(four, voters, "secret"):
         completed = four.fleet("update", "--wheel", str(make_wheel(four.directory, "7.0.1")), *options, "--json", "-v")
         assert completed.returncode == 0, completed
         after = {name: str(four.running(name)) for name in four.names}
@@ -151,16 +144,6 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_is_rolled_back(four: Mac
         completed = four.fleet("rollback", "--json")
         assert completed.returncode == 0, completed
         assert {name: four.running(name) for name in four.names} == before
-        written, _ = load.communicate("", timeout=60)
-    finally:
-        if load.poll() is None:
-            load.kill()
-            load.communicate()
-    wrote = json.loads(written)
-    print(wrote)
-    assert wrote["failures"] == []
-    assert wrote["acknowledged"] > 100
-    assert wrote["kept"] == wrote["acknowledged"]
 
 
 @pytest.mark.long
@@ -239,6 +222,7 @@ def checkout(tmp_path: Path) -> Iterator[Machines]:
             copy(ROOT / name, tmp_path / name)
         (tmp_path / "locks").rename(tmp_path / "requirements")
         (tmp_path / ".ssh").mkdir()
+        (tmp_path / "secret").unlink()
         with closing(sqlite3.connect(tmp_path / "work_queue.db")) as queue:
             queue.execute("CREATE TABLE work_items (work_id, work_type, status, config, created_at)")
             queue.execute("INSERT INTO work_items VALUES ('a1b2c3d4', 'selfplay', 'pending', '{}', 1.0)")
@@ -250,13 +234,15 @@ def checkout(tmp_path: Path) -> Iterator[Machines]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1500)
 def test_every_documented_fleet_command_works(checkout: Machines) -> None:
     """The commands run as documented, except for ``--wheels`` (no network) and the use of this test's interpreter."""
     expected = {
         "ringraft fleet check --issues-only": "leader n",
         "ringraft fleet check": "the hosts file matches the cluster",
-        "ringraft fleet deploy --secret-file secret": "3 of 3 succeeded",
+        "ringraft fleet deploy": "Saved the context fleet",
+        "ringraft status": "leader n",
+        "ringraft fleet rotate-secret": "3 of 3 succeeded",
         "ringraft fleet update": "3 of 3 succeeded",
         "ringraft fleet rollback": "3 of 3 succeeded",
         "ringraft fleet start --restart": "3 of 3 succeeded",
@@ -273,21 +259,14 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_secure_cluster_on_three_hosts_in_five_commands(checkout: Machines) -> None:
-    """Runs the first five commands of ``docs/secure.md``, given a host list and a known-hosts file."""
+def test_a_secure_cluster_on_three_hosts_in_one_command(checkout: Machines) -> None:
+    """Runs the first two commands of ``docs/secure.md``, given a host list and a known-hosts file."""
     directory = checkout.directory
     checkout.write_hosts(["n1", "n2", "n3"])
     os.replace(directory / "hosts.yaml", directory / "config" / "distributed_hosts.yaml")
     shutil.copy(checkout.known_hosts, directory / ".ssh" / "known_hosts")
-    (directory / "secret").unlink()
-    authority, secret, deploy, export, status = listed("docs/secure.md")[:5]
-    program = f"{sys.executable} -m ringraft"
-    for line in (authority, secret, deploy, f"{export.replace('10.0.0.', '10.77.0.')}; {status}"):
-        if line == deploy:
-            completed = run_documented(checkout, line)
-        else:
-            completed = checkout.as_operator("sh", "-c", re.sub(r"\bringraft (?=tls|status)", f"{program} ", line))
-        assert completed.returncode == 0, (line, completed.stdout, completed.stderr)
+    for line in listed("docs/secure.md")[:2]:
+        completed = succeeds(run_documented(checkout, line))
     assert re.search(r"^n3 +(leader|follower)", completed.stdout, re.MULTILINE), completed.stdout
     keys = {(checkout.disk(name) / "etc" / "node.pem").read_text() for name in checkout.names}
     assert len(keys) == 3
@@ -304,9 +283,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
     if line.startswith("ssh-keyscan"):
         lines = [line.replace("198.51.100.10", machines.address(name)) for name in machines.names]
         line = "; ".join(lines)
-    if line.startswith("ringraft import"):
-        addresses = ",".join(f"{machines.address(name)}:8770" for name in machines.names)
-        line = f"{line} --addr {addresses} --token-file secret --ca-file tls/ca.pem"
+    if line.startswith(("ringraft import", "ringraft status")):
         return machines.as_operator(sys.executable, "-m", *shlex.split(line))
     if line.startswith("ringraft fleet"):
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]

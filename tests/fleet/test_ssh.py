@@ -53,6 +53,7 @@ def test_each_host_reports_its_own_kind_of_failure(machines: Machines) -> None:
     assert kinds(completed) == {"ok": None, "silent": "timeout", "other": "host_key", "full": None}
     by_name = {host["node_id"]: host for host in json.loads(completed.stdout)["hosts"]}
     assert "ssh-keyscan -p 22 10.77.0.3 >>" in by_name["other"]["detail"]
+    assert "has CHANGED" in by_name["other"]["detail"] and "remedy" not in by_name["other"]
     assert by_name["other"]["advice"] == "CHECK KEY"
     assert by_name["silent"]["took_s"] < 6
     assert by_name["ok"]["advice"] == "DEPLOY"
@@ -63,6 +64,7 @@ def test_each_host_reports_its_own_kind_of_failure(machines: Machines) -> None:
 def test_login_is_refused_without_a_known_hosts_file(machines: Machines) -> None:
     completed = machines.fleet("status", "--json", "--nodes", "ok", "--known-hosts", str(machines.directory / "none"))
     assert kinds(completed) == {"ok": "host_key"}
+    assert "the host key is unknown (" in completed.stdout and "  ssh-keyscan -p 22 10.77.0.1 >>" in completed.stderr
 
 
 @needs_machines

@@ -66,3 +66,9 @@ def test_a_workers_unit_waits_for_the_longest_grace_period_and_the_checkpoint() 
     stop_s = int(text.partition("TimeoutStopSec=")[2].split()[0])
     assert not Checker(GRACE_S).accepts(stop_s - SAVE_S_MAX - REPORT_S_MAX)
     assert stop_s < SYSTEMCTL_STOP_S
+
+
+def test_a_unit_for_worker_user_keeps_only_the_rights_to_switch_users() -> None:
+    lines = unit_text("/opt/ringraft", only_votes=False, has_secret=True, switches_user=True).splitlines()
+    (kept,) = [line.partition("=")[2].split() for line in lines if line.startswith("CapabilityBoundingSet=")]
+    assert "DynamicUser=yes" not in lines and {"CAP_SETUID", "CAP_SETGID"} <= set(kept) and "CAP_SYS_ADMIN" not in kept

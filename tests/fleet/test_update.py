@@ -14,6 +14,9 @@ from ringraft.fleet.deploy import Deployment, deploy
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
+from ringraft.fleet.rotation import remaining_steps, rotate
+from ringraft.fleet.update import UpdateOptions
+from ringraft.fleet.way_back import version_step
 from tests.fleet.fake_hosts import NEW, OLD, FakeFleet, FakeRemote
 
 
@@ -273,3 +276,57 @@ async def test_the_secret_goes_to_voters_and_a_token_of_its_own_to_each_worker(f
     again = await run({})
     assert {name for name in first if again[name] != first[name]} == {"w2"}, "a revoked token is replaced"
     assert set((await run({"membership.mode": "swim"})).values()) == {"the-secret"}, "swim mode needs it on all nodes"
+
+
+async def test_a_written_setting_is_named_by_deploy_and_applied_by_update(fleet: FakeFleet) -> None:
+    await fleet.update()
+    fleet.done.clear()
+    fleet.hosts = tuple(
+        dataclasses.replace(host, settings={"worker.slots": 2}) if host.name == "w2" else host for host in fleet.hosts
+    )
+    async with fleet.pool() as pool:
+        results = await deploy(pool, fleet.hosts, Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0))
+    stale = {result.name: result.detail for result in results if result.facts["needs_restart_for"]}
+    assert stale == {"w2": "needs a restart to apply worker.slots; ringraft fleet update does it"}
+    assert (await fleet.update())["w2"].detail == f"runs {NEW}, restarted to apply worker.slots"
+    assert fleet.restarts == ["w2"]
+
+
+@pytest.mark.parametrize("cause", ["command version", "settings"])
+async def test_a_rollback_that_cannot_work_stops_no_node(fleet: FakeFleet, cause: str) -> None:
+    fleet.command_versions[NEW] = 2 if cause == "command version" else 1
+    await fleet.update()
+    fleet.done.clear()
+    fleet.refuses_settings = {OLD} if cause == "settings" else set()
+    results = await fleet.update(release=None)
+    assert (results["n1"].kind, cause in results["n1"].detail, fleet.restarts) == ("cannot_start", True, [])
+
+
+async def test_voters_go_back_until_the_last_one_is_updated(fleet: FakeFleet) -> None:
+    fleet.command_versions[NEW] = 2
+    fleet.unhealthy = {("n3", NEW)}
+    assert "rolled back to" in (await fleet.update())["n3"].detail
+    async with fleet.pool() as pool:
+        voters = fleet.hosts[:3]
+        assert await version_step(pool, voters, voters[1:], 2) == []
+        assert "rises from 1 to 2" in (await version_step(pool, voters, voters, 2))[0]
+    fleet.unhealthy = {("n1", NEW)}
+    assert "not rolled back, because" in (await fleet.update())["n1"].detail
+    assert fleet.running["n1"] == NEW
+
+
+async def test_a_rotation_that_stops_half_way_goes_on_from_its_step(fleet: FakeFleet) -> None:
+    await fleet.update()
+    fleet.secrets = dict.fromkeys(("n1", "n2", "n3"), "old")
+    file = ["old"]
+
+    def begin(lines: tuple[str, ...]) -> None:
+        if lines == ("new", "old") != tuple(file):
+            fleet.once[("n3", "start")] = Kind.FAILED
+        file[:] = lines
+
+    for expected in (False, True):
+        async with fleet.pool() as pool:
+            plan, options = Deployment(Cluster(fleet.hosts, {}, ()), None, None, 1.0), UpdateOptions(settle_s=0.0)
+            assert (await rotate(pool, plan, options, "me", remaining_steps(file, "new"), begin))[1] is expected
+    assert (file, {fleet.secrets[name] for name in ("n1", "n2", "n3")}) == (["new"], {"new"})

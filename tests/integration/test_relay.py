@@ -180,6 +180,11 @@ def test_relay_status_lists_a_voters_connections(with_workers: Cluster) -> None:
         [*command, "--json"], env=environment, capture_output=True, text=True, timeout=30, check=True
     )
     assert json.loads(as_json.stdout)["node_id"] == at
+    other = with_workers.nodes[next(name for name in VOTERS if name != at)].url
+    done = subprocess.run(
+        [*command[:-1], other], env=environment, capture_output=True, text=True, timeout=30, check=True
+    )
+    assert ["w1", at] in [line.split()[:2] for line in done.stdout.splitlines()]
 
 
 def test_a_worker_reconnects_to_another_voter_when_its_relay_dies(with_workers: Cluster) -> None:

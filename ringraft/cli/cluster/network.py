@@ -1,8 +1,8 @@
-"""``ringraft gossip | swim | relay``: shows which peers one node knows, and how that node is reached."""
+"""``ringraft gossip | swim | relay``: shows which peers one node knows, and how nodes are reached."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +12,12 @@ from ringraft.cli.support.output import echo_err, format_duration, print_json
 from ringraft.cli.support.request import Rows, get_command
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+VOTER_S = 3.0
+"""How long ``relay status`` waits for each voter."""
 
 
 def _named(model: dict[str, Any]) -> str:
@@ -70,27 +76,56 @@ def relay() -> None:
 @cluster_command
 @watchable
 async def status(target: Target) -> int:
-    """Show how a node is reached, and the nodes it relays for.
+    """Show which voter relays for which node.
+
+    A worker's address shows only how that worker is reached.
 
     \b
     Examples:
-      ringraft relay status --addr 127.0.0.1:8771
+      ringraft relay status
     """
     async with target.client() as client:
         found = await client.get("/relay/status")
+        voters = await _of_all_voters(client, found) if found["is_holder"] else []
     if target.as_json:
-        print_json(found)
+        print_json({**found, "voters": voters})
         return ExitCode.OK
     own = found["own"]
     through = f" through {own['holder']}" if own["holder"] else ""
     fault = f" ({own['last_fault']})" if own["last_fault"] else ""
     echo_err(f"{found['node_id']} is reached: {own['reachable_via']}{through}{fault}")
-    if found["is_holder"]:
-        echo_err(f"this voter relays requests to {len(found['holds'])} of at most {found['connections_max']} nodes")
-        rows = [
-            (row["node_id"], row["incarnation"], format_duration(row["age_s"]), row["requests"], row["under_way"])
-            for row in found["holds"]
-        ]
-        if rows:
-            print_table(("NODE", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), rows)
+    for voter in voters:
+        if voter["error"] is None:
+            held = f"{len(voter['holds'])} of at most {voter['connections_max']}"
+            echo_err(f"{voter['node_id']} relays requests to {held} nodes")
+        else:
+            echo_err(
+                f"{voter['node_id']} did not answer, so the nodes that it relays for are missing: {voter['error']}"
+            )
+    rows = [
+        (row["node_id"], voter["node_id"], row["incarnation"], format_duration(row["age_s"]), row["requests"],
+         row["under_way"])
+        for voter in voters
+        for row in voter["holds"]
+    ]  # fmt: skip
+    if rows:
+        print_table(("NODE", "THROUGH", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), sorted(rows))
     return ExitCode.OK
+
+
+async def _of_all_voters(client: Client, asked: dict[str, Any]) -> list[dict[str, Any]]:
+    """Each voter's relay connections. The others are reached through the one that was ``asked``."""
+    import asyncio
+
+    from ringraft.client import ClientError
+
+    async def of(node_id: str) -> dict[str, Any]:
+        try:
+            path = f"/relay/to/{node_id}/relay/status"
+            found = asked if node_id == asked["node_id"] else await client.get(path, deadline_s=VOTER_S)
+        except ClientError as error:
+            return {"node_id": node_id, "holds": [], "connections_max": None, "error": str(error)}
+        return {"node_id": node_id, "holds": found["holds"], "connections_max": found["connections_max"], "error": None}
+
+    names = {asked["node_id"], *(row["node_id"] for row in (await client.get("/status"))["voters"])}
+    return list(await asyncio.gather(*map(of, sorted(names))))

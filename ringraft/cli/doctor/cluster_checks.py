@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import re
 import statistics
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,11 +14,13 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
-from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS
+from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS, exposure_finding
 from ringraft.cli.files.check import file_problems
 from ringraft.cli.support.output import plural
 from ringraft.cli.support.reasons import readable
 from ringraft.client import ApiError, Client, ClientError
+from ringraft.client.cluster import UNTRUSTED
+from ringraft.settings.exposure import REPORT_KEY
 
 REQUEST_TIMEOUT_S = 3.0
 SKEW_MAX_S = 1.0
@@ -82,6 +85,8 @@ async def cluster_findings(client: Client) -> list[Finding]:
         work = await client.get("/work/status", params={"consistency": "stale"}, deadline_s=REQUEST_TIMEOUT_S)
     except ClientError as error:
         found += _ports(asked)
+        if UNTRUSTED in str(error) and any(one.check == "certificate" for one in found):
+            return found
         fix = "start a node, or pass --addr HOST:PORT of a running one"
         if isinstance(error, ApiError) and error.status in (401, 403):
             fix = "pass a token with read access: --token-file FILE"
@@ -97,7 +102,8 @@ async def cluster_findings(client: Client) -> list[Finding]:
         if peer["addresses"] and peer["state"] != "left" and peer["addresses"][0] not in known
     ]
     asked += await asyncio.gather(*(_health(client, url) for url in others))
-    answers = [one for one in asked if isinstance(one, Health)]
+    # A node that is known under two addresses answers twice.
+    answers = list({one.node_id: one for one in asked if isinstance(one, Health)}.values())
     found += _ports(asked)
     found += _quorum(cluster)
     found += _versions(answers)
@@ -106,6 +112,8 @@ async def cluster_findings(client: Client) -> list[Finding]:
     found += await _fsync_times(client, voters)
     found += [await _digests(client, voters)]
     found += [await _secrets(client)]
+    running = [peer for peer in listed if peer["state"] in ("alive", "suspect")]
+    found += [exposure_finding(peer["node_id"]) for peer in running if (peer.get("resources") or {}).get(REPORT_KEY)]
     found += _workers(listed, work)
     found += _files(await file_problems(client, cluster))
     found += _cgroups(cluster)
@@ -135,6 +143,8 @@ def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
         if isinstance(one, Health):
             took_ms = (one.ended_s - one.started_s) * 1000
             yield ok("ports", one.url, f"{one.node_id} answers in {took_ms:.0f} ms")
+        elif refused := re.search(rf"({UNTRUSTED} \(.*?\)); ([^\n]*)", one[1]):
+            yield fail("certificate", one[0], refused[1], refused[2])
         else:
             fix = "start the node, and open this port in its firewall"
             yield fail("ports", one[0], one[1], fix)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import zip_longest
 from pathlib import Path
 
 import click
 
-from ringraft.cli.doctor.finding import Finding, Level, fail
+from ringraft.cli.doctor.finding import Finding, Level, fail, merged, ok
 from ringraft.cli.support.connect import DEFAULT_ADDRESS, Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import echo, echo_err, plural, print_json
@@ -41,31 +43,43 @@ async def doctor(
       ringraft doctor --addr gpu-1:8770 --no-node
     """
     from ringraft.cli.doctor.cluster_checks import cluster_findings
-    from ringraft.cli.doctor.node_checks import node_findings
-    from ringraft.cli.doctor.store_check import store_findings
-    from ringraft.config import ConfigError, default_files, load_settings
 
-    found: list[Finding] = []
-    if checks_node:
-        try:
-            settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
-            has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
-            found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
-            found += await store_findings(settings)
-        except ConfigError as error:
-            fix = "correct the setting, and check it with ringraft config validate"
-            found += [fail("settings", "this machine", fault, fix) for fault in error.faults]
+    found = await _of_this_machine(target, config_files, assignments) if checks_node else []
     async with target.client() as client:
-        found += await cluster_findings(client)
+        # On a node, the cluster reports some of what this machine's checks have found.
+        found = list(dict.fromkeys([*found, *await cluster_findings(client)]))
     if target.as_json:
         print_json({"findings": [one.view() for one in found]})
     else:
-        for one in found:
-            if not quiet or one.level is not Level.OK:
-                echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.observed}")
-                if one.fix:
-                    echo(f"       -> {one.fix}")
-        bad = sum(one.level is Level.FAIL for one in found)
-        poor = sum(one.level is Level.WARN for one in found)
-        echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} passed")
+        _print(merged(found), quiet=quiet)
     return ExitCode.ERROR if any(one.level is Level.FAIL for one in found) else ExitCode.OK
+
+
+async def _of_this_machine(target: Target, config_files: Sequence[Path], assignments: tuple[str, ...]) -> list[Finding]:
+    from ringraft.cli.doctor.node_checks import node_findings
+    from ringraft.cli.doctor.store_check import store_findings
+    from ringraft.config import ConfigError, default_files, lists_other_machines, load_settings
+
+    flags, files = overrides({}, assignments, {}), config_files or default_files()
+    of_others = [] if config_files else [path for path in files if lists_other_machines(path, flags, files)]
+    observed = "not read: it lists other machines; to check it for one of them, add --set node.node_id=NAME"
+    found = [ok("settings", str(path), observed) for path in of_others]
+    try:
+        settings = load_settings(flags, files=[path for path in files if path not in of_others])
+    except ConfigError as error:
+        fix = "correct the setting, and check it with ringraft config validate"
+        return [*found, *(fail("settings", "this machine", fault, fix) for fault in error.faults)]
+    has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
+    found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
+    return [*found, *await store_findings(settings)]
+
+
+def _print(found: Sequence[Finding], *, quiet: bool) -> None:
+    shown = [one for one in found if not quiet or one.level is not Level.OK]
+    for one, following in zip_longest(shown, shown[1:]):
+        echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.observed}")
+        if one.fix and (following is None or following.fix != one.fix):
+            echo(f"       -> {one.fix}")
+    bad = sum(one.level is Level.FAIL for one in found)
+    poor = sum(one.level is Level.WARN for one in found)
+    echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} passed")

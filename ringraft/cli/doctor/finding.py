@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 
@@ -47,3 +48,11 @@ def warn(check: str, subject: str, observed: str, fix: str) -> Finding:
 def fail(check: str, subject: str, observed: str, fix: str) -> Finding:
     """Return a finding about something that is broken, or about to break."""
     return Finding(check, subject, Level.FAIL, observed, fix)
+
+
+def merged(findings: Iterable[Finding]) -> list[Finding]:
+    """Join the problems that differ only in their subject, so that fifty workers with one fault take one line."""
+    groups: dict[object, list[Finding]] = {}
+    for one in dict.fromkeys(findings):
+        groups.setdefault(one if one.level is Level.OK else replace(one, subject=""), []).append(one)
+    return [replace(group[0], subject=", ".join(one.subject for one in group)) for group in groups.values()]

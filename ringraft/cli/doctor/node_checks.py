@@ -19,6 +19,8 @@ import psutil
 
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.config import Settings
+from ringraft.fleet.onhost.access import closed_above
+from ringraft.settings import exposure
 from ringraft.tls.channel import trusting
 from ringraft.tls.contexts import WARN_DAYS, Contexts, Files, TlsFault
 
@@ -38,14 +40,19 @@ REQUEST_TIMEOUT_S = 2.0
 
 def node_findings(settings: Settings, *, checks_port: bool) -> Iterator[Finding]:
     """Run the checks that apply to this machine. With ``checks_port``, also check the node's listening port."""
+    secrets = list(_secrets(settings))
+    has_own_check = (exposure.DANGER, *(f"{one.subject} can be read by others" for one in secrets))
     for warning in settings.warnings:
+        if any(text in warning for text in has_own_check):
+            continue
         yield warn(
             "settings",
             settings.node.node_id,
             warning,
             "to see where each setting comes from, run: ringraft config show",
         )
-    yield from _secrets(settings)
+    yield from secrets
+    yield from _job_user(settings)
     yield from _certificate(settings)
     directory = settings.node.data_dir
     if directory.is_dir():
@@ -89,6 +96,20 @@ def _secrets(settings: Settings) -> Iterator[Finding]:
     if len(settings.auth.keys()) > 1:
         fix = "remove the old secret when the rotation is finished; if a line is a comment, start it with #"
         yield warn("secrets", settings.node.node_id, "two cluster secrets are set, and both give admin access", fix)
+    if exposure.is_exposed(settings):
+        yield exposure_finding(settings.node.node_id)
+
+
+def exposure_finding(node_id: str) -> Finding:
+    """The finding for a node on which shipped code can read the cluster secret."""
+    return warn("secrets", node_id, exposure.DANGER, exposure.FIX)
+
+
+def _job_user(settings: Settings) -> Iterator[Finding]:
+    """Check that ``worker.user`` can reach the data directory, which the worker opens to it."""
+    user, directory = settings.worker.user, settings.node.data_dir
+    if user is not None and directory.is_dir() and (closed := " ".join(closed_above(directory, user))):
+        yield fail("worker.user", user, f"cannot reach {directory}, so its programs fail", f"chmod o+x {closed}")
 
 
 def disk_findings(directory: Path) -> Iterator[Finding]:

@@ -30,8 +30,12 @@ def open_prefix(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         for path in (Path(directory, name) for name in names):
             _add_mode(path, 0o055 if path.lstat().st_mode & stat.S_IXUSR else 0o044)
     _add_mode(here.prefix, 0o011)
-    above = reversed(here.prefix.resolve().parents)
-    return {"closed": [str(path) for path in above if not _may_pass(path, params["user"])]}
+    return {"closed": closed_above(here.prefix, params["user"])}
+
+
+def closed_above(directory: Path, user: str | None) -> list[str]:
+    """Return the directories above ``directory`` that ``user``, or any other user for None, cannot pass through."""
+    return [str(path) for path in reversed(directory.resolve().parents) if not _may_pass(path, user)]
 
 
 def _add_mode(path: Path, bits: int) -> None:

@@ -156,3 +156,28 @@ def test_with_an_address_only_a_configured_port_is_probed(run_at, monkeypatch, t
     with FakeNode() as node:
         _, out, _ = run_at(None, "doctor", "--addr", node.address, *words)
     assert (seen, "8770" in out, "limits open files" in out) == (probed, False, True)
+
+
+def test_a_list_of_other_machines_is_not_read_as_this_ones_settings(run_at, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "config").mkdir()
+    hosts = "voters: [a]\nnodes: {a: {host: 192.0.2.1}}\nworker: {allow_code: true}\n"
+    (tmp_path / "config" / "distributed_hosts.yaml").write_text(hosts)
+    with FakeNode() as node:
+        laptop, listed = (run_at(node.address, "doctor", *more)[1] for more in ((), ("--set", "node.node_id=a")))
+    assert "] settings this machine" not in laptop and "it lists other machines" in laptop
+    assert "[fail] settings this machine: worker.allow_code" in listed
+
+
+def test_each_problem_is_said_once(run_at, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "secret").write_text("s" * 40)
+    (tmp_path / "secret").chmod(0o644)
+    given = ("auth.secret_file=secret", "worker.allow_code=true", "node.roles=voter,worker", "node.node_id=n1")
+    with FakeNode() as voter, FakeNode() as worker:
+        script_cluster(voter, worker, health={"node_id": "w1"})
+        for peer in voter.answers["GET", "/peers"][1]:
+            peer["resources"] = {"code_reads_secret": True}
+        _, out, _ = run_at(voter.address, "doctor", *(word for one in given for word in ("--set", one)))
+    assert (out.count("can be read by others"), out.count("shipped code")) == (1, 1)
+    assert "[warn] secrets n1, w1, w2: shipped code can read the cluster secret" in out
