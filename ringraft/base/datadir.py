@@ -20,6 +20,8 @@ from typing import Any
 
 import psutil
 
+from ringraft.base.cluster_id import base_of, full_id
+
 log = logging.getLogger(__name__)
 
 IDENTITY_FILE = "cluster.json"
@@ -49,27 +51,19 @@ class DirectoryInUse(StartRefused):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A node's identity. ``cluster_id`` is None on a worker that has not reached its cluster yet."""
+    """A node's identity. ``cluster_id`` is the base id, or None on a worker that has not reached its cluster yet."""
 
     cluster_id: str | None
     node_id: str
     data_id: str
     incarnation: int
     founding_id: str | None = None
-    """On a worker: the random id from its cluster's bootstrap, which tells apart clusters with the same cluster id."""
+    """The random id from its cluster's bootstrap, which tells apart clusters with the same base id."""
 
-
-def propose_cluster_id(voters: Mapping[str, str]) -> str:
-    """Return a cluster id that all initial voters derive alike from their names. A single voter gets a random one.
-
-    Two clusters with the same voter names get the same id. They differ in a random id that the first leader writes
-    to the log at bootstrap (``formation_id``). Workers store that id as ``founding_id``, so their results never reach
-    another cluster.
-    """
-    if len(voters) == 1:
-        return "c-" + secrets.token_hex(8)
-    names = "\n".join(sorted(voter.lower() for voter in voters))
-    return "c-" + hashlib.sha256(names.encode()).hexdigest()[:16]
+    @property
+    def full_cluster_id(self) -> str | None:
+        """The cluster's id as people see it."""
+        return self.cluster_id and full_id(self.cluster_id, self.founding_id)
 
 
 class DataDirectory:
@@ -154,6 +148,7 @@ class DataDirectory:
         StartRefused if the directory belongs to another node or cluster.
         """
         stored, bound_id = self._read(), self.cluster_id()
+        cluster_id = cluster_id and base_of(cluster_id)
         if stored is None:
             if any((self.path / name).exists() for name in LOG_DIRECTORIES):
                 raise StartRefused(
@@ -179,7 +174,7 @@ class DataDirectory:
 
     def save(self, identity: Identity) -> None:
         """Write ``cluster.json`` durably."""
-        self._write(IDENTITY_FILE, asdict(identity))
+        self._write(IDENTITY_FILE, asdict(identity) | {"cluster_id": identity.full_cluster_id})
 
     def _write(self, name: str, value: Mapping[str, Any]) -> None:
         temporary = self.path / (name + ".new")
@@ -215,7 +210,8 @@ def _parse(path: Path, fields: Any) -> Identity:
             "data_id": str() as data_id,
             "incarnation": int() as incarnation,
         } if incarnation >= 1:
-            return Identity(cluster_id, node_id, data_id, incarnation, fields.get("founding_id"))
+            base_id = cluster_id and base_of(cluster_id)
+            return Identity(base_id, node_id, data_id, incarnation, fields.get("founding_id"))
     raise StartRefused(
         f"{path} does not hold cluster_id, node_id, data_id and incarnation; restore it, or name another --data-dir"
     )

@@ -79,6 +79,7 @@ class NodeContext:
     on_leadership: Callable[[Leadership], None]
     on_failure: Callable[[BaseException], None]
     on_removed: Callable[[], None]
+    founding_prefix: str = ""
 
 
 class RaftNode:
@@ -134,6 +135,7 @@ class RaftNode:
             voter_set=voter_set, log=log, clock=clock, rng=context.rng, election_s=election_s, send=self.send,
             propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
             has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=context.on_removed,
+            founding_prefix=context.founding_prefix,
         )  # fmt: skip
         self._transfers = LeadershipTransfer(
             log=log, voter_set=voter_set, timeout_s=election_s, is_drained=replicated.is_drained

@@ -15,6 +15,7 @@ from pathlib import Path
 from aiohttp import web
 
 from ringraft.base.clock import Clock
+from ringraft.base.cluster_id import founding_prefix
 from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, SnapshotInfo, Status, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.meter import Meter
@@ -75,6 +76,7 @@ class RaftConsensus:
             own=own, voters=voters, contacts=contacts or {}, data_dir=data_dir, replicated=replicated,
             config=config, modes=modes, clock=clock, rng=rng, links=links, disk=disk, meter=self.meter,
             on_leadership=self._feed.publish, on_failure=on_failure, on_removed=on_removed,
+            founding_prefix=founding_prefix(cluster_id, voters),
         )  # fmt: skip
 
     async def start(self) -> None:

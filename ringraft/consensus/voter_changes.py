@@ -15,6 +15,7 @@ import random
 from collections.abc import Callable
 
 from ringraft.base.clock import Clock
+from ringraft.base.cluster_id import EXTENDED_SINCE
 from ringraft.consensus.base import ProposalError
 from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import Introduce, encode
@@ -80,8 +81,10 @@ class MembershipDriver:
         has_begun: Callable[[], bool],
         stop_sending: Callable[[str], None],
         on_removed: Callable[[], None],
+        founding_prefix: str = "",
     ) -> None:
         """``on_removed`` is called once when this node is removed from the cluster."""
+        self._founding_prefix = founding_prefix
         self._voter_set = voter_set
         self._log = log
         self._clock = clock
@@ -220,7 +223,9 @@ class MembershipDriver:
         if not self._has_begun():
             return None
         if not voter_set.is_formed:
-            return FormVoters(f"{self._rng.getrandbits(64):016x}", voter_set.initial_voters(log.is_linked))
+            founders = voter_set.initial_voters(log.is_linked)
+            is_mixed = any(one.data_id and one.command_version < EXTENDED_SINCE for one in founders)
+            return FormVoters(f"{'' if is_mixed else self._founding_prefix}{self._rng.getrandbits(64):016x}", founders)
         is_settled = True
         for record in sorted(voter_set.table.voters.values(), key=lambda one: one.node_id):
             intro = self._introduction_of(record)

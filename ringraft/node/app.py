@@ -22,7 +22,8 @@ from ringraft.archive.usage import SAMPLE_S as USAGE_SAMPLE_S
 from ringraft.archive.usage import Usage
 from ringraft.base.address import split_address
 from ringraft.base.clock import SystemClock
-from ringraft.base.datadir import DataDirectory, Identity, StartRefused, propose_cluster_id
+from ringraft.base.cluster_id import full_id, propose_base_id
+from ringraft.base.datadir import DataDirectory, Identity, StartRefused
 from ringraft.base.join_token import JoinTarget
 from ringraft.base.loops import Loops
 from ringraft.client import Client
@@ -375,7 +376,7 @@ class Node:
         proposed = None
         if settings.node.is_voter and directory.cluster_id() is None:
             if self._initial_voters():
-                proposed = propose_cluster_id(self._initial_voters())
+                proposed = propose_base_id(self._initial_voters())
             else:
                 cluster = await ask_cluster(settings, self.channel)
                 proposed, self._contacts = cluster.cluster_id, cluster.voters
@@ -522,7 +523,7 @@ class Node:
             book=self.book,
             join=bootstrap_addresses(self.settings.cluster.join, peers.saved),
             clock=self.clock,
-            resources=lambda: machine_report(self.load, self.worker, self.settings.node.cost_per_hour),
+            resources=lambda: machine_report(self.load, self.worker, self.settings),
             leader=self.leader,
             raise_incarnation=self._raise_incarnation,
             learn_cluster=self._learn_cluster,
@@ -589,8 +590,15 @@ class Node:
         voter = self.voter
         if voter is not None:
             await self._membership_mode.begin(voter)
-            self.loops.continuous("membership_mode", lambda: self._membership_mode.follow_log(voter))
+            self.loops.continuous("membership_mode", lambda: self._follow_log(voter))
         await self.membership.start()
+
+    async def _follow_log(self, voter: Voter) -> None:
+        """Store the cluster's id once the cluster is founded, and then follow its membership mode."""
+        base_id, founding_id = self.identity.cluster_id or "", await voter.founded()
+        if full_id(base_id, founding_id) != self.identity.full_cluster_id:
+            await self._learn_cluster(base_id, founding_id)
+        await self._membership_mode.follow_log(voter)
 
     async def _raise_incarnation(self, known: int) -> int:
         """Durably raise this node's incarnation (start counter) above ``known``, from an earlier data directory."""

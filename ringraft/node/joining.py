@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ringraft.base.cluster_id import base_of
 from ringraft.base.datadir import StartRefused
 from ringraft.client import Client, ClientError
 from ringraft.settings.tree import Settings
@@ -16,7 +17,7 @@ ASK_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """The cluster's id, and each voter's ``host:port`` by node id."""
+    """The cluster's base id, and each voter's ``host:port`` by node id."""
 
     cluster_id: str
     voters: Mapping[str, str]
@@ -51,4 +52,4 @@ async def ask_cluster(settings: Settings, channel: Channel) -> ClusterInfo:
     if not isinstance(cluster_id, str):
         raise StartRefused(f"{join} has not joined a cluster yet; name a voter with --join")
     rows = [(row["node_id"], row["url"]) for row in status["voters"] if row.get("url")]
-    return ClusterInfo(cluster_id, {node_id: url.partition("://")[2].rstrip("/") for node_id, url in rows})
+    return ClusterInfo(base_of(cluster_id), {node_id: url.partition("://")[2].rstrip("/") for node_id, url in rows})

@@ -19,6 +19,8 @@ from ringraft.node.detection import Detection
 from ringraft.node.load import Load
 from ringraft.node.network import Network
 from ringraft.node.voter import Voter
+from ringraft.settings import exposure
+from ringraft.settings.tree import Settings
 from ringraft.state.decide.promotion import GAMES
 from ringraft.state.records import ACTIVE
 from ringraft.state.scheduling.explain import out_of_service, pending_by_reason
@@ -47,12 +49,14 @@ class NodeParts:
     connections: Callable[[], int]
 
 
-def machine_report(load: Load, worker: Worker | None, cost_per_hour: float | None) -> dict[str, Any]:
+def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dict[str, Any]:
     """Return the machine's load for a heartbeat, with the health faults that stop the worker from claiming."""
     faults = [] if worker is None else worker.faults
     report = {**load.resources(), "gpus": load.gpu_use}
-    if cost_per_hour is not None:
-        report["cost_per_hour"] = cost_per_hour
+    if settings.node.cost_per_hour is not None:
+        report["cost_per_hour"] = settings.node.cost_per_hour
+    if exposure.is_exposed(settings):
+        report[exposure.REPORT_KEY] = True
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
 
 
@@ -60,7 +64,6 @@ def status_fields(node: NodeParts) -> dict[str, Any]:
     """The parts of ``/status`` that only the node knows."""
     settings = node.network.settings
     fields: dict[str, Any] = {
-        "cluster_id": node.network.identity().cluster_id,
         "data_id": node.network.identity().data_id,
         "incarnation": node.network.identity().incarnation,
         "url": node.network.url,

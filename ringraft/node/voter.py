@@ -45,7 +45,7 @@ from ringraft.replica.events import EventRing
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.settings.tree import DataSettings, ScalingSettings, Settings
-from ringraft.state.commands import Op, SetMembership
+from ringraft.state.commands import Op, SetMembership, founding_id
 from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
@@ -118,6 +118,7 @@ class Voter:
         self._configured_membership = str(settings.membership.mode)
         self._noted_mode = ""
         self._mode_changed = asyncio.Event()
+        self._voters_changed = asyncio.Event()
         self._mode_origin = settings.origin("consensus.mode")
         self._may_be_refused = own.incarnation == 1 and self._mode_origin != "default"
         """True on a first start with an explicit consensus mode, which must then match the cluster's."""
@@ -237,6 +238,13 @@ class Voter:
             await self._mode_changed.wait()
         return self.membership_mode
 
+    async def founded(self) -> str:
+        """Wait until the log has the cluster's founding id, and return it."""
+        while not self.replica.voter_table.formation_id:
+            self._voters_changed.clear()
+            await self._voters_changed.wait()
+        return founding_id(self.replica.voter_table.formation_id)
+
     async def catch_up(self) -> None:
         """Wait until every entry committed before this call is applied on this node."""
         while True:
@@ -278,6 +286,7 @@ class Voter:
         if self._table is None:
             self._compare_with_configuration(set(table.voters))
         self._table = table
+        self._voters_changed.set()
         self._membership.follow(self.addresses())
 
     def _compare_with_configuration(self, known: set[str]) -> None:

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.cluster_id import full_id
 from ringraft.base.datadir import DataDirectory
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
@@ -65,7 +66,7 @@ def _node_and_cluster_id(data_dir: Path) -> tuple[str, str]:
         directory.close()
     if identity is None or identity.cluster_id is None:
         raise RescueRefused(f"{data_dir} has no cluster id, so it never had a log; remove it, then start the node")
-    return identity.node_id, identity.cluster_id
+    return identity.node_id, full_id(identity.cluster_id, identity.founding_id)
 
 
 def empty_log(data_dir: Path) -> Path:

@@ -8,7 +8,9 @@ from collections.abc import AsyncGenerator, Callable
 
 import ringraft
 from ringraft.archive.store import Archive
+from ringraft.base.cluster_id import full_id
 from ringraft.rescue.backup import FORMAT_VERSION, Head, Writer
+from ringraft.state.commands import founding_id
 from ringraft.state.machine import StateMachine
 
 SLICE_S = 0.004
@@ -30,7 +32,7 @@ async def backup_frames(
         Head(
             format_version=FORMAT_VERSION,
             program_version=ringraft.__version__,
-            cluster_id=cluster_id,
+            cluster_id=full_id(cluster_id, founding_id(machine.tables.formation_id)),
             node_id=node_id,
             index=machine.index,
             log_ms=machine.log_ms,

@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
+from ringraft.base.cluster_id import full_id
 from ringraft.base.datadir import IDENTITY_FILE, DataDirectory, Identity
 from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
@@ -24,7 +25,7 @@ from ringraft.consensus.storage.recovery import recover as read_wal
 from ringraft.consensus.storage.snapshot_store import SnapshotStore
 from ringraft.consensus.storage.voter_status import read_voter_status
 from ringraft.rescue.generation import RescueRefused, start_generation, write_log
-from ringraft.state.commands import refounded
+from ringraft.state.commands import founding_id, refounded
 from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.encoding.fields import CodecError
 from ringraft.state.encoding.versions import TAGS
@@ -178,7 +179,7 @@ class StoppedNode:
         return DirectoryContent(
             data_dir=data_dir,
             identity=identity,
-            cluster_id=identity.cluster_id,
+            cluster_id=full_id(identity.cluster_id, founding_id(tables.formation_id)),
             snapshot_index=snapshot_index,
             first_index=wal.first_index,
             last_index=last_index,

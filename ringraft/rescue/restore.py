@@ -11,11 +11,12 @@ from pathlib import Path
 
 from ringraft.archive.store import ARCHIVE_FILE, fill
 from ringraft.base.approval import approve_restored
+from ringraft.base.cluster_id import base_of, full_id
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.rescue.backup import VerifiedBackup, archived_rows, check, state_chunks
 from ringraft.rescue.generation import RescueRefused, start_generation, write_log
-from ringraft.state.commands import refounded
+from ringraft.state.commands import founding_id, refounded
 from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.records import VoterRecord
@@ -73,9 +74,9 @@ def restore(
     initial_voters = [VoterRecord(name, address, is_voter=True) for name, address in sorted(voters.items())]
     start_generation(machine, gap=gap, voters=initial_voters, formation_id=formation_id, is_copy=True)
     known = machine.nodes().get(node_id)
-    identity = Identity(
-        cluster_id or verified.head.cluster_id, node_id, secrets.token_hex(16), known.incarnation + 1 if known else 1
-    )
+    base_id, incarnation = base_of(cluster_id or verified.head.cluster_id), known.incarnation + 1 if known else 1
+    founded = founding_id(formation_id) if full_id(base_id, founding_id(formation_id)) != base_id else None
+    identity = Identity(base_id, node_id, secrets.token_hex(16), incarnation, founded)
     data_dir.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-restoring-", dir=data_dir.parent) as scratch:
         unfinished = Path(scratch) / "data"
@@ -91,7 +92,7 @@ def restore(
         unfinished.rename(data_dir)
         LOCAL_DISK.sync_directory(data_dir.parent)
     return Restored(
-        data_dir, node_id, identity.cluster_id or "", tuple(sorted(voters)), machine.index,
+        data_dir, node_id, identity.full_cluster_id or "", tuple(sorted(voters)), machine.index,
         machine.epoch.generation, formation_id, len(machine.tables.items), archived,
         tuple(sorted(machine.tables.games)),
     )  # fmt: skip

@@ -1,10 +1,12 @@
 """The data directory: its lock, its permissions, and the node and cluster that it belongs to."""
 
 import json
+from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
-from ringraft.base.datadir import DataDirectory, StartRefused, propose_cluster_id
+from ringraft.base.datadir import DataDirectory, StartRefused
 
 VOTERS = {"n1": "h:1", "n2": "h:2", "n3": "h:3"}
 
@@ -89,14 +91,15 @@ def test_a_directory_that_cannot_be_made_is_refused(tmp_path):
         DataDirectory.open(tmp_path / "file" / "d")
 
 
-def test_voters_of_one_configuration_agree_on_the_cluster_id():
-    assert propose_cluster_id(VOTERS) == propose_cluster_id(dict(reversed(VOTERS.items())))
-    assert propose_cluster_id(VOTERS) == propose_cluster_id({voter: "elsewhere:9" for voter in VOTERS})
-    assert propose_cluster_id(VOTERS) != propose_cluster_id({**VOTERS, "n4": "h:4"})
-
-
-def test_two_single_nodes_are_two_clusters():
-    assert propose_cluster_id({"n1": "h:1"}) != propose_cluster_id({"n1": "h:1"})
+def test_a_founded_directory_shows_the_whole_id_and_accepts_it_as_a_setting(tmp_path):
+    base = "c-" + "1" * 16
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        directory.save(replace(directory.identify(node_id="n1", cluster_id=base), founding_id=f"{base}-{'a' * 16}"))
+    whole = json.loads((tmp_path / "cluster.json").read_text())["cluster_id"]
+    assert whole == f"{base}-aaaaaaaa"
+    for configured in (None, base, whole):
+        identity = start(tmp_path, cluster_id=configured)
+        assert (identity.cluster_id, identity.full_cluster_id) == (base, whole)
 
 
 def test_a_directory_is_not_bound_to_a_cluster_until_its_voter_has_joined(tmp_path):

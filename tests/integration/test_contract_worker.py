@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.cluster_id import base_of
 from tests.integration.cluster import Cluster, Process, eventually, fresh, refused_start
 
 RUNS = "t-runs"
@@ -281,7 +282,7 @@ def test_a_spooled_result_is_not_sent_to_a_new_cluster_with_the_same_voter_names
             cluster.nodes[name].wait_ready()
         cluster.leader(list(voters))
         new = eventually(lambda: (found := cluster.get("n1", "/raft/members").ok())["formation_id"] and found)
-        assert new["cluster_id"] == old["cluster_id"] and new["formation_id"] != old["formation_id"]
+        assert new["cluster_id"] != old["cluster_id"] and base_of(new["cluster_id"]) == base_of(old["cluster_id"])
         assert cluster.add(work_type=SLOW, work_id="the-same") == "the-same"
         eventually(is_refused)
         cluster.nodes["w1"].terminate()

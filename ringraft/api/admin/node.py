@@ -6,6 +6,7 @@ import asyncio
 import logging
 from typing import Any
 
+from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.partition import reached_voters, voter_ids
@@ -73,7 +74,7 @@ RESET = Object(
 
 async def reset(call: Call) -> Reply:
     """Cancel all work, or shut this node down and empty its data directory."""
-    confirm, cluster_id = call.body["confirm"], call.node.identity.cluster_id
+    confirm, cluster_id = call.body["confirm"], cluster_id_of(call.node)
     if confirm != cluster_id:
         raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
     return await _reset_queue(call) if call.body["scope"] == "queue" else await _reset_node(call)

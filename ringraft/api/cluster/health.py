@@ -7,6 +7,7 @@ from typing import Any
 
 import ringraft
 from ringraft.api.server import responses
+from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.partition import is_cut_off, local_leader_id, voter_ids
 from ringraft.api.server.responses import (
     COUNT,
@@ -187,7 +188,7 @@ def cluster_status(call: Call) -> dict[str, Any]:
     alive = sum(1 for member in members.values() if member.state == "alive")
     body: dict[str, Any] = {
         "node_id": service.node_id,
-        "cluster_id": node.identity.cluster_id,
+        "cluster_id": cluster_id_of(node),
         **_leadership(call),
         "is_leader": False,
         "term": 0,

@@ -9,6 +9,7 @@ from typing import Any
 
 from ringraft.api.cluster.health import progress_of
 from ringraft.api.server import responses
+from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, array, enum, shape
@@ -47,7 +48,7 @@ async def members(call: Call) -> Reply:
         {
             "items": [member(call, record) for record in rows],
             "next_cursor": None,
-            "cluster_id": call.node.identity.cluster_id,
+            "cluster_id": cluster_id_of(call.node),
             "formation_id": table.formation_id or None,
             "changed_index": table.changed_index,
         }
@@ -119,7 +120,7 @@ def _record(call: Call, node_id: str) -> VoterRecord | None:
 async def remove(call: Call) -> Reply:
     """Remove a voter or learner. A leader transfers leadership before it is removed."""
     service, node_id = call.service, call.params["id"]
-    confirm, cluster_id = call.query.get("confirm"), call.node.identity.cluster_id
+    confirm, cluster_id = call.query.get("confirm"), cluster_id_of(call.node)
     if confirm is not None and confirm != cluster_id:
         raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
     forwarded = Forwarded("DELETE", f"/raft/members/{node_id}", {}, None)

@@ -10,6 +10,7 @@ import aiohttp
 from ringraft.archive.results import Results
 from ringraft.archive.usage import Usage
 from ringraft.base.clock import Clock
+from ringraft.base.cluster_id import full_id
 from ringraft.base.datadir import Identity
 from ringraft.data.files import Files
 from ringraft.data.objects.service import ObjectStore
@@ -55,8 +56,13 @@ class LeaderLease(Protocol):
         ...
 
 
+def cluster_id_of(node: ServedNode) -> str | None:
+    """The cluster's id as people see it and confirm it."""
+    return node.identity.cluster_id and full_id(node.identity.cluster_id, founding_id_of(node))
+
+
 def founding_id_of(node: ServedNode) -> str | None:
-    """The id from the cluster's first bootstrap, which tells apart clusters with the same cluster id.
+    """The id from the cluster's first bootstrap, which tells apart clusters with the same base id.
 
     None while this node does not know it.
     """
