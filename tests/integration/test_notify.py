@@ -120,7 +120,7 @@ def test_receivers_are_managed_by_admins_and_a_dead_one_is_shown_and_delays_noth
             assert cluster.get(node, "/notify/list", headers=other).status == 403
             assert cluster.post(node, "/notify/test", {}, headers=other).status == 403
         cluster.cli("notify", "remove", dead_url)
-        cluster.cli("notify", "remove", dead, code=1)
+        cluster.cli("notify", "remove", dead, code=4)
         for path in ("/notify/status", "/admin/audit", "/events", "/status", "/raft/log", "/metrics"):
             assert b"hunter2" not in cluster.get("n1", path).raw
         assert cluster.nodes[cluster.leader()].terminate() == 0 and not proxy.requests

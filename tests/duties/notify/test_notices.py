@@ -15,7 +15,7 @@ from ringraft.settings.tree import NotifySettings
 from ringraft.state import commands as ops
 from ringraft.state.decide import notice
 from ringraft.state.model import Command, Limits
-from ringraft.state.records import EndlessOrder, WorkerFaultRecord
+from ringraft.state.records import EndlessOrder, PoolOrder, PoolRecord, WorkerFaultRecord
 from tests.state.support import Queue, code, create, new_item, order, restored, row
 
 SETTINGS = NotifySettings(None, idle_s=900, stuck_s=900, voter_down_s=30, clear_s=600)
@@ -223,6 +223,15 @@ def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
     queue.watch = Watch(SETTINGS.clear_s)
     assert queue.after(0) + queue.after(30 * MINUTE_MS) == []
     assert list(queue.tables.conditions) == ["disks:filling"], "a new leader needs time for its forecast"
+
+
+def test_a_budget_is_told_when_it_is_nearly_spent_when_it_is_spent_and_again_after_it_was_raised():
+    queue, told = Told(), []
+    for spent, budget in ((79, 100), (80, 100), (90, 100), (100, 100), (100, 100), (100, 110)):
+        pool = PoolRecord("cheap", PoolOrder("vast", 1, b"", budget_micros=budget * 10**6), "", 0, "", 1)
+        tables = SimpleNamespace(pools={"cheap": replace(pool, spent_micros=spent * 10**6)}, machines={})
+        told += queue.after(1000, conditions.of_pools(tables, 0))
+    assert [one.title.split()[3] for one in told] == ["nearly", "spent", "nearly"] and "$80" in told[0].text
 
 
 def test_the_outbox_is_bounded_and_a_receiver_learns_what_it_missed():
