@@ -52,6 +52,7 @@ SECTIONS = {
     "Machines": {
         "node": ("cluster.node:node", "Start a node, or manage the cluster's nodes."),
         "fleet": ("fleet.commands:fleet", "Deploy and update machines over SSH."),
+        "pool": ("cluster.pool:pool", "Rent machines while work waits for them."),
         "config": ("admin.config:config", "Show, validate and change settings."),
         "context": ("admin.context:context", "Save cluster addresses and credentials under a name."),
         "completion": ("support.completion:completion", "Print a shell completion script."),

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from ringraft.client.cluster import Answer, Client, base_url
     from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
     from ringraft.client.lock import Lock, LockLost
+    from ringraft.client.pools import Pools
     from ringraft.client.queue import Queue
     from ringraft.client.records import Added, Event, Job, Lease, WorkItem
     from ringraft.client.router import Router
@@ -27,11 +28,12 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Added", "Answer", "ApiError", "Client", "ClientError", "Event", "Job", "Lease", "LeaseGone", "Lock", "LockLost",
-    "Queue", "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
+    "Pools", "Queue", "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker",
+    "base_url",
 ]  # fmt: skip
 
 _MODULES = ("errors", "records", "cluster", "transfer", "artifacts", "work", "queue", "stream", "lock", "router",
-            "subtasks", "worker", "blocking")  # fmt: skip
+            "pools", "subtasks", "worker", "blocking")  # fmt: skip
 """The modules that are searched for a name in ``__all__``, those with the cheapest imports first."""
 
 if not TYPE_CHECKING:

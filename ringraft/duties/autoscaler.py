@@ -92,7 +92,7 @@ class Autoscaler:
         self._members = members
         self.every_s = settings.every_s
         self._run = run
-        self._runs = RunTimes(default_run_s)
+        self.runs = RunTimes(default_run_s)
         self._acted_s: float | None = None
         """Time of the last add or drain, or the time at which this node became leader."""
         self._peaks: dict[str, Peak] = {}
@@ -112,7 +112,7 @@ class Autoscaler:
 
     def applied(self, applied: Applied) -> None:
         """Update the measured run times from an entry. Called during apply; does not block or raise."""
-        self._runs.applied(self._replica.machine.tables, applied)
+        self.runs.applied(self._replica.machine.tables, applied)
 
     async def run(self) -> None:
         """Run one round, which adds or drains workers at most once. Raises the errors of ``run_program``."""
@@ -126,7 +126,7 @@ class Autoscaler:
             self._acted_s = now_s
         found = survey(
             self._replica.machine.tables,
-            self._runs,
+            self.runs,
             wait_s=settings.wait_s,
             rates=settings.target_rates,
             wall_ms=self._clock.wall_ms(),

@@ -36,6 +36,7 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.pools import Pools
 from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import Report
@@ -148,6 +149,10 @@ class Node:
     def results(self) -> Results | None:
         """The table of game results."""
         return self.voter.results if self.voter else None
+
+    @property
+    def pools(self) -> Pools | None:
+        return self.voter.pools if self.voter else None
 
     @property
     def replicator(self) -> FileReplicator | None:
@@ -492,6 +497,7 @@ class Node:
             loops=self.loops,
             on_failure=lambda fault: self.fail(str(fault)),
             on_removed=self._removed,
+            join_target=self.join_target,
             on_refused=self._refuse,
             channel=self.channel,
             book=self.book,

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from ringraft.archive import derived
@@ -15,6 +16,7 @@ from ringraft.archive.row import render_body, to_row
 from ringraft.archive.store import ARCHIVE_FILE, Archive, ArchiveDamaged
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import StartRefused
+from ringraft.base.join_token import JoinTarget
 from ringraft.base.loops import Loops
 from ringraft.config import failpoint
 from ringraft.consensus.base import ProposalError, Role
@@ -33,12 +35,15 @@ from ringraft.duties.disk_space import DiskSpace
 from ringraft.duties.drain import DrainTransfer
 from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
 from ringraft.duties.leader import Duties
+from ringraft.duties.pools import EVERY_S as POOLS_S
+from ringraft.duties.pools import Pools
 from ringraft.duties.populator import Populator
 from ringraft.duties.scheduler import POLL_S, Scheduler
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import VoterMembership
 from ringraft.node.joining import mode_conflict_message
 from ringraft.node.modes import modes, times_of
+from ringraft.pools.providers.catalog import open_provider
 from ringraft.reach.address_book import AddressBook
 from ringraft.replica.elections import Elections
 from ringraft.replica.events import EventRing
@@ -101,6 +106,7 @@ class Voter:
         on_refused: Callable[[str], None],
         channel: Channel,
         book: AddressBook,
+        join_target: Callable[[], JoinTarget],
     ) -> None:
         """``initial_voters`` are the configured voters that bootstrap the cluster.
 
@@ -153,6 +159,8 @@ class Voter:
         self._space = DiskSpace(self.replica, self.consensus, self.replicator, settings.data, clock)
         self.scaler = self._make_scaler(settings.scaling)
         self.replica.listen(self.scaler.applied)
+        self.pools = self._make_pools(settings.scaling, join_target)
+        self.replica.listen(self.pools.applied)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
         self.replica.listen(self._drain_transfer.applied)
 
@@ -176,6 +184,20 @@ class Voter:
             clock=self._clock,
             leads=self._leads,
             members=self._members,
+        )
+
+    def _make_pools(self, settings: ScalingSettings, join_target: Callable[[], JoinTarget]) -> Pools:
+        return Pools(
+            node_id=self._node_id,
+            replica=self.replica,
+            consensus=self.consensus,
+            runs=self.scaler.runs,
+            clock=self._clock,
+            leads=self._leads,
+            members=self._members,
+            provider_of=partial(open_provider, credentials=settings.credentials, endpoints=settings.endpoints),
+            join_target=join_target,
+            stand_ins=settings.endpoints.keys(),
         )
 
     def _members(self) -> Mapping[str, Member]:
@@ -346,6 +368,7 @@ class Voter:
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("disk_space", self.replicator.every_s, self._space.run)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
+        self._loops.every("pools", POOLS_S, self.pools.run)
         self._loops.every("schedules", POLL_S, scheduler.run)
 
     def _leads(self) -> bool:
@@ -369,6 +392,7 @@ class Voter:
     async def close(self) -> None:
         """Stop the Raft log, archive finished items for at most ``DRAIN_S``, and close all files."""
         self.replica.release_waiting_claims()
+        await self.pools.close()
         await self.consensus.stop()
         if not await self.backlog.drain(DRAIN_S):
             log.info(

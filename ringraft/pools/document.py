@@ -68,14 +68,28 @@ class Pool:
         return settings.convert(f"worker.{name}", self.worker[name], text=False) if name in self.worker else None
 
 
-def parse(data: bytes) -> Any:
-    """Read the text of a pool.yaml into the JSON that ``POOL`` checks. Raises ValueError."""
+class InvalidPool(ValueError):
+    """A pool.yaml is wrong. ``faults`` has one message for each mistake."""
+
+    def __init__(self, *faults: str) -> None:
+        super().__init__("; ".join(faults))
+        self.faults = faults
+
+
+def read(data: bytes) -> dict[str, Any]:
+    """Read the text of a pool.yaml into the JSON that the API takes. Raises InvalidPool."""
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"has more than {FILE_BYTES_MAX} bytes, which is the limit")
-    content = parse_yaml(data)
+        raise InvalidPool(f"has more than {FILE_BYTES_MAX} bytes, which is the limit")
+    try:
+        content = parse_yaml(data)
+    except ValueError as error:
+        raise InvalidPool(str(error)) from None
     if not isinstance(content, dict):
-        raise ValueError("must be lines of FIELD: VALUE, starting with one such as name: cheap")
-    return coerce(POOL, content, is_null=lambda value: value is None)
+        raise InvalidPool("must be lines of FIELD: VALUE, such as name: cheap")
+    pool: dict[str, Any] = coerce(POOL, content, is_null=lambda value: value is None)
+    if found := schema.Checker(POOL).faults(pool) or list(faults(pool)):
+        raise InvalidPool(*(f"{fault.path} {fault.message}" for fault in found))
+    return pool
 
 
 def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import offer_key
-from ringraft.pools.providers.base import Cause, Machine, Phase, ProviderError
+from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
 from ringraft.pools.waiting import Activity
 from ringraft.state.commands import AdoptMachine, MoveMachine, NoteMachine, Release
 from ringraft.state.matching import mismatch
@@ -48,7 +48,7 @@ REJOIN_MS: Final = 60_000
 """The time that workers get to reach a new leader, before their absence is held against them."""
 UNWELL_MS: Final = 120_000
 """A health fault, such as a hot GPU, may pass. One that lasts this long ends the machine."""
-FIRST_CLAIM_MS: Final = 10_000
+KEPT_MS_MIN: Final = 10_000
 """A new machine is kept at least this long for its first item, however short ``idle_s`` is."""
 PROOF_MS: Final = 600_000
 """A machine has proved that it works when it completes an item, or is busy this long after it joined."""
@@ -95,6 +95,8 @@ class Observed:
     """The most machines that were busy at once in the last ``idle_s``; None if the leader has not seen that long."""
     ignored: Collection[bytes] = ()
     """The requirements of work that waits beside idle workers which should take it."""
+    gathering: Collection[bytes] = ()
+    """The requirements of the gangs that lack workers."""
     creating: Collection[str] = ()
     """The machines whose request is under way."""
 
@@ -286,17 +288,17 @@ class _Round:
         order, seen, leases = self._record.order, self._seen, self._tables.indexes.leases
         staying.sort(key=lambda one: (len(leases.get(one.node_id, ())), one.state == RUNNING, self._used_ms(one)))
         kept, running = len(staying), sum(one.state == RUNNING for one in staying)
-        is_gathering = any(one.state in STARTING for one in staying) and seen.is_wanted
         for machine in staying:
             if kept > order.machines_max:
                 step: MoveMachine | None = self._give_back(machine, "the pool has more than machines_max")
             elif kept <= order.machines_min and machine.node_id not in self._tables.drained:
                 step = None
             elif machine.state in STARTING:
-                is_over = seen.now_ms - max(seen.wanted_ms, machine.requested_wall_ms) > self._pool.idle_ms
+                unwanted_ms = seen.now_ms - max(seen.wanted_ms, machine.requested_wall_ms)
+                is_over = not seen.is_wanted and unwanted_ms > max(self._pool.idle_ms, KEPT_MS_MIN)
                 step = self._give_back(machine, "no work waits for it any more") if is_over else None
             else:
-                step = None if is_gathering and self._is_unused(machine) else self._idle(machine, running)
+                step = self._idle(machine, running)
             if step is not None:
                 kept, running = kept - 1, running - (machine.state == RUNNING)
                 yield step
@@ -311,8 +313,12 @@ class _Round:
         seen, name, idle_ms = self._seen, machine.node_id, self._pool.idle_ms
         is_unused = self._is_unused(machine)
         age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
-        if name in self._tables.indexes.leases or age_ms < max(idle_ms, FIRST_CLAIM_MS * is_unused):
+        if name in self._tables.indexes.leases or age_ms < max(idle_ms, KEPT_MS_MIN * is_unused):
             return None
+        if seen.gathering and seen.now_ms - seen.wanted_ms < REJOIN_MS:
+            return None
+        if is_unused and machine.purpose in seen.gathering:
+            return self._failed(machine, "the other machines of its gang could not be rented")
         if is_unused and machine.purpose in seen.ignored and name not in self._tables.drained:
             return self._failed(
                 machine, "its worker took none of the waiting items; `ringraft work why ID` may tell why"
@@ -324,14 +330,14 @@ class _Round:
         return None
 
 
-def refusal(record: PoolRecord, machine: MachineRecord, error: ProviderError) -> MoveMachine:
+def refusal(record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:
     """The command after a request that certainly made no machine."""
     if error.cause is Cause.OFFER_GONE:
-        setback = Setback(avoid=offer_key(machine.offer), avoid_ms=AVOID_OFFER_MS)
+        setback = Setback(avoid=offer_key(offer.id), avoid_ms=AVOID_OFFER_MS)
     else:
         most = REFUSALS_MAX if error.cause in (Cause.KEY, Cause.CREDIT, Cause.REQUEST) else FAILED_REQUESTS_MAX
         setback = _failed_request(record, str(error), most, round(1000 * error.retry_after_s))
-    return MoveMachine(machine.node_id, REFUSED, str(error), setback)
+    return MoveMachine(node_id, REFUSED, str(error), setback)
 
 
 def _failed_request(record: PoolRecord, why: str, most: int, retry_ms: int = 0) -> Setback:

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
 from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes
-from ringraft.state.model import Applied
+from ringraft.state.model import PENDING, Applied
 from ringraft.state.records import CampaignRecord, ConfigKey, NodeRecord, ShapeKey
 from ringraft.state.scheduling.campaigns import productive_campaigns, shape_of, units_wanted
 from ringraft.state.scheduling.games import requirements_of, state_holder
 from ringraft.state.scheduling.policy import (
     is_allowed,
+    is_quarantined,
     leases_left,
     limit_of,
     unsatisfiable_because,
@@ -57,6 +58,11 @@ class Waiting:
     def name(self) -> str:
         return "/".join(part for part in self.shape[:2] if part)
 
+    @property
+    def is_ignored(self) -> bool:
+        """Whether it waits although workers that could take it are idle."""
+        return self.waited_ms >= CLAIM_MS and self.free >= max(1, self.gang_size)
+
     def missing(self, wait_s: float) -> float:
         """The further slots with which all of it would start within ``wait_s``. For a gang, further workers."""
         size, is_late = max(1, self.gang_size), self.waited_ms >= wait_s * 1000
@@ -81,9 +87,13 @@ class Activity:
     busy_ms: dict[str, int] = field(default_factory=dict)
     completed: set[str] = field(default_factory=set)
     """The workers that have completed an item."""
+    gangs: set[str] = field(default_factory=set)
+    """The pending items whose gang did not form in time. They back off, but still need their workers."""
 
     def applied(self, applied: Applied, wall_ms: int) -> None:
         for event in applied.events:
+            if event.type == "GANG_TIMED_OUT":
+                self.gangs.add(event.data["work_id"].lower())
             if event.type in ("WORK_CLAIMED", "WORK_COMPLETED") and (name := event.data.get("node_id")):
                 self.busy_ms[name.lower()] = wall_ms
                 if event.type == "WORK_COMPLETED":
@@ -94,6 +104,7 @@ class Activity:
         self.busy_ms |= dict.fromkeys(tables.indexes.leases, wall_ms)
         self.busy_ms = {name: at_ms for name, at_ms in self.busy_ms.items() if name in tables.nodes}
         self.completed &= tables.nodes.keys()
+        self.gangs = {name for name in self.gangs if (item := tables.items.get(name)) and item.state is PENDING}
 
 
 def campaign_shapes(tables: Tables) -> dict[ShapeKey, float]:
@@ -128,6 +139,9 @@ def survey(
     for shape, count, since_ms in islice(ready_shapes(tables), SHAPES_MAX):
         more, other_ms = found.get(shape, (0, since_ms))
         found[shape] = count + more, min(since_ms, other_ms)
+    for spec in (tables.items[name].spec for name in sorted(activity.gangs) if name in tables.items):
+        if spec.shape[0] not in tables.paused and not is_quarantined(tables, spec.shape):
+            found.setdefault(spec.shape, (spec.shape[5], spec.created_wall_ms))
     shapes = [shape for shape in found if state_holder(tables, shape) is None and is_allowed(tables, shape)]
     if len(shapes) > KINDS_MAX:
         shapes = nsmallest(KINDS_MAX, shapes, key=lambda one: (tables.satisfiable.get(one) is None, found[one][1]))
@@ -179,8 +193,3 @@ def _able(
         # A pool's idle machine always counts: another one like it would be no better.
         free += not is_busy and (idle_ms < IGNORED_MS or name in tables.machines or size > 1)
     return busy, free
-
-
-def purposes(waiting: list[Waiting]) -> Iterator[bytes]:
-    """The requirements of the work that has had time to be claimed."""
-    return (one.requirements for one in waiting if one.waited_ms >= CLAIM_MS and one.free >= max(1, one.gang_size))

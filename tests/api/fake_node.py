@@ -30,6 +30,7 @@ from ringraft.archive.usage import Usage
 from ringraft.auth.principals import Credentials
 from ringraft.base.clock import ManualClock
 from ringraft.base.datadir import Identity
+from ringraft.base.join_token import JoinTarget
 from ringraft.config import load_settings
 from ringraft.consensus.base import (
     Indeterminate,
@@ -46,12 +47,14 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.pools import Pools
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, NoResponse, SavedPeers
 from ringraft.membership.base import Member, MemberState
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.machines import machines
 from ringraft.membership.wire import parse_heartbeat
+from ringraft.pools.demand import RunTimes
 from ringraft.reach.address_book import AddressBook
 from ringraft.relay.route import NodeRoute
 from ringraft.replica.events import EventRing
@@ -65,6 +68,7 @@ from ringraft.state.view import rfc3339
 from ringraft.telemetry.history import History
 from ringraft.telemetry.metrics import Metrics, Snapshot
 from ringraft.tls.channel import CLEAR, Channel
+from tests.pools.market import Market
 
 SECRET = "correct-horse-battery-staple-0123456789"
 
@@ -284,6 +288,7 @@ class FakeNode:
     archive: Any = None
     results: Results | None = None
     replicator: FileReplicator | None = None
+    pools: Pools | None = None
     usage: Usage | None = None
     real_archive: Archive | None = None
     """The real SQLite archive behind ``results`` and ``usage``. Tests store finished items in it."""
@@ -462,6 +467,17 @@ class FakeCluster:
                 settings=settings.data,
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
+            )
+            node.pools = Pools(
+                node_id=node_id,
+                replica=replica,
+                consensus=consensus,
+                runs=RunTimes(600),
+                clock=self.clock,
+                leads=lambda: self.leader == node_id,
+                members=node.membership.members,
+                provider_of=lambda spec: Market(self.clock).access(spec),
+                join_target=lambda: JoinTarget(("10.203.0.1:8770",), (), "test", "f1"),
             )
             node.real_archive = Archive(
                 Path(self.folder.name) / f"{node_id}.db", render_body=render_body, derived=derived.TABLES

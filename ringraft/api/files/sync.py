@@ -95,8 +95,10 @@ async def execute(call: Call) -> Reply:
 
 
 async def status(call: Call) -> Reply:
-    """Return the replication status."""
-    return Reply(leader_replicator(call).status())
+    """Return the replication status, with the leader's whole list of problems."""
+    found = leader_replicator(call).status()
+    of_pools = call.node.pools.problems() if call.node.pools is not None else ()
+    return Reply(found | {"problems": [*found["problems"], *(one._asdict() for one in of_pools)]})
 
 
 def _view(plan: Plan) -> dict[str, Any]:
@@ -129,7 +131,7 @@ def routes() -> list[Route]:
                   "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER,
                   "full_in_s": NUMBER_OR_NULL})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
-    problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT})
+    problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT}, optional={"pool": TEXT})
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "files_max": COUNT,
                      "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),

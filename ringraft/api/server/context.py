@@ -16,6 +16,7 @@ from ringraft.data.files import Files
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.pools import Pools
 from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
@@ -125,6 +126,11 @@ class ServedNode(Protocol):
     @property
     def replicator(self) -> FileReplicator | None:
         """Plans file replication while this node leads; None unless this node is a voter."""
+        ...
+
+    @property
+    def pools(self) -> Pools | None:
+        """Rents machines while this node leads; None unless this node is a voter."""
         ...
 
     @property

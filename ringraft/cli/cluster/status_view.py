@@ -101,7 +101,8 @@ def view(seen: Answer) -> RenderableType:
     parts += ["", Table(("QUEUE", "READY#", "RUNNING#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     parts += list(_demands(work.get("demands") or ()))
     of_files = (one for one in seen.get("file_problems", ()) if one != UNCHECKED)
-    parts += [Text(escape_controls(f"files: {one['detail']}; {one['fix']}")) for one in of_files]
+    for one in of_files:
+        parts.append(Text(escape_controls(f"{'' if 'pool' in one else 'files: '}{one['detail']}; {one['fix']}")))
     parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
     parts += [Text(_receiver_problem(one), "yellow") for one in seen.get("failing_receivers", ())[:DEMANDS_SHOWN]]
     if seen["events"]:

@@ -1,0 +1,264 @@
+"""Routes of pools, which rent machines while work waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict
+from typing import Any
+
+import aiohttp
+
+from ringraft.api.server.forward import Forwarded
+from ringraft.api.server.leader import submit
+from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.responses import (
+    AT,
+    COUNT,
+    FLAG,
+    MAP,
+    NUMBER,
+    NUMBER_OR_NULL,
+    TEXT,
+    TEXT_OR_NULL,
+    TIME,
+    array,
+    enum,
+    page,
+    shape,
+)
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
+from ringraft.duties.pools import Pools
+from ringraft.pools import document, growth, start, status
+from ringraft.pools.document import POOL, micros, order_of, pool_of
+from ringraft.pools.providers.base import Cause, ProviderError
+from ringraft.state.commands import ControlPool, SetPool
+from ringraft.state.pools import MACHINE_STATES
+from ringraft.state.records import PAUSED, PoolOrder, PoolRecord
+
+Body = dict[str, Any]
+
+OFFERS_SHOWN = 20
+ACCESS_S = 3.5
+"""The time for one voter's check. It fits the time that a voter waits for another."""
+NAMED = {"name": Field(ID, "The pool's name.")}
+SET = Verb("pools", Role.ADMIN, True, False, Checker(POOL))
+CONTROL = {
+    action: Verb(f"pools/{action}", Role.ADMIN, True, False, Checker(Object(NAMED)))
+    for action in ("pause", "resume", "remove", "forget")
+}
+
+
+def _duty(call: Call) -> Pools:
+    pools = call.node.pools
+    assert pools is not None, "a node without a log forwards these routes"
+    return pools
+
+
+def _order(call: Call) -> PoolOrder:
+    """The pool in the request's body. Raises Problem."""
+    if faults := list(document.faults(call.body)):
+        raise problem_from_faults(faults)
+    order, duty = order_of(call.body), _duty(call)
+    pool = pool_of(order)
+    if fault := start.length_fault(pool, duty.join_target(), duty.provider_of(pool.spec).end_command):
+        raise problem_from_faults([Fault("/worker", fault)])
+    return order
+
+
+async def add(call: Call) -> Reply:
+    """Add or change a pool."""
+    op = SetPool(call.body["name"], _order(call), call.principal.name)
+    outcome = await submit(call, call.command(SET, op), Forwarded("POST", "/pools", {}, call.body), SET)
+    if isinstance(outcome, Reply):
+        return outcome
+    warnings = list(document.warnings(call.body))
+    record = call.node.replica.machine.tables.pools.get(op.name)
+    if record is not None and record.state == PAUSED:
+        warnings.append(f"the pool is still paused; run ringraft pool resume {op.name}")
+    return Reply({**outcome.value, "warnings": warnings})
+
+
+async def control(call: Call) -> Reply:
+    """Pause, resume or remove a pool."""
+    assert call.route is not None
+    is_forced, method = bool(call.query.get("force")), call.route.method
+    action = call.route.path.rpartition("/")[2] if method == "POST" else "forget" if is_forced else "remove"
+    call.body, verb = {"name": call.params["name"]}, CONTROL[action]
+    command = call.command(verb, ControlPool(call.params["name"].lower(), action, call.principal.name))
+    forwarded = Forwarded(method, call.request.path, {"force": True} if is_forced else {}, None)
+    outcome = await submit(call, command, forwarded, verb)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def offers(call: Call) -> Reply:
+    """Ask the provider what a pool would rent."""
+    order, duty = _order(call), _duty(call)
+    pool, limit = pool_of(order), order.price_max_micros
+    try:
+        async with asyncio.timeout(0.9 * call.left_s()):
+            found = await duty.provider_of(pool.spec).offers()
+    except ProviderError as error:
+        raise Problem("conflict", duty.text_of(error)) from None
+    except TimeoutError:
+        raise Problem("conflict", f"{order.site} did not answer in time; try again with a longer timeout") from None
+    cheap = [one for one in found if limit is None or micros(one.price_per_hour) <= limit]
+    why = None
+    if not cheap:
+        why = growth.too_dear(pool.spec.price_max_per_hour or 0, found[0]) if found else growth.no_offer(pool)
+    rows = [asdict(one) | {"is_within_limit": index < len(cheap)} for index, one in enumerate(found[:OFFERS_SHOWN])]
+    return Reply({
+        "items": rows,
+        "within_limit": len(cheap),
+        "no_offer": None if why is None else why._asdict(),
+        "warnings": list(document.warnings(call.body)),
+    })  # fmt: skip
+
+
+async def access(call: Call) -> Reply:
+    """Check that voters can use a pool's provider. Any of them may be the leader tomorrow."""
+    record, own = _find(call), call.service.node_id
+    others = [name for name in call.node.voter_addresses() if name != own and call.principal.role is not Role.PEER]
+    checks = [_own_access(call, record), *(_access_of(call, name) for name in others)]
+    rows = zip([own, *others], await asyncio.gather(*checks), strict=True)
+    return Reply({"items": [{"node_id": name, "fault": fault} for name, fault in sorted(rows)]})
+
+
+async def _own_access(call: Call, record: PoolRecord) -> str | None:
+    try:
+        async with asyncio.timeout(ACCESS_S):
+            await _duty(call).provider_of(pool_of(record.order).spec).machines(record.label_prefix)
+    except ProviderError as error:
+        # The voters ask at the same moment, and a rate limit is only applied to a key that was accepted.
+        return None if error.cause is Cause.RATE_LIMIT else str(error)
+    except TimeoutError:
+        return f"{record.order.site} did not answer within {ACCESS_S:g} s"
+    return None
+
+
+async def _access_of(call: Call, node_id: str) -> str | None:
+    try:
+        fault: str | None = (await ask_voter(call.service, node_id, call.request.path, {}))["items"][0]["fault"]
+    except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
+        return "it did not answer, so it was not checked"
+    return fault
+
+
+def _find(call: Call) -> PoolRecord:
+    record: PoolRecord | None = call.node.replica.machine.tables.pools.get(call.params["name"].lower())
+    if record is None:
+        raise Problem("not_found", f"there is no pool {call.params['name']}; `ringraft pool list` shows the pools")
+    return record
+
+
+def _view(call: Call, record: PoolRecord, problems: list[status.PoolProblem]) -> Body:
+    tables, duty, now_ms = call.node.replica.machine.tables, _duty(call), call.node.clock.wall_ms()
+    return {
+        **status.pool_view(tables, record, duty.verdict(record), now_ms),
+        **status.details_view(tables, record, duty.notes(record), now_ms),
+        "problems": [one._asdict() for one in problems if one.pool == record.name],
+    }
+
+
+async def pools(call: Call) -> Reply:
+    """Return all pools, sorted by name."""
+    problems = _duty(call).problems()
+    records = sorted(call.node.replica.machine.tables.pools.items())
+    return Reply({"items": [_view(call, record, problems) for _, record in records], "next_cursor": None})
+
+
+async def pool(call: Call) -> Reply:
+    return Reply(_view(call, _find(call), _duty(call).problems()))
+
+
+VERDICT = shape({"code": TEXT, "detail": TEXT, "fix": TEXT}) | {"type": ["object", "null"]}
+MACHINE = shape(
+    {
+        "node_id": TEXT, "state": enum(*MACHINE_STATES), "detail": TEXT, "items": COUNT, "price_per_hour": NUMBER,
+        "spend": NUMBER, "label": TEXT, "provider_id": TEXT_OR_NULL, "host": TEXT_OR_NULL, "requested_at": TIME,
+        "changed_at": TIME,
+    }
+)  # fmt: skip
+VIEW = shape(
+    {
+        "name": TEXT, "provider": TEXT, "state": enum("active", "paused", "removing"), "gpu": TEXT_OR_NULL,
+        "gpu_count": COUNT, "machine_count": COUNT, "running_count": COUNT, "machines_min": COUNT,
+        "machines_max": COUNT, "price_per_hour": NUMBER, "price_max_per_hour": NUMBER_OR_NULL, "spend": NUMBER,
+        "budget": NUMBER_OR_NULL, "not_growing": VERDICT, "label_prefix": TEXT, "created_at": TIME,
+        "machines": array(MACHINE), "ended": array(MACHINE), "avoided": array(shape({"host": TEXT, "until": TIME})),
+        "settings": MAP,
+        "problems": array(shape({"pool": TEXT, "code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT})),
+    }
+)  # fmt: skip
+OFFER = shape(
+    {
+        "id": TEXT, "gpu": TEXT, "gpu_count": COUNT, "price_per_hour": NUMBER, "host": TEXT, "cpus": NUMBER_OR_NULL,
+        "memory_gb": NUMBER_OR_NULL, "vram_gb": NUMBER_OR_NULL, "location": TEXT, "is_within_limit": FLAG,
+    }
+)  # fmt: skip
+BODY_EXAMPLE: Body = {
+    "name": "cheap", "provider": "vast", "gpu": "RTX 4090", "machines_max": 20, "price_max_per_hour": 0.45,
+    "budget": 500, "image": "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime",
+}  # fmt: skip
+EXAMPLE: Body = {
+    "name": "cheap", "provider": "vast", "state": "active", "gpu": "RTX 4090", "gpu_count": 1, "machine_count": 1,
+    "running_count": 1, "machines_min": 0, "machines_max": 20, "price_per_hour": 0.38, "price_max_per_hour": 0.45,
+    "spend": 0.76, "budget": 500,
+    "not_growing": {"code": "no_demand", "detail": "no work waits for a worker", "fix": ""},
+    "label_prefix": "rr-5d41402abc-", "created_at": AT, "ended": [], "avoided": [], "settings": BODY_EXAMPLE,
+    "problems": [],
+    "machines": [{
+        "node_id": "cheap-9f3c01ab", "state": "running", "detail": "", "items": 4, "price_per_hour": 0.38,
+        "spend": 0.76, "label": "rr-5d41402abc-cheap-9f3c01ab", "provider_id": "2841", "host": "7712",
+        "requested_at": AT, "changed_at": AT,
+    }],
+}  # fmt: skip
+OFFERS_EXAMPLE: Body = {
+    "items": [{"id": "913", "gpu": "RTX 4090", "gpu_count": 1, "price_per_hour": 0.38, "host": "7712", "cpus": 16,
+               "memory_gb": 64, "vram_gb": 24, "location": "Norway", "is_within_limit": True}],
+    "within_limit": 1, "no_offer": None, "warnings": [],
+}  # fmt: skip
+
+
+def routes() -> list[Route]:
+    keyed = ("idempotency_mismatch", "conflict", "upgrading")
+
+    def controlled(method: str, path: str, words: tuple[str, ...], summary: str, doc: str, **more: Any) -> Route:
+        answer = Answer(200, "The change was applied.", shape({"status": enum(*words), "name": TEXT}),
+                        {"status": words[0], "name": "cheap"})  # fmt: skip
+        return Route(method, path, control, (Role.ADMIN,), summary, "nodes", answers=[answer], path_fields=NAMED,
+                     problems=("not_found", *keyed), writes=True, doc=doc, **more)  # fmt: skip
+
+    added = shape({"status": enum("added", "changed", "exists"), "name": TEXT, "warnings": array(TEXT)})
+    offered = shape({"items": array(OFFER), "within_limit": COUNT, "no_offer": VERDICT, "warnings": array(TEXT)})
+    return [
+        Route("POST", "/pools", add, (Role.ADMIN,), "Add or change a pool", "nodes",
+              answers=[Answer(200, "The pool is in the log.", added,
+                              {"status": "added", "name": "cheap", "warnings": []})],
+              problems=keyed, body=POOL, body_example=BODY_EXAMPLE, writes=True,
+              doc="The body is the content of a pool.yaml. Machines that exist keep their image and settings."),
+        Route("POST", "/pools/offers", offers, (Role.ADMIN,), "Show what a pool would rent", "nodes",
+              answers=[Answer(200, f"The {OFFERS_SHOWN} cheapest offers.", offered, OFFERS_EXAMPLE)],
+              problems=("conflict",), body=POOL, body_example=BODY_EXAMPLE, consistency=Consistency.LEADER,
+              doc="Nothing is rented. The answer is `conflict` if the provider cannot be asked."),
+        Route("GET", "/pools", pools, (Role.READER,), "List pools", "nodes",
+              answers=[Answer(200, "All pools, by name.", page(VIEW), {"items": [EXAMPLE], "next_cursor": None})],
+              consistency=Consistency.LEADER),
+        Route("GET", "/pools/{name}", pool, (Role.READER,), "Get a pool", "nodes",
+              answers=[Answer(200, "The pool. Money is in dollars.", VIEW, EXAMPLE)], problems=("not_found",),
+              path_fields=NAMED, consistency=Consistency.LEADER),
+        Route("GET", "/pools/{name}/access", access, (Role.ADMIN, Role.PEER), "Check each voter's access to a provider",
+              "nodes", answers=[Answer(200, "`fault` is null if the voter could list the pool's machines.",
+                                       shape({"items": array(shape({"node_id": TEXT, "fault": TEXT_OR_NULL}))}),
+                                       {"items": [{"node_id": "n1", "fault": None}]})],
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
+        controlled("POST", "/pools/{name}/pause", ("paused",), "Pause a pool",
+                   "It rents no more machines. Those that it has go on until they are idle."),
+        controlled("POST", "/pools/{name}/resume", ("resumed",), "Resume a pool", "Its failures are forgotten."),
+        controlled("DELETE", "/pools/{name}", ("removing", "removed"), "Remove a pool",
+                   "Its machines are drained and given back. It stays until the provider has confirmed each deletion.",
+                   query={"force": Field(Boolean(), "Forget the pool at once. Its machines may go on costing money.")}),
+    ]  # fmt: skip

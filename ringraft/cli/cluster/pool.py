@@ -1,0 +1,302 @@
+"""``ringraft pool``: machines that the cluster rents while work waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.client import ApiError, ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Pools
+
+Answer = dict[str, Any]
+
+POLL_S = 0.5
+FIRST_LOOK_S = 5.0
+"""How long ``add`` waits for the leader's first look at the provider, to report a lack of offers at once."""
+ENDED_SHOWN = 5
+
+file_argument = click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
+
+
+@click.group()
+def pool() -> None:
+    """Rent machines while work waits for them.
+
+    A pool.yaml names a provider (vast, runpod or slurm), a GPU and the limits. The provider's key is in a file on
+    each voter: see the setting scaling.credentials.
+
+    \b
+    Examples:
+      ringraft pool offers pool.yaml
+      ringraft pool add pool.yaml
+    """
+
+
+def _read(path: Path) -> Answer:
+    from ringraft.pools.document import InvalidPool, read
+
+    require_path(path)
+    try:
+        return read(path.read_bytes())
+    except OSError as error:
+        raise CommandFailed(ExitCode.USAGE, f"{path}: {error.strerror}") from None
+    except InvalidPool as error:
+        raise CommandFailed(ExitCode.USAGE, "\n".join(f"{path}: {fault}" for fault in error.faults)) from None
+
+
+def _pools(client: Any) -> Pools:
+    from ringraft.client import Pools
+
+    return Pools(client)
+
+
+def _money(amount: float | None) -> str | None:
+    from ringraft.pools.document import dollars
+
+    return None if amount is None else dollars(amount)
+
+
+def _sentence(told: Answer) -> str:
+    return "; ".join(part for part in (told["detail"], told["fix"]) if part)
+
+
+def _warn(warnings: list[str]) -> None:
+    for warning in warnings:
+        echo_err(f"warning: {warning}")
+
+
+@pool.command()
+@file_argument
+@cluster_command
+async def offers(target: Target, path: Path) -> int:
+    """Show what a pool would rent, and rent nothing.
+
+    \b
+    Examples:
+      ringraft pool offers pool.yaml
+    """
+    settings = _read(path)
+    async with target.client() as client:
+        found = await _pools(client).offers(settings)
+    if target.as_json:
+        print_json(found)
+    elif found["items"]:
+        rows = [
+            (one["id"], f"{one['gpu_count']} x {one['gpu'] or 'any'}", _money(one["price_per_hour"]),
+             "yes" if one["is_within_limit"] else "no",
+             *(_whole(one[name]) for name in ("vram_gb", "cpus", "memory_gb")), one["host"], one["location"])
+            for one in found["items"]
+        ]  # fmt: skip
+        print_table(
+            ("OFFER", "GPUS", "PER HOUR#", "IN LIMIT", "?VRAM GB#", "?CPUS#", "?RAM GB#", "?HOST", "?WHERE"), rows
+        )
+    _warn(found["warnings"])
+    if found["no_offer"] is None:
+        return ExitCode.OK
+    echo_err(_sentence(found["no_offer"]))
+    return ExitCode.ERROR
+
+
+def _whole(amount: float | None) -> int | None:
+    return None if amount is None else round(amount)
+
+
+@pool.command()
+@file_argument
+@cluster_command
+async def add(target: Target, path: Path) -> int:
+    """Add a pool, or change the one with that name.
+
+    Machines that exist keep their image and settings.
+
+    \b
+    Examples:
+      ringraft pool add pool.yaml
+    """
+    settings = _read(path)
+    async with target.client() as client:
+        done = await _pools(client).add(settings)
+        with suppress(ClientError):  # The pool is added, whatever becomes of these checks.
+            done["warnings"] += await _first_problems(_pools(client), done["name"])
+    if target.as_json:
+        print_json(done)
+    else:
+        word = "unchanged" if done["status"] == "exists" else done["status"]
+        echo_err(f"pool {done['name']} is {word}; follow it with: ringraft pool show {done['name']} --watch")
+        _warn(done["warnings"])
+    return ExitCode.OK
+
+
+async def _first_problems(pools: Pools, name: str) -> list[str]:
+    """What stands in the pool's way: on any voter, and once the leader has asked for offers."""
+    by_fault: dict[str, list[str]] = {}
+    for node_id, fault in (await pools.access(name)).items():
+        if fault is not None:
+            by_fault.setdefault(fault, []).append(node_id)
+    found = [f"on voter {', '.join(voters)}: {fault}" for fault, voters in by_fault.items()]
+    for _ in range(0 if found else round(FIRST_LOOK_S / POLL_S)):
+        why = (await pools.get(name))["not_growing"]
+        if why is None or why["code"] != "asking":
+            return [_sentence(why)] if why and why["code"] in ("provider", "no_offer", "unfit", "budget_spent") else []
+        await asyncio.sleep(POLL_S)
+    return found
+
+
+@pool.command("list")
+@cluster_command
+@watchable
+async def list_pools(target: Target) -> int:
+    """List the pools and what they cost.
+
+    \b
+    Examples:
+      ringraft pool list
+    """
+    async with target.client() as client:
+        found = await _pools(client).all()
+    if target.as_json:
+        print_json({"items": found, "next_cursor": None})
+        return ExitCode.OK
+    rows = [
+        (one["name"], one["provider"], one["state"], one["gpu"], f"{one['machine_count']} of {one['machines_max']}",
+         _money(one["price_per_hour"]), _money(one["spend"]), _money(one["budget"]),
+         one["not_growing"] and one["not_growing"]["detail"])
+        for one in found
+    ]  # fmt: skip
+    columns = ("POOL", "?PROVIDER", "!STATE", "?GPU", "MACHINES#", "PER HOUR#", "SPEND#", "BUDGET#", "NOT GROWING~")
+    print_table(columns, rows, empty="no pools; add one with: ringraft pool add pool.yaml")
+    return ExitCode.OK
+
+
+@pool.command()
+@click.argument("name")
+@cluster_command
+@watchable
+async def show(target: Target, name: str) -> int:
+    """Show a pool's machines, and why it is not growing.
+
+    \b
+    Examples:
+      ringraft pool show cheap
+    """
+    async with target.client() as client:
+        found = await _pools(client).get(name)
+    if target.as_json:
+        print_json(found)
+        return ExitCode.OK
+    print_fields(_fields(found), whole=True)
+    if machines := [*found["machines"], *found["ended"][:ENDED_SHOWN]]:
+        echo()
+        rows = [
+            (one["node_id"], one["state"], age(one["changed_at"]), one["items"], _money(one["price_per_hour"]),
+             _money(one["spend"]), one["provider_id"], one["host"], ago(one["requested_at"]), one["detail"])
+            for one in machines
+        ]  # fmt: skip
+        columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "SPEND#", "?ID", "?HOST", "?REQUESTED", "NOTE~")
+        print_table(columns, rows)
+    return ExitCode.OK
+
+
+def _fields(found: Answer) -> list[tuple[str, Any]]:
+    why, limit, budget = found["not_growing"], found["price_max_per_hour"], found["budget"]
+    gpus = f", {found['gpu_count']} x {found['gpu'] or 'any GPU'}" if found["gpu_count"] else ""
+    counts = f"{found['machine_count']} ({found['running_count']} running)"
+    others = [one for one in found["problems"] if why is None or why["detail"].rpartition(": ")[2] not in one["detail"]]
+    return [
+        ("pool", f"{found['name']} ({found['provider']}{gpus})"),
+        ("state", found["state"]),
+        ("machines", f"{counts}; from {found['machines_min']} to {found['machines_max']}"),
+        ("price", limit and f"{_money(found['price_per_hour'])} an hour; at most {_money(limit)} for one machine"),
+        ("spend", limit and f"{_money(found['spend'])}; budget {_money(budget) or 'none'}"),
+        ("growing", "yes") if why is None else ("not growing", _sentence(why)),
+        *(("problem", _sentence(one)) for one in others),
+        ("avoided", ", ".join(one["host"] for one in found["avoided"])),
+    ]  # fmt: skip
+
+
+def _report(target: Target, done: Answer, text: str) -> int:
+    if target.as_json:
+        print_json(done)
+    else:
+        echo_err(f"pool {done['name']} {text}")
+    return ExitCode.OK
+
+
+@pool.command()
+@click.argument("name")
+@cluster_command
+async def pause(target: Target, name: str) -> int:
+    """Stop a pool from renting more machines.
+
+    \b
+    Examples:
+      ringraft pool pause cheap
+    """
+    async with target.client() as client:
+        done = await _pools(client).pause(name)
+    return _report(target, done, "is paused; its machines go on until they are idle, or machines_max is lowered")
+
+
+@pool.command()
+@click.argument("name")
+@cluster_command
+async def resume(target: Target, name: str) -> int:
+    """Let a paused pool rent again.
+
+    \b
+    Examples:
+      ringraft pool resume cheap
+    """
+    async with target.client() as client:
+        return _report(target, await _pools(client).resume(name), "is resumed")
+
+
+@pool.command()
+@click.argument("name")
+@click.option("--wait", "waits", is_flag=True, help="Return when the provider has confirmed every deletion.")
+@click.option("--force", is_flag=True, help="Forget the pool without giving its machines back.")
+@cluster_command
+async def remove(target: Target, name: str, waits: bool, force: bool) -> int:
+    """Give a pool's machines back and remove it.
+
+    Running items get a minute to end, and then go back to the queue.
+
+    \b
+    Examples:
+      ringraft pool remove cheap --wait
+    """
+    async with target.client() as client:
+        pools = _pools(client)
+        left = (await pools.get(name))["machines"]
+        done = await pools.remove(name, force=force)
+        if waits and done["status"] == "removing":
+            await _wait_until_gone(pools, name, len(left))
+            done["status"] = "removed"
+    if force and left:
+        echo_err(f"warning: delete at the provider: {', '.join(one['label'] for one in left)}")
+    if done["status"] == "removed":
+        return _report(target, done, "is removed")
+    return _report(target, done, f"is giving back {plural(len(left), 'machine')}; see ringraft pool show {name}")
+
+
+async def _wait_until_gone(pools: Pools, name: str, total: int) -> None:
+    with count_bar("giving back") as progress:
+        while True:
+            try:
+                progress(max(0, total - (await pools.get(name))["machine_count"]), total)
+            except ApiError as error:
+                if error.code == "not_found":
+                    return
+                raise
+            await asyncio.sleep(POLL_S)

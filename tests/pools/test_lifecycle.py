@@ -1,0 +1,223 @@
+"""What becomes of a pool's machines when requests, hosts, lists and leaders fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringraft.pools.providers.base import Cause, ProviderError
+from ringraft.state import commands as ops
+from ringraft.state.pools import label_prefix
+from tests.pools.world import simulated
+
+
+async def running(world, count=1, **fields):
+    world.add_pool(machines_max=count, **fields)
+    world.play_for_ever()
+    await world.until(lambda: world.states() == ["running"] * count, 60)
+    await world.after(2)
+
+
+@pytest.mark.parametrize("how", ["502 after", "timeout after"])
+@simulated
+async def test_a_machine_whose_request_got_no_answer_is_found_in_the_list_by_the_next_leader(world, how):
+    world.market.script, world.market.lag_s_max, world.boot_s = [how], 40, 50
+    world.add_pool()
+    world.add()
+    await world.until(world.market.live, 70)
+    await world.kill_leader()
+    world.elect()
+    await world.until(world.completed, 90)
+    assert len(world.market.requests) == 1
+
+
+@simulated
+async def test_a_request_that_made_nothing_is_followed_by_another_only_when_the_list_cannot_be_late(world):
+    world.market.script = ["502 before"]
+    world.add_pool()
+    world.add()
+    assert await world.until(world.market.live, 150) > 120
+
+
+@simulated
+async def test_an_offer_that_is_gone_is_no_failure(world):
+    world.market.script = ["gone"] * 12
+    world.add_pool()
+    world.add()
+    await world.until(world.market.live, 30)
+    assert len({offer.id for _, offer in world.market.requests}) == 13
+
+
+@pytest.mark.parametrize(("cause", "tries"), [(Cause.CREDIT, 3), (Cause.UNAVAILABLE, 10)])
+@simulated
+async def test_refused_requests_back_off_and_pause_the_pool(world, cause, tries):
+    world.market.refusing["create"] = ProviderError(cause, "add credit")
+    world.add_pool()
+    world.add()
+    took_s = await world.until(lambda: world.tables.pools["cheap"].state == "PAUSED", 1100)
+    assert len(world.market.requests) == tries and took_s >= 2**tries - 2
+    assert world.problems()["pool_paused"].detail.endswith("in a row failed; the last: on voter v1: add credit")
+    assert world.tables.pools["cheap"].spent_micros == 0
+    world.market.refusing.clear()
+    world.done(ops.ControlPool("cheap", "resume"))
+    await world.until(world.market.live, 5)
+
+
+@simulated
+async def test_machines_that_never_join_are_given_back_their_hosts_avoided_and_the_pool_paused(world):
+    world.broken_hosts = {"h0", "h1", "h2"}
+    world.add_pool(boot_timeout_s=20)
+    world.add()
+    await world.after(120)
+    assert [one.host for one in world.market.rented] == ["h0", "h1", "h2"] and not world.market.live()
+    assert "did not join within boot_timeout_s (20 s)" in world.verdict().detail
+    world.done(ops.ControlPool("cheap", "resume"))
+    await world.until(world.completed, 40)
+
+
+@simulated
+async def test_some_dead_hosts_among_good_ones_do_not_pause_the_pool(world):
+    world.broken_hosts = {"h1", "h2", "h3"}
+    world.add_pool(machines_max=6, boot_timeout_s=50)
+    world.play_for_ever()
+    await world.until(lambda: world.states() == ["running"] * 6, 120)
+
+
+@pytest.mark.parametrize("lack", ["gpu", "claims"])
+@simulated
+async def test_a_pool_whose_machines_turn_out_not_to_take_the_items_does_not_rent_for_ever(world, lack):
+    world.capabilities["gpus"], world.claims = [] if lack == "gpu" else world.capabilities["gpus"], lack != "claims"
+    world.add_pool()
+    world.add(gpu="RTX 4090")
+    await world.after(200)
+    assert len(world.market.requests) == 3 and not world.machines()
+    assert world.verdict().code == "paused"
+
+
+@simulated
+async def test_an_image_without_the_work_type_is_rented_once(world):
+    world.work_types = ("plan",)
+    world.add_pool()
+    world.add()
+    await world.after(100)
+    assert len(world.market.requests) == 1 and not world.machines()
+    assert "(work_type)" in world.verdict().detail
+
+
+@simulated
+async def test_a_machine_whose_gpu_fails_is_replaced_on_another_host(world):
+    world.run_s = 10_000
+    await running(world)
+    [machine] = world.machines()
+    world.unwell[machine.node_id] = "the GPU RTX 4090 no longer responds"
+    await world.until(lambda: len(world.market.rented) == 2, 240)
+    assert [one.host for one in world.market.live()] == ["h1"]
+    assert "no longer responds" in world.tables.pools["cheap"].ended[0].why
+
+
+@simulated
+async def test_a_machine_that_is_taken_out_of_service_is_given_back(world):
+    world.run_s = 2
+    await running(world, 2)
+    bad = world.machines()[0].node_id
+    world.workers.pop(bad)
+    for _ in range(8):
+        world.do(ops.Claim(bad, None, 1, None, None))
+        for work_id in list(world.tables.indexes.leases.get(bad, ())):
+            world.done(ops.Fail(work_id, world.tables.items[work_id].grant.token, "CUDA error"))
+        await world.after(3)
+    assert bad not in world.tables.machines
+    assert "out of service" in world.tables.pools["cheap"].ended[0].why
+
+
+@simulated
+async def test_a_machine_that_is_billed_above_the_limit_is_given_back_at_once(world):
+    world.market.surcharge = 0.2
+    world.add_pool()
+    world.add()
+    await world.after(60)
+    assert len(world.market.rented) == 3 and all(one.ended_ms - one.made_ms < 4000 for one in world.market.rented)
+    assert "above price_max_per_hour" in world.verdict().detail
+
+
+@simulated
+async def test_a_spent_budget_releases_the_items_and_empties_the_pool_until_it_is_raised(world):
+    world.run_s = 10_000
+    await running(world, 2, budget=0.02)
+    await world.until(lambda: "pool_budget_low" in world.problems(), 120)
+    await world.until(lambda: world.states() == ["draining"] * 2, 60)
+    await world.until(lambda: not world.machines(), 100)
+    assert list(world.problems()) == ["pool_budget_spent"]
+    assert [(item.state.value, item.attempt) for item in world.tables.items.values()] == [("PENDING", 0)] * 2
+    world.add_pool(budget=1)
+    await world.until(world.market.live, 5)
+
+
+@simulated
+async def test_a_removed_pool_stays_until_the_list_confirms_every_deletion(world):
+    await running(world, 2)
+    world.market.refusing["delete"] = ProviderError(Cause.UNAVAILABLE, "503")
+    assert world.done(ops.ControlPool("cheap", "remove"))["status"] == "removing"
+    await world.after(340)
+    assert world.states() == ["deleting"] * 2 and world.problems()["pool_not_deleted"].is_urgent
+    assert set(world.leader.duty.notes(world.tables.pools["cheap"]).values()) == {"on voter v1: 503"}
+    world.market.refusing = {"list": ProviderError(Cause.UNAVAILABLE, "503")}
+    await world.until(lambda: not world.market.live(), 70)
+    await world.after(20)
+    assert "cheap" in world.tables.pools
+    world.market.refusing.clear()
+    await world.until(lambda: not world.tables.pools, 100)
+
+
+@simulated
+async def test_a_machine_with_the_label_and_no_record_is_given_back_and_no_other(world):
+    await running(world)
+    [own], prefix = world.market.live(), label_prefix(world.tables)
+    strays = [world.market.make(label) for label in (f"{prefix}cheap-0badf00d", f"{prefix}Gone-1", own.label)]
+    others = [world.market.make(label) for label in ("rr-0000000000-cheap-1", "mine")]
+    await world.until(lambda: all(one.ended_ms for one in strays) and len(world.machines()) == 1, 40)
+    assert world.market.live() == [own, *others]
+
+
+@simulated
+async def test_a_deposed_leader_does_not_take_the_new_leaders_machine_for_a_stray(world):
+    world.add_pool()
+    await world.after(3)
+    world.depose_leader()
+    world.elect()
+    world.play_for_ever()
+    await world.after(90)
+    assert len(world.market.live()) == 4 and not any(one.deletions for one in world.market.rented)
+
+
+@simulated
+async def test_a_restored_copy_neither_gives_back_the_originals_machines_nor_rents_until_it_is_resumed(world):
+    await running(world, 2)
+    originals, prefix = world.market.live(), label_prefix(world.tables)
+    copy = world.refounded(world.copy(), is_copy=True)
+    await copy.after(30)
+    assert world.market.live() == originals and not copy.machines()
+    assert f"(2 at the time). If the original is gone, delete those whose label starts with {prefix}" in (
+        copy.problems()["pool_paused"].detail
+    )
+    copy.done(ops.ControlPool("cheap", "resume"))
+    await copy.until(copy.machines, 60)
+    copy.done(ops.ControlPool("cheap", "remove"))
+    await copy.until(lambda: not copy.tables.pools, 140)
+    await copy.close()
+    assert world.market.live() == originals
+
+
+@simulated
+async def test_a_recovered_cluster_keeps_its_machines_and_gives_back_those_that_its_log_missed(world):
+    await running(world)
+    behind = world.copy()
+    world.add_pool(machines_max=2)
+    await world.until(lambda: len(world.market.live()) == 2, 30)
+    await world.close()
+    known, missed = world.market.live()
+    recovered = world.refounded(behind, is_copy=False)
+    await recovered.until(lambda: missed.ended_ms, 10)
+    assert known.ended_ms is None
+    recovered.done(ops.ControlPool("cheap", "remove"))
+    await recovered.until(lambda: not world.market.live(), 120)
+    await recovered.close()
