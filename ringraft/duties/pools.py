@@ -233,7 +233,7 @@ class Pools:
             now_ms, term.since_ms, term.sites[record.order.site].listings, self._activity, term.unwell, is_wanted,
             watch.wanted_ms, watch.peak.highest(now_ms / 1000, idle_s),
             ignored={one.requirements for one in waiting if one.is_ignored},
-            gathering={one.requirements for one in waiting if one.free < one.gang_size}, creating=term.creating,
+            gathering={one.requirements for one in waiting if one.gang_size}, creating=term.creating,
         )  # fmt: skip
 
     async def _list(self, site: _Site, provider: Provider, prefix: str) -> None:

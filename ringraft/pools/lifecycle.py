@@ -50,6 +50,8 @@ UNWELL_MS: Final = 120_000
 """A health fault, such as a hot GPU, may pass. One that lasts this long ends the machine."""
 KEPT_MS_MIN: Final = 10_000
 """A new machine is kept at least this long for its first item, however short ``idle_s`` is."""
+GANG_MS: Final = 600_000
+"""Idle machines wait this long for a gang, which may be backing off, after the pool has last rented for it."""
 PROOF_MS: Final = 600_000
 """A machine has proved that it works when it completes an item, or is busy this long after it joined."""
 
@@ -96,7 +98,7 @@ class Observed:
     ignored: Collection[bytes] = ()
     """The requirements of work that waits beside idle workers which should take it."""
     gathering: Collection[bytes] = ()
-    """The requirements of the gangs that lack workers."""
+    """The requirements of the waiting gangs."""
     creating: Collection[str] = ()
     """The machines whose request is under way."""
 
@@ -315,10 +317,10 @@ class _Round:
         age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
         if name in self._tables.indexes.leases or age_ms < max(idle_ms, KEPT_MS_MIN * is_unused):
             return None
-        if seen.gathering and seen.now_ms - seen.wanted_ms < REJOIN_MS:
+        if seen.gathering and seen.now_ms - seen.wanted_ms < GANG_MS:
             return None
         if is_unused and machine.purpose in seen.gathering:
-            return self._failed(machine, "the other machines of its gang could not be rented")
+            return self._failed(machine, "the gang that it was rented for did not form")
         if is_unused and machine.purpose in seen.ignored and name not in self._tables.drained:
             return self._failed(
                 machine, "its worker took none of the waiting items; `ringraft work why ID` may tell why"

@@ -141,12 +141,11 @@ async def test_a_gang_gets_all_its_machines_and_the_first_waits_for_the_last(wor
 
 @simulated
 async def test_a_machine_whose_gang_cannot_be_completed_counts_as_a_failure(world):
-    world.market.stock = [Offer("o", "RTX 4090", 1, 0.3), Offer("dear", "RTX 4090", 1, 0.9)]
-    world.market.script = ["made", *["gone"] * 50]
+    world.market.stock = [Offer("only", "RTX 4090", 1, 0.3, "h0")]
     world.add_pool()
     world.add(1, {"gang_size": 2, "gang_timeout_ms": 60_000})
-    await world.until(lambda: world.tables.pools["cheap"].failed_starts, 200)
-    assert "gang could not be rented" in world.tables.pools["cheap"].error
+    await world.until(lambda: world.tables.pools["cheap"].failed_starts, 700)
+    assert "did not form" in world.tables.pools["cheap"].error
 
 
 @simulated
