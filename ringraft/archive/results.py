@@ -11,6 +11,7 @@ import asyncio
 import hashlib
 import logging
 import sqlite3
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -52,6 +53,8 @@ RESULTS_AT_ONCE: Final = 2000
 """Results per read of the archive, whose thread also stores the finished items."""
 CACHED_CONFIGS_MAX: Final = 64
 """Number of variants whose ratings are cached."""
+WAITED_AGENTS_MAX: Final = 1500
+"""A fit of more agents takes many seconds, so ``recent_ratings`` does not wait for it."""
 DIGEST_MOD: Final = 1 << 256
 
 
@@ -170,6 +173,17 @@ class _Rated:
     ratings: Ratings = field(default_factory=Ratings)
 
 
+@dataclass(slots=True)
+class _LargeFit:
+    """The last ratings of a variant with more than ``WAITED_AGENTS_MAX`` agents. Times are monotonic."""
+
+    ratings: Ratings
+    current_s: float
+    """When they last included every result."""
+    next_s: float
+    """No fit starts in the background before this, so that fits take at most half of the time."""
+
+
 class Results:
     """Reads results for the API, and computes and caches ratings."""
 
@@ -181,6 +195,7 @@ class Results:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
         self._lock = asyncio.Lock()
         self._known: dict[str, _Rated] = {}
+        self._large: dict[str, _LargeFit] = {}
         self._computing: dict[str, asyncio.Task[Ratings]] = {}
         """Running computations by variant. Callers share one, and it continues if they disconnect."""
 
@@ -249,17 +264,38 @@ class Results:
         if earlier := self._computing.get(config):
             # That computation may predate the newest result, so the version is read after it ends.
             await asyncio.shield(earlier)
+        current = await self._current(config)
+        return await asyncio.shield(self._start(config)) if current is None else current
+
+    async def recent_ratings(self, config: str) -> tuple[Ratings, float]:
+        """Return ratings, and the seconds since they were current. Raises ArchiveBusy.
+
+        A large variant gets its last ratings at once, and new ones are computed in the background.
+        """
+        last = self._large.get(config)
+        if last is None:
+            return await self.ratings(config), 0.0
+        if (current := await self._current(config)) is not None:
+            last.current_s = time.monotonic()
+            return current, 0.0
+        if time.monotonic() >= last.next_s:
+            self._start(config)
+        return last.ratings, time.monotonic() - last.current_s
+
+    async def _current(self, config: str) -> Ratings | None:
+        """The ratings, unless they have to be computed."""
         version = await self._archive.read(lambda connection: _version(connection, config))
         known = self._known.get(config)
         if known is not None and (known.version, known.anchors) == (version, self._anchors_of(config)):
             return known.ratings
-        if version[0] == 0:
-            return Ratings()
+        return Ratings() if version[0] == 0 else None
+
+    def _start(self, config: str) -> asyncio.Task[Ratings]:
         task = self._computing.get(config)
         if task is None:
             task = self._computing[config] = asyncio.create_task(self._compute(config), name="elo-ratings")
             task.add_done_callback(lambda done: self._computed(config, done))
-        return await asyncio.shield(task)
+        return task
 
     def _anchors_of(self, config: str) -> Mapping[str, float]:
         anchor = self._anchor_of(config)
@@ -274,6 +310,7 @@ class Results:
         """Add the new results to the variant's pool, and rate it. Start over if a result was replaced."""
         loop = asyncio.get_running_loop()
         async with self._lock:
+            began_s = time.monotonic()
             version = await self._archive.read(lambda connection: _version(connection, config))
             # A partly updated pool is invalid, so it returns to the cache only when it is complete.
             known = self._known.pop(config, None)
@@ -287,7 +324,11 @@ class Results:
             known.last_row = newest
             known.ratings = await loop.run_in_executor(self._thread, _rate, known.pool, known.anchors)
             if len(self._known) >= CACHED_CONFIGS_MAX:
-                del self._known[next(iter(self._known))]
+                oldest = next(iter(self._known))
+                del self._known[oldest]
+                self._large.pop(oldest, None)
+            if len(known.ratings.rows) > WAITED_AGENTS_MAX:
+                self._large[config] = _LargeFit(known.ratings, began_s, 2 * time.monotonic() - began_s)
             self._known[config] = known
             return known.ratings
 

@@ -11,13 +11,15 @@ import { badge, card, choices, command, empty, muted, table, timeAgo } from "./w
 
 const UNNAMED = "-";
 const COMPARED_MAX = 12;
+/** With more experiments than this, bands would hide the lines. */
+const FEW_MAX = 4;
 const VALUE_CHARS_MAX = 60;
 const VERDICT_COLORS = { clear: "green", unclear: "amber", unlinked: "amber" };
 const AXES = [
   ["generation", "Generation"],
   ["games", "Self-play games"],
   ["hours", "Hours", number],
-  ["dollars", "Dollars", (dollars) => (dollars < 10 ? cost(dollars) : `$${compact(dollars)}`)],
+  ["dollars", "Dollars", (dollars) => (dollars > 0 && dollars < 10 ? cost(dollars) : `$${compact(dollars)}`)],
 ];
 
 const label = (name) => (name === UNNAMED ? "(no name)" : name);
@@ -32,7 +34,10 @@ export function comparisonCards(comparison) {
   const experiments = comparison.experiments.map((one) => ({ ...one, ...curveLook(names.indexOf(one.name)) }));
   const top = experiments.find((one) => one.name === verdict.top);
   // Intervals against the anchor would share its error, and so hide a clear difference.
-  const bands = top && ` Bands: 95% intervals relative to ${label(top.name)}, generation ${top.rated_generation}.`;
+  const isMany = experiments.length > FEW_MAX;
+  const bands = isMany
+    ? ` Choose up to ${FEW_MAX} to see intervals.`
+    : top && ` Bands: 95% intervals relative to ${label(top.name)}, generation ${top.rated_generation}.`;
   const scale = top?.is_anchored ? `Elo, with ${anchor} at 400.` : "Elo. No rating games reach the anchor.";
   const entry = (one) =>
     h("span", swatch(one), label(one.name), one.elo !== null && !one.is_anchored && " (unanchored)");
@@ -45,12 +50,13 @@ export function comparisonCards(comparison) {
       top && h("div.legend", experiments.map(entry), h("span", scale, bands)),
       h(
         "div.plots.axes",
+        { class: isMany && "many" },
         AXES.map((axis) => axisChart(experiments, axis)),
       ),
     ),
     h(
       "div.grid.comparison",
-      { class: experiments.length <= 3 && matches.length > 0 && "two" },
+      { class: experiments.length > 2 ? "many" : matches.length > 0 && "two" },
       card(null, { id: "side-by-side", flush: true }, sideBySide(comparison, experiments, top ?? experiments[0])),
       matches.length > 0 && card("Matches", { id: "matches" }, h("ul.matches", matches.map(matchRow))),
     ),
@@ -76,10 +82,10 @@ function axisChart(experiments, [axis, xLabel, xFormat]) {
       label: label(name),
       color,
       isDashed,
-      style: "band",
+      style: experiments.length > FEW_MAX ? "line" : "band",
       x: points.map((point) => point[axis]),
       values: points.map((point) => point.elo),
-      errors: points.map((point) => point.error_to_top ?? point.error),
+      errors: experiments.length > FEW_MAX ? undefined : points.map((point) => point.error_to_top ?? point.error),
     }));
   if (curves.length > 0)
     return chart({ label: `Elo by ${xLabel.toLowerCase()}`, xLabel, xFormat, format: count, ...overlay(curves) });
@@ -140,7 +146,7 @@ function costCell({ dollars, unpriced_share: unpriced }) {
   ];
 }
 
-/** A column for each experiment. Of the loops' settings, only those that differ are listed. */
+/** A column for each experiment, the strongest first. Of the loops' settings, only those that differ are listed. */
 function sideBySide(comparison, experiments, top) {
   const { differences } = comparison;
   const behind = (one) =>
@@ -168,10 +174,11 @@ function sideBySide(comparison, experiments, top) {
     ],
     ...equal,
   ];
+  const ranked = experiments.toSorted((a, b) => b.is_anchored - a.is_anchored || (b.elo ?? -1e9) - (a.elo ?? -1e9));
   const head = (one) => h("a.beside", { href: href(["training", one.config]) }, swatch(one), label(one.name));
   return table(
     "Experiments side by side",
-    [["", ([name]) => name], ...experiments.map((one) => [head(one), ([, cell]) => cell(one)])],
+    [["", ([name]) => name], ...ranked.map((one) => [head(one), ([, cell]) => cell(one)])],
     rows.filter(Boolean),
   );
 }

@@ -2,10 +2,11 @@
 
 import { chart, SERIES_COLORS } from "./chart.js";
 import { h } from "./dom.js";
-import { count, plural, signed, words } from "./format.js";
-import { badge } from "./widgets.js";
+import { count, duration, plural, signed, words } from "./format.js";
+import { badge, notice } from "./widgets.js";
 
 const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
+const AGE_NOTICED_S = 120;
 
 const isRated = (model) => model.elo !== null;
 
@@ -36,6 +37,10 @@ export function strengthVerdict(progress) {
   if (state === "unconfirmed") return { ...shown, headline: "Gain unknown" };
   return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
 }
+
+/** Says so if the ratings of a game with very many models are old. */
+export const ageNotice = ({ ratings_age_s: ageS }) =>
+  ageS > AGE_NOTICED_S && notice("amber", `These ratings are ${duration(ageS)} old. New ones are being computed.`);
 
 export function verdictLine({ answer, color, headline, margin, detail }) {
   const gain = margin !== undefined && [h("b", headline), ` ± ${count(margin)}. `];

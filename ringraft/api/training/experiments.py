@@ -22,7 +22,7 @@ from ringraft.api.server.responses import (
 )
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.training import matches, setups
-from ringraft.api.training.progress import Line, lines_of
+from ringraft.api.training.progress import AGE_DOC, Line, lines_of
 from ringraft.api.training.verdict import INTERVAL_OR_NULL, between
 from ringraft.auth.principals import Role
 from ringraft.base.schema import NAME, Array, Field
@@ -60,6 +60,7 @@ async def compare(call: Call) -> Reply:
         {
             "config": variant,
             "anchor": next(iter(pinned), None),
+            "ratings_age_s": lines[0].ratings_age_s if lines else 0,
             "verdict": verdict,
             "experiments": rows,
             "differences": {part: setups.differing([row[part] for row in rows]) for part in ("params", "settings")},
@@ -183,6 +184,7 @@ EXPERIMENT: Final = shape(
 COMPARISON: Final = shape(
     {
         "config": TEXT, "anchor": TEXT_OR_NULL, "experiments": array(EXPERIMENT), "others": array(TEXT),
+        "ratings_age_s": COUNT,
         "verdict": shape({"state": enum("too_early", "unlinked", "unclear", "clear"), "answer": TEXT, "detail": TEXT,
                           "top": TEXT_OR_NULL}),
         "differences": shape({"params": array(TEXT), "settings": array(TEXT)}), "matches": array(matches.MATCH),
@@ -203,7 +205,7 @@ def routes() -> list[Route]:
         "config": "hex8_2p", "anchor": "random", "experiments": [row], "others": [], "matches": [],
         "verdict": {"state": "too_early", "answer": "Too early", "top": "wide",
                     "detail": "Fewer than two experiments have a model with rating games."},
-        "differences": {"params": [], "settings": []},
+        "differences": {"params": [], "settings": []}, "ratings_age_s": 0,
     }  # fmt: skip
     return [
         Route("GET", "/training/experiments", compare, (Role.READER,), "Compare the experiments of a game", "training",
@@ -215,7 +217,8 @@ def routes() -> list[Route]:
                   "error of a model's difference from that of `top`. `hours` is the time in which "
                   "the experiment had an item on a machine. `dollars` is null if none had `node.cost_per_hour`, and "
                   "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
-                  "loop, and `differences` names those that differ. `others` are the experiments left out.",
+                  "loop, and `differences` names those that differ. `others` are the experiments left out. "
+                  + AGE_DOC,
               query={"config": Field(NAME, "A game or a variant.", required=True),
                      "names": Field(Array(setups.EXPERIMENT, EXPERIMENTS_MAX),
                                     f"{setups.WHAT} Default: the {EXPERIMENTS_MAX} most recently active.",

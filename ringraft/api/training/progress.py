@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -29,6 +29,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.training import variants
 from ringraft.api.training.verdict import VERDICT, view
 from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, models_of_experiments, trained_models
+from ringraft.archive.results import WAITED_AGENTS_MAX
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -47,6 +48,7 @@ BARS_MAX = 48
 BAR_MINUTES = (1, 2, 5, 10, 15, 30, 60, 120, 240)
 RATINGS_WAIT_S = 15.0
 """The time that a request waits for the ratings. Their computation continues after the request gives up."""
+AGE_DOC = f"Above {WAITED_AGENTS_MAX:,} rated agents, the ratings may lack the results of the last `ratings_age_s`."
 UNTRAINED: dict[str, Any] = {"work_id": None, "parent": None, "name": None, "bytes": None, "losses": {}}
 """The details of a model that was rated or promoted here, but trained elsewhere."""
 
@@ -85,6 +87,7 @@ class Line:
     """Those of the whole variant, so that its experiments are on one scale."""
     simulations: int | None
     rated: Mapping[str, Rating]
+    ratings_age_s: int = 0
 
 
 async def line_of(call: Call, key: str) -> Line:
@@ -100,7 +103,7 @@ async def lines_of(call: Call, variant: str, keys: Sequence[str]) -> list[Line]:
         trained = [await node.archive.read(partial(trained_models, config=key, limit=MODELS_MAX)) for key in keys]
         foreign = await node.archive.read(partial(models_of_experiments, variant=variant)) if variant in keys else set()
         async with asyncio.timeout(RATINGS_WAIT_S):
-            ratings = await node.results.ratings(variant)
+            ratings, age_s = await node.results.recent_ratings(variant)
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
@@ -111,7 +114,7 @@ async def lines_of(call: Call, variant: str, keys: Sequence[str]) -> list[Line]:
         named = (one for name, one in configs.items() if name.startswith(variant + SEPARATOR))
         others, rated = foreign.union(*map(_bests, named)), _by_simulations(ratings.rows)
         return [
-            _line(key, configs.get(key), models, others, ratings, rated, now_ms)
+            replace(_line(key, configs.get(key), models, others, ratings, rated, now_ms), ratings_age_s=round(age_s))
             for key, models in zip(keys, trained, strict=True)
         ]
 
@@ -191,6 +194,7 @@ async def progress(call: Call) -> Reply:
             "best": line.best,
             "promoted_at": rfc3339(record.promoted_wall_ms if record and line.best else None),
             "simulations": line.simulations,
+            "ratings_age_s": line.ratings_age_s,
             "verdict": await asyncio.to_thread(_verdict, line),
             "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
             "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
@@ -282,7 +286,7 @@ PROGRESS = shape(
     {
         "config": TEXT, "best": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "simulations": COUNT_OR_NULL,
         "models": array(MODEL), "baselines": array(shape({"agent": TEXT, "elo": NUMBER, "error": NUMBER})),
-        "games": GAMES, "verdict": VERDICT,
+        "games": GAMES, "verdict": VERDICT, "ratings_age_s": COUNT,
     }
 )  # fmt: skip
 
@@ -297,6 +301,7 @@ def routes() -> list[Route]:
         "config": "hex8_2p", "best": "0f" * 32, "promoted_at": AT, "simulations": 50, "models": [model],
         "baselines": [{"agent": "random", "elo": 400, "error": 0}],
         "games": {"total": 20, "per_hour": 1200, "every_s": 60, "series": [{"at_s": 1767225600, "games": 20}]},
+        "ratings_age_s": 0,
         "verdict": {
             "state": "too_early", "answer": "Too early", "generation": 1, "gain": None, "first_generation": None,
             "detail": "Generation 1 is the best. No newer model is rated yet.",
@@ -316,7 +321,8 @@ def routes() -> list[Route]:
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
                   "rests on games that decided a promotion. `verdict` says whether the models are getting stronger: "
                   "`gain` is the Elo of `generation` over `first_generation`, and `recent_gain` over "
-                  "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play.",
+                  "`since_generation`, with 95 % intervals from rating games alone. `games` counts self-play. "
+                  + AGE_DOC,
               query={"config": Field(NAME, variants.WHAT, required=True),
                      "span_s": Field(Integer(3600, SPAN_MAX_S),
                                      f"Seconds of history in which games are counted. Default: {SPAN_S}.")},

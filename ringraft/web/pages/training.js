@@ -17,7 +17,16 @@ import {
   planLink,
   testChart,
 } from "../plans.js";
-import { ancestry, bestModel, eloChart, gamesChart, lossCharts, strengthVerdict, verdictLine } from "../strength.js";
+import {
+  ageNotice,
+  ancestry,
+  bestModel,
+  eloChart,
+  gamesChart,
+  lossCharts,
+  strengthVerdict,
+  verdictLine,
+} from "../strength.js";
 import {
   badge,
   card,
@@ -114,6 +123,7 @@ export function view(loaded, { params }) {
       "Games",
       [...new Set([...configs, config])].sort().map((one) => [gameName(one), href(["training", one]), one === config]),
     ),
+    ageNotice(progress),
     compared,
   ];
   const runs = [

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from ringraft.api.training import experiments
@@ -88,6 +90,18 @@ async def test_gate_games_against_the_anchor_do_not_put_experiments_on_one_scale
         False,
         2,
     )
+
+
+async def test_a_large_game_gets_its_last_ratings_while_new_ones_are_computed(api, monkeypatch):
+    monkeypatch.setattr("ringraft.archive.results.WAITED_AGENTS_MAX", 1)
+    await generation(api, "deep", A)
+    await games(api, A, "random", 30, 10)
+    before = (await compared(api))[1]["deep"]["elo"]
+    await games(api, A, "random", 40, 0)
+    assert (await compared(api))[1]["deep"]["elo"] == before
+    async with asyncio.timeout(60):
+        while (await compared(api))[1]["deep"]["elo"] == before:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
 
 
 async def test_a_small_lead_is_not_clear(api):
