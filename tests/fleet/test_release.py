@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import ringraft
-from ringraft.fleet.onhost.install import pip_fault
+from ringraft.fleet.onhost.packages import pip_fault
 from ringraft.fleet.release import CannotBuild, Release, Source, make_release
 from ringraft.fleet.ssh import program
 from tests.fleet.machines import ROOT, make_locks, make_wheel
@@ -126,9 +126,9 @@ def test_a_release_shares_the_packages_that_did_not_change(tmp_path: Path) -> No
 def test_an_unreachable_package_index_suggests_ship_wheels() -> None:
     missing = "ERROR: No matching distribution found for yarl==1.20"
     warning = "WARNING: Retrying (Retry(total=0)) after connection broken by 'NameResolutionError': /simple/yarl/\n"
-    assert pip_fault(missing) == "pip: No matching distribution found for yarl==1.20"
-    assert pip_fault(warning + missing).startswith(pip_fault(missing) + "; ")
-    assert pip_fault(warning + missing).endswith("retry with --ship-wheels")
+    assert pip_fault(missing, "retry") == "pip: No matching distribution found for yarl==1.20"
+    assert pip_fault(warning + missing, "retry").startswith(pip_fault(missing, "retry") + "; ")
+    assert pip_fault(warning + missing, "retry").endswith("no package index: retry")
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ import pytest
 
 from ringraft.base.join_token import JoinToken
 from ringraft.release.line import start_command
+from tests.fleet.machines import make_locks
 from tests.integration.cluster import eventually, fresh
 from tests.node.enrolment.kit import JoinCluster, join_id
 from tests.node.processes import ROOT
@@ -21,7 +22,11 @@ from tests.release.kit import SLOW_S, BareMachine
 
 pytestmark = pytest.mark.timeout(900)
 
-PROGRAM = "import json, sys, ringraft.worker.task; print(json.dumps({'python': sys.executable}))"
+PROGRAM = (
+    "import json, os, sys, ringraft.worker.task\n"
+    "with open(os.environ['RINGRAFT_RESULT_FILE'], 'w') as file:\n"
+    "    json.dump({'python': sys.executable, 'token': os.getenv('RINGRAFT_JOIN_TOKEN')}, file)"
+)
 EXECUTORS = {"echo": {"command": ["python3", "-c", PROGRAM]}}
 
 
@@ -127,7 +132,7 @@ def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_clus
     first = machine.ready()
     work_id = cluster.add(work_type="echo")
     eventually(lambda: cluster.item(work_id)["state"] == "COMPLETED", SLOW_S)
-    assert cluster.item(work_id)["result"]["python"] == str(machine.home / "bin" / "python3")
+    assert cluster.item(work_id)["result"] == {"python": str(machine.home / "bin" / "python3"), "token": None}
 
     os.kill(first["pid"], signal.SIGKILL)
     assert machine.ready(2)["node_id"] == first["node_id"]
@@ -198,3 +203,19 @@ def test_a_signal_to_every_process_still_stops_the_worker_gracefully(cluster, ma
         os.kill(pid, signal.SIGTERM)
     errors = machine.ends_with(0)
     assert "action=worker_stopped" in errors and "end_at_once" not in errors
+
+
+@pytest.mark.long
+def test_a_machine_of_another_platform_installs_the_locks_from_its_index(own_cluster, machines, tmp_path):
+    cluster, voter = own_cluster, own_cluster.nodes["n1"]
+    locks, wheels = make_locks(tmp_path)
+    voter.terminate()
+    shutil.copytree(locks, voter.build / "requirements", dirs_exist_ok=True)
+    change(cluster, "release/archives.py", "platform_tag = lambda: 'cpython-399-other'")
+    voter.start().wait_ready()
+    line, machine = start_command(cluster.join_token()), machines()
+    assert "No matching distribution found" in machine.start(line).ends_with(2)
+    assert machine.releases() == []
+    machine.environment["PIP_FIND_LINKS"] = str(wheels)
+    machine.start(line).ready()
+    assert "the voter has cpython-399-other" in machine.stop()

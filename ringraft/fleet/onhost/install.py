@@ -19,12 +19,12 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
+from ringraft.fleet.onhost.packages import LOCKS, PIP_S, install_lock, link_or_copy
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, free_bytes, has_content, run, write
 
 PYTHON_MIN = (3, 11)
 FREE_BYTES_MIN = 64 * 1024 * 1024
 """Minimum free space for an installation. A node stops when its disk is full."""
-PIP_S = 1800
 RESTORE_S = 1800
 STAGED_PATH = re.compile(r"(?:(?:[0-9a-f]{2}|names)/[0-9a-f]{64}|ringraft-backup-files)\Z")
 
@@ -110,51 +110,29 @@ def _reusable_venv(here: Prefix, needs: str) -> Path | None:
     return None
 
 
-def _link_or_copy(source: str, target: str) -> None:
-    """Hard-link a file, or else copy it. pip replaces files and never writes into them, so sharing is safe."""
-    try:
-        os.link(source, target)
-    except OSError:
-        shutil.copy2(source, target)
-
-
 def _create_venv(directory: Path, incoming: Path, online: bool, reusable: Path | None) -> None:
     """Create the release's virtual environment.
 
     If ``reusable`` is given, hard-link that one and reinstall only ringraft.
     """
-    # pysyncobj has no wheel. It is pure Python, and is built with the tools from the previous step.
-    steps = {"build.txt": [], "run.txt": ["--no-binary", "pysyncobj", "--no-build-isolation"]}
+    steps = LOCKS
     if reusable is None:
         venv.create(directory / "venv", with_pip=False, symlinks=True)
     else:
-        shutil.copytree(reusable, directory / "venv", symlinks=True, copy_function=_link_or_copy)
+        shutil.copytree(reusable, directory / "venv", symlinks=True, copy_function=link_or_copy)
         (incoming / "own.txt").write_text(_split_run_lock(incoming)[1] + "\n", "utf-8")
-        steps, online = {"own.txt": ["--force-reinstall"]}, False
+        steps, online = {"own.txt": ("--force-reinstall",)}, False
     tools = incoming / "tools"
     (pip,) = incoming.glob("pip-*.whl")
     with zipfile.ZipFile(pip) as archive:
         archive.extractall(tools)
-    python = str(directory / "venv" / "bin" / "python")
-    command = [python, "-I", str(tools / "pip"), "install", "--quiet", "--disable-pip-version-check", "--no-input"]
-    command += ["--no-cache-dir", "--require-hashes", "--no-deps", "--only-binary", ":all:"]
-    command += ["--find-links", str(incoming), *([] if online else ["--no-index"])]
+    python, sources = directory / "venv" / "bin" / "python", ["--find-links", str(incoming)]
+    sources += [] if online else ["--no-index"]
     for lock, more in steps.items():
-        code, output = run([*command, *more, "--requirement", str(incoming / lock)], PIP_S)
-        if code:
-            full = "No space left" in output or free_bytes(directory)[0] < 1024 * 1024
-            raise Refused("disk_full" if full else "install", pip_fault(output))
-    code, output = run([python, "-I", "-m", "ringraft", "--version"], PIP_S)
+        install_lock(python, tools / "pip", incoming / lock, [*sources, *more], remedy="retry with --ship-wheels")
+    code, output = run([str(python), "-I", "-m", "ringraft", "--version"], PIP_S)
     if code:
         raise Refused("install", f"the installed release does not start: {output.strip()[-OUTPUT_CHARS:]}")
-
-
-def pip_fault(output: str) -> str:
-    """Return pip's errors without its warnings, with a hint if it reached no package index."""
-    errors = output[max(0, output.find("ERROR: ")) :].replace("ERROR: ", "").strip()[-OUTPUT_CHARS:]
-    # pip prints this for each failed connection.
-    is_cut_off = "Retrying (" in output
-    return f"pip: {errors}" + ("; the host reaches no package index: retry with --ship-wheels" if is_cut_off else "")
 
 
 def stage_files(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:

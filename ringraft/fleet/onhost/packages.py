@@ -10,7 +10,7 @@ from pathlib import Path
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Refused, free_bytes, run
 
 PIP_S = 1800
-LOCKS = {"build.txt": (), "run.txt": ("--no-binary", "pysyncobj", "--no-build-isolation")}
+LOCKS: dict[str, tuple[str, ...]] = {"build.txt": (), "run.txt": ("--no-binary", "pysyncobj", "--no-build-isolation")}
 """The locks in order, with pip's options. pysyncobj has no wheel, and is built with the tools of the first."""
 
 

@@ -1,0 +1,118 @@
+"""The line's length, what a voter packs, and whom the stub trusts."""
+
+from __future__ import annotations
+
+import io
+import shlex
+import socket
+import ssl
+import subprocess
+import tarfile
+import threading
+
+import pytest
+
+from ringraft.base.join_token import JoinTarget, JoinToken
+from ringraft.client.tokens import make_token
+from ringraft.fleet.bare.main import places
+from ringraft.release import archives, stub
+from ringraft.release.line import LINE_CHARS_MAX, start_command
+from tests.integration.cluster import meanwhile
+from tests.node.processes import ROOT
+from tests.tls.kit import CertificateDirectory
+
+ADDRESSES = tuple(f"voter-{number}.training.example.org:8770" for number in range(5))
+TOKEN = JoinToken(
+    JoinTarget(ADDRESSES, ("5d1c0a9e" * 8, "4c1f09ab" * 8), "c-9f86d081884c7d65", "9a2feaa0c55ad015a3bf4f1b2b0b822c"),
+    make_token("3b7f5d1c0a9e"), 1_800_000_000_000, "cheap-9f86d081-1234",
+).encode()  # fmt: skip
+END = 'curl -fsS -X DELETE -H "Authorization: Bearer $MACHINE_KEY" "https://provider.example/v0/machines/$MACHINE_ID/"'
+
+
+def test_the_line_for_five_voters_with_settings_fits_a_start_command():
+    settings = {"worker.allow_code": True, "node.cost_per_hour": 0.45, "worker.work_types": ["run", "it's $HOME"]}
+    line = start_command(TOKEN, settings, lost_after_s=3600, lost_command=END)
+    assert len(line) <= LINE_CHARS_MAX - 200 and line.isascii() and line.isprintable()
+    assert shlex.split(line)[-6:][1::2] == [
+        "worker.allow_code=true",
+        "node.cost_per_hour=0.45",
+        'worker.work_types=["run","it\'s $HOME"]',
+    ]
+
+
+def test_a_line_that_is_too_long_is_refused():
+    with pytest.raises(ValueError, match="the limit is 4048; give the worker fewer settings"):
+        start_command(TOKEN, {"node.log_dir": "x" * 2000})
+
+
+@pytest.mark.parametrize(
+    ("node_id", "words", "data_dir"),
+    [("", [], f"/r/data-{socket.gethostname()}"), ("w1", [], "/r/data-w1"),
+     ("w1", ["--data-dir", "/d"], "/d"), ("", ["--set", "node.data_dir=/d"], "/d")],
+)  # fmt: skip
+def test_each_host_or_node_has_a_data_directory_and_other_flags_reach_the_worker(node_id, words, data_dir):
+    others = ["--set", "worker.slots=2", "--node-id", "w1"]
+    *_, arguments = places({"node_id": node_id}, ["--dir", "/r", *words, *others])
+    assert arguments == ["--data-dir", data_dir, *others]
+
+
+def test_the_release_has_the_packages_files_and_nothing_else():
+    release = archives.describe()
+    with tarfile.open(fileobj=io.BytesIO(release.package)) as archive:
+        packed = set(archive.getnames())
+    found = {path.relative_to(ROOT).as_posix() for path in (ROOT / "ringraft").rglob("*") if path.is_file()}
+    wanted = {name for name in found if "/__pycache__/" not in name and "/." not in name and not name.endswith(".md")}
+    assert packed == wanted | {f"ringraft/{name}" for name in archives.CARRIED}
+    names = {one.name.lower() for one in release.dependencies.found}
+    assert {"aiohttp", "yarl", "open-spiel"} <= names and not names & {"pytest", "asyncssh", "torch", "ringraft"}
+
+
+def test_a_file_that_lies_in_the_package_is_not_served(tmp_path, monkeypatch):
+    for name in ("a.py", "secret", "ca.key", "ringraft.yaml", ".venv/b.py", "web/.notes.txt"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    monkeypatch.setattr(archives, "PACKAGE", tmp_path)
+    assert list(archives._matching(archives.PACKAGE_FILES)) == ["a.py"]
+    with pytest.raises(archives.CannotPack, match="its files have been replaced; restart it"):
+        archives.describe()
+
+
+def test_an_archive_is_packed_once_replaces_older_ones_and_leaves_the_disk_room(tmp_path, monkeypatch):
+    small = archives._named("dependencies", archives._closure(["cronsim"]))
+    (tmp_path / "dependencies-older.tar.gz").touch()
+    with monkeypatch.context() as patch, pytest.raises(archives.CannotPack, match="MiB free"):
+        patch.setattr(archives, "FREE_BYTES_MIN", 1 << 60)
+        archives.pack(small, tmp_path, threading.Event())
+    path = archives.pack(small, tmp_path, threading.Event())
+    assert list(tmp_path.iterdir()) == [path]
+    (stopped := threading.Event()).set()
+    assert archives.pack(small, tmp_path, stopped) == path
+
+
+def test_the_holder_of_a_workers_certificate_gets_no_request(tmp_path):
+    vault, context = CertificateDirectory(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    vault.issue("w1", is_voter=False)
+    context.load_cert_chain(*vault.paths("w1"))
+    context.num_tickets = 0
+    with socket.create_server(("127.0.0.1", 0)) as server:
+
+        def received():
+            with context.wrap_socket(server.accept()[0], server_side=True) as connection:
+                return connection.recv(1000)
+
+        with meanwhile(received) as serving, pytest.raises(stub.Unverified, match="not a voter's"):
+            stub.get(f"127.0.0.1:{server.getsockname()[1]}", "/release", vault.ca_file.read_text(), "a credential")
+        assert serving.result() == b""
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+def test_the_line_replaces_a_scripts_shell_but_not_one_that_it_is_pasted_into(shell, tmp_path):
+    (tmp_path / "python3").write_text("#!/bin/sh\n")
+    (tmp_path / "python3").chmod(0o755)
+    text, environment = f"{start_command(TOKEN)}\necho after\n", {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    for flags, printed in (([], ""), (["-i"], "after\n")):
+        done = subprocess.run(
+            [shell, *flags], input=text, env=environment | {"HOME": str(tmp_path)}, capture_output=True, text=True,
+            start_new_session=True,
+        )  # fmt: skip
+        assert done.stdout == printed
