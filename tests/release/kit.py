@@ -20,7 +20,7 @@ class BareMachine:
     """A home directory, and a PATH with ``sh``, ``env`` and the Python below this one's virtual environment."""
 
     def __init__(self, home: Path, python: str | None = None, name: str = "python3", within=()) -> None:
-        self.home, self.within = home, within
+        self.home, self.within = home, [shutil.which(within[0]), *within[1:]] if within else []
         (home / "bin").mkdir(parents=True)
         for program in ("sh", "env", "dirname"):
             (home / "bin" / program).symlink_to(shutil.which(program))

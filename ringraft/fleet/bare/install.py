@@ -134,10 +134,10 @@ class Releases:
                     raise Refused("install", f"neither {sys.executable} nor the voter has pip; install it on either")
                 self._unpack(offer, "pip", Path(tools))
             remedy = f"give it one, or Python {offer.manifest['python']} on the voters' platform"
-            # The first lock installs the pip that runs the second.
-            for pip, (lock, options) in zip((Path(tools), site), LOCKS.items(), strict=True):
-                path = site / "ringraft" / "requirements" / lock
-                install_lock(_python(directory), pip / "pip", path, options, remedy=remedy)
+            for lock, options in LOCKS.items():
+                # The first lock installs the pinned pip.
+                pip = site / "pip" if (site / "pip").is_dir() else Path(tools, "pip")
+                install_lock(_python(directory), pip, site / "ringraft" / "requirements" / lock, options, remedy=remedy)
         _finish(directory)
 
     def _unpack(self, offer: Offer, part: str, site: Path) -> None:
