@@ -295,6 +295,8 @@ class Client:
                         has_begun = True
                         take(piece)
                     return
+            except aiohttp.ClientConnectorError as error:
+                failure = Unreachable(f"cannot connect to {url.authority}: {why_not(error)}", "not_applied")
             except (aiohttp.ClientError, TimeoutError) as error:
                 failure = Unreachable(f"{url.authority}: {error or type(error).__name__}", "not_applied")
                 if has_begun:

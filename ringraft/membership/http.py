@@ -64,6 +64,12 @@ class HttpTransport:
                     if len(raw) > ANSWER_BYTES_MAX:
                         raise Unreachable(f"{address} answered with more than {ANSWER_BYTES_MAX} bytes")
                 fields = json.loads(raw)
+        except aiohttp.ClientConnectorCertificateError as fault:
+            self._book.failed(address)
+            raise Unreachable(
+                f"the certificate at {address} is not trusted ({fault.certificate_error}); if the cluster's authority "
+                "was replaced, give this node the new ca.pem or a new join token"
+            ) from fault
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError, RecursionError) as fault:
             self._book.failed(address)
             raise Unreachable(f"{address}: {fault!r}") from fault

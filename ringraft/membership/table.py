@@ -239,6 +239,9 @@ class MemberTable:
         heard = replace(heard, state=state)
         self._records[report.node_id] = heard
         if not relayed or report.node_id.lower() not in self._spellings or state is MemberState.ALIVE:
+            # One record for each id, or a single token could fill the table with its id's spellings.
+            if (spelled := self._spellings.get(report.node_id.lower(), report.node_id)) != report.node_id:
+                self._records.pop(spelled, None)
             self._spellings[report.node_id.lower()] = report.node_id
         unchanged = known is not None and is_same and state is before and _route(report) == _route(known.report)
         if unchanged:

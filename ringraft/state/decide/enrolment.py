@@ -8,7 +8,6 @@ A revoked token of either kind stays for a while, so that its holder is told why
 from __future__ import annotations
 
 import hashlib
-import hmac
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
@@ -30,7 +29,7 @@ ENROLLED_PER_TOKEN_MAX = 1024
 ABSENT_MS = 7 * 86_400_000
 """How long an enrolled worker's token outlives its node: a machine may be off for a week."""
 PRUNED_MAX = 64
-"""The most expired tokens of workers that one enrolment removes."""
+"""The most expired tokens that one command removes."""
 NEW_TOKEN = "make a new one with: ringraft token create join"
 
 Records = dict[RecordId, Any]
@@ -71,13 +70,13 @@ def enrol(tables: Tables, op: ops.Enrol, at: EntryContext) -> Decision | Rejecte
 def is_enrolled(tables: Tables, op: ops.Enrol, wall_ms: int) -> bool:
     """Whether the worker of ``op`` already has its token, and that is valid."""
     own = token_of(tables, op.node_id)
-    return own is not None and hmac.compare_digest(own.sha256, op.sha256) and own.is_valid(wall_ms)
+    return own is not None and own.sha256 == op.sha256 and own.is_valid(wall_ms)
 
 
 def refusal(tables: Tables, op: ops.Enrol, wall_ms: int) -> Rejected | None:
     """Why a worker that is not enrolled cannot enrol; None if it can. The member ``reason`` has one word for it."""
     own = token_of(tables, op.node_id)
-    if own is not None and own.is_revoked and hmac.compare_digest(own.sha256, op.sha256):
+    if own is not None and own.is_revoked and own.sha256 == op.sha256:
         return _refused("worker_revoked", f"the token {own.token_id} of the worker {op.node_id} was revoked")
     if (refused := join_refusal(tables, op.join_id, op.join_sha256, wall_ms)) is not None:
         return refused
@@ -87,7 +86,7 @@ def refusal(tables: Tables, op: ops.Enrol, wall_ms: int) -> Rejected | None:
         return _refused("used_up", f"{message}; {NEW_TOKEN}")
     if join.node_id and join.node_id != op.node_id:
         return _refused("other_node", f"the join token {join.token_id} is for {join.node_id}, not for {op.node_id}")
-    is_returning = own is not None and hmac.compare_digest(own.sha256, op.sha256)
+    is_returning = own is not None and own.sha256 == op.sha256
     if not is_returning and is_taken(tables, op.node_id, wall_ms, but=join.token_id):
         return _refused("node_id_taken", f"the cluster already has a node {op.node_id}", "conflict")
     if _room_for(tables, join, wall_ms) is None:
@@ -102,7 +101,7 @@ def refusal(tables: Tables, op: ops.Enrol, wall_ms: int) -> Rejected | None:
 def join_refusal(tables: Tables, token_id: str, sha256: bytes, wall_ms: int) -> Rejected | None:
     """Why this join token is wrong, revoked or expired; None if it is none of these. It may still be used up."""
     join = tables.tokens.get(token_id)
-    if join is None or join.role != JOIN or not hmac.compare_digest(join.sha256, sha256):
+    if join is None or join.role != JOIN or join.sha256 != sha256:
         return _refused("wrong", f"the join token is wrong: this cluster does not know it; {NEW_TOKEN}")
     if join.is_revoked:
         return _refused("revoked", f"the join token {token_id} was revoked; {NEW_TOKEN}")
@@ -131,10 +130,14 @@ def has_ended(join: TokenRecord, wall_ms: int) -> bool:
 
 
 def room_for_join_token(tables: Tables, wall_ms: int) -> list[TokenRecord] | None:
-    """The join token, if any, that must go before another is made. None if they are all in use."""
+    """The join tokens that go when another is made: expired ones, or at the limit one that has ended.
+
+    None if that makes no room.
+    """
     joins = [one for one in tables.tokens.values() if one.role == JOIN]
-    if len(joins) < JOIN_TOKENS_MAX:
-        return []
+    expired = sorted((one for one in joins if one.is_expired(wall_ms)), key=_absence)[:PRUNED_MAX]
+    if expired or len(joins) < JOIN_TOKENS_MAX:
+        return expired
     # Pools make a token for each machine. Those go first, because nobody will paste one again.
     ended = [(not one.node_id, one.created_wall_ms, one.token_id) for one in joins if has_ended(one, wall_ms)]
     return [tables.tokens[min(ended)[-1]]] if ended else None
