@@ -527,10 +527,9 @@ def test_every_rank_finds_the_shards_of_all_and_its_own_first(queue, tmp_path):
 
 TENSORBOARD_PROGRAM = """
 import importlib, os, sys, time
-writer = importlib.import_module(sys.argv[1]).SummaryWriter()
+writer = importlib.import_module(sys.argv[1]).SummaryWriter(**({"flush_secs": 1} if "X" in sys.argv[1] else {}))
 for step in range(3):
     writer.add_scalar("train/loss", 1 / 2**step, step)
-writer.flush()
 while not os.path.exists(sys.argv[2]):
     time.sleep(0.05)
 writer.add_scalar("train/loss", float("nan"), 3)
@@ -550,5 +549,5 @@ def test_tensorboard_scalars_are_metrics_while_the_program_runs(cluster, queue, 
 
     eventually(lambda: losses() == [1, 0.5, 0.25], END_S)
     (tmp_path / "go").touch()
-    assert cluster.final(work_id)["status"] == "completed"
+    assert cluster.final(work_id)["state"] == "COMPLETED"
     assert losses() == [1, 0.5, 0.25, "NaN"]
