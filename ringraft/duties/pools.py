@@ -332,7 +332,9 @@ class Pools:
             return None
         try:
             token = JoinToken(self.join_target(), credential, None, node_id)
-            avoided = tuple(name for name, until_ms in record.avoided if until_ms > self._clock.wall_ms())
+            # Without the avoided hosts, a small Slurm partition may have none left. Then they get another chance.
+            now_ms = self._clock.wall_ms()
+            avoided = tuple(name for name, until in record.avoided if until > now_ms and not record.failed_requests)
             start = start_of(pool_of(record.order), token, offer.price_per_hour, provider.end_command, avoided)
         except ValueError as fault:
             return lifecycle.refusal(record, node_id, offer, ProviderError(Cause.REQUEST, str(fault)))

@@ -23,8 +23,13 @@ NAME_CHARS_MAX: Final = 32
 """A machine's node id is the pool's name and 9 more characters."""
 MACHINES_MAX: Final = 500
 FILE_BYTES_MAX: Final = 64 * 1024
-IDLE_S, WAIT_S, BOOT_TIMEOUT_S = 300, 60, 1800
+IDLE_S, START_WITHIN_S, BOOT_TIMEOUT_S = 300, 60, 1800
 WEEK_S: Final = 7 * 86_400
+
+
+def _seconds(least: int, doc: str, default: int) -> Field:
+    return Field(schema.Number(least, WEEK_S), f"{doc} Default: {default}.", fix="write seconds as a plain number")
+
 
 NAME: Final = schema.String(NAME_CHARS_MAX, 1, r"^[a-z0-9][a-z0-9_-]*$", "a pool's name")
 POOL: Final = schema.Object({
@@ -39,11 +44,9 @@ POOL: Final = schema.Object({
         schema.Number(0, 1e9), "Dollars in all. When they are spent, the machines are given back. Default: no limit.",
         fix="write dollars as a plain number, such as budget: 500",
     ),
-    "idle_s": Field(schema.Number(0, WEEK_S), f"How long a machine that is not needed is kept. Default: {IDLE_S}."),
-    "wait_s": Field(schema.Number(1, WEEK_S), f"The time in which waiting items should start. Default: {WAIT_S}."),
-    "boot_timeout_s": Field(
-        schema.Number(1, WEEK_S), f"A machine that has not joined by then is given back. Default: {BOOT_TIMEOUT_S}."
-    ),
+    "idle_s": _seconds(0, "How long a machine that is not needed is kept.", IDLE_S),
+    "start_within_s": _seconds(1, "The pool grows until the waiting items would start in this time.", START_WITHIN_S),
+    "boot_timeout_s": _seconds(1, "A machine that has not joined by then is given back.", BOOT_TIMEOUT_S),
     "worker": Field(
         schema.Map(schema.Anything(), 64), "The `worker.*` settings of its workers.", refers=True,
         fix="write settings as in worker: {allow_code: true}",
@@ -58,7 +61,7 @@ class Pool:
     name: str
     spec: Spec
     idle_ms: int
-    wait_s: float
+    start_within_s: float
     boot_timeout_ms: int
     worker: Mapping[str, Any]
     """The worker's settings as they were written, and the label ``pool``."""
@@ -112,9 +115,8 @@ def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
 def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
     """What is allowed in a valid pool.yaml, and probably not meant."""
     provider = pool["provider"]
-    unused = [*(other for other in PROVIDERS if other != provider), *(() if provider in PAID else ("image", "disk_gb"))]
-    for name in unused:
-        if name in pool:
+    for name in (*PROVIDERS, *(() if provider in PAID else ("image", "disk_gb", "cuda"))):
+        if name in pool and name != provider:
             yield f"{name} is not used with provider {provider}"
     if provider in PAID and not pool["image"].isascii():
         yield f"no image has a name like {shown(pool['image'])}, so the machines will not start; write its whole name"
@@ -148,7 +150,7 @@ def pool_of(order: PoolOrder) -> Pool:
         pool["name"],
         spec_of(pool),
         round(1000 * pool.get("idle_s", IDLE_S)),
-        pool.get("wait_s", WAIT_S),
+        pool.get("start_within_s", START_WITHIN_S),
         round(1000 * pool.get("boot_timeout_s", BOOT_TIMEOUT_S)),
         worker,
     )

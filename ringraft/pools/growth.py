@@ -145,7 +145,7 @@ def offer_key(offer_id: str) -> str:
 def _is_coming(tables: Tables, pool: Pool, machine: MachineRecord, wall_ms: int) -> bool:
     if machine.state == QUEUED:
         # A long queue must not keep the work from other pools.
-        return wall_ms - machine.changed_wall_ms < 1000 * pool.wait_s
+        return wall_ms - machine.changed_wall_ms < 1000 * pool.start_within_s
     if machine.state == RUNNING:
         node = tables.nodes.get(machine.node_id)
         return node is not None and not node.is_up and wall_ms - node.changed_wall_ms < RESTART_MS
@@ -176,7 +176,7 @@ def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> Verdict | None
 def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> None:
     able = []
     for plan in plans:
-        if (missing := work.missing(plan.pool.wait_s)) <= 0:
+        if (missing := work.missing(plan.pool.start_within_s)) <= 0:
             continue
         if (why := software_refusal(tables, plan.record, plan.pool, work.shape)) is None:
             able.append((plan, missing))

@@ -118,7 +118,9 @@ function fileProblems({ waiting, nodes, store, problems: listed = [] }) {
   const full = nodes.filter((node) => node.is_short);
   return [
     store?.fault && problem("red", `Object store: ${store.fault}`, href("files")),
-    ...listed.map((one) => problem(one.is_urgent ? "red" : "amber", fileProblemText(one), href("files"))),
+    ...listed.map((one) =>
+      problem(one.is_urgent ? "red" : "amber", fileProblemText(one), href(one.pool ? "machines" : "files")),
+    ),
     waiting && problem("amber", `${plural(waiting, "file")} with too few copies cannot be copied now.`, href("files")),
     full.length && problem("amber", `Low on disk space: ${names(full)}`, href("files")),
   ];

@@ -290,10 +290,11 @@ def _is_loopback(url: str) -> bool:
 
 
 def _files(problems: Sequence[Answer] | None) -> Iterator[Finding]:
-    if problems == []:
+    if problems is not None and all("pool" in one for one in problems):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems or ():
-        yield (fail if one["is_urgent"] else warn)("files", "cluster", one["detail"], one["fix"])
+        check = "pools" if "pool" in one else "files"
+        yield (fail if one["is_urgent"] else warn)(check, "cluster", one["detail"], one["fix"])
 
 
 def _cgroups(asked: Answer) -> Iterator[Finding]:

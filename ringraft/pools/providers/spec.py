@@ -59,8 +59,12 @@ FIELDS: Final[Mapping[str, Field]] = {
     "provider": Field(schema.Choice(PROVIDERS), "Where the machines come from.", required=True),
     "gpu": Field(schema.NAME, "The GPU model, such as RTX 4090. Optional for slurm."),
     "gpu_count": Field(schema.Integer(0, 64), "GPUs of one machine. Default: 1, and 0 for slurm without gpu."),
-    "price_max_per_hour": Field(schema.Number(0, 10_000, above=True), "Dollars for one machine with its disk."),
-    "image": Field(schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+-]*$", "an image's name"), "The container image."),
+    "price_max_per_hour": Field(
+        schema.Number(0, 10_000, above=True),
+        "Dollars for one machine with its disk.",
+        fix="write dollars as a plain number, such as price_max_per_hour: 0.45",
+    ),
+    "image": Field(schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"), "The container image."),
     "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
     "cuda": Field(
         schema.String(8, 3, r"^\d\d?\.\d\d?$", "a CUDA version"),
@@ -133,9 +137,6 @@ def time_limit_s(text: str) -> int:
 def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
     """The broken rules between fields, in a pool.yaml whose fields are each valid."""
     provider = pool["provider"]
-    for other in PROVIDERS:
-        if other != provider and other in pool:
-            yield Fault(f"/{other}", f"is for provider {other}, and this pool's is {provider}; remove it")
     if pool.get("gpu_count") == 0 and (provider in PAID or "gpu" in pool):
         yield Fault("/gpu_count", "is 0, but these machines have a GPU; set it to 1 or more")
     if provider in PAID:
@@ -148,9 +149,6 @@ def spec_faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
             if name not in pool:
                 yield Fault(f"/{name}", f"is missing, and {provider} needs it; add a line such as {name}: {example}")
         return
-    for name in ("image", "disk_gb", "cuda"):
-        if name in pool:
-            yield Fault(f"/{name}", "is for rented containers; remove it, and use slurm.options or slurm.setup")
     slurm = pool.get("slurm", {})
     if (limit_s := time_limit_s(slurm.get("time", "0"))) and slurm.get("warning_s", 0) >= limit_s:
         yield Fault("/slurm/warning_s", f"is {slurm['warning_s']}, and slurm.time is only {limit_s} s; lower it")

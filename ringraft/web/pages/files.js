@@ -39,7 +39,9 @@ export function view(status, { params }) {
     clusterTabs("files"),
     !status.is_settled &&
       notice("gray", "The nodes are still reporting their files to the leader. The figures may be too low."),
-    (status.problems ?? []).map((one) => notice(one.is_urgent ? "red" : "amber", fileProblemText(one))),
+    (status.problems ?? [])
+      .filter((one) => !one.pool)
+      .map((one) => notice(one.is_urgent ? "red" : "amber", fileProblemText(one))),
     status.faults
       .slice(0, FAULTS_SHOWN)
       .map((fault) => notice("amber", `${fault.node_id} could not fetch ${shortHash(fault.sha256)}: ${fault.detail}`)),

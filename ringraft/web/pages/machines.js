@@ -1,12 +1,13 @@
-// Machines: each GPU's load, memory, items and idle time; cost; drain.
+// Machines: each GPU's load, memory, items and idle time; cost; drain; pools.
 
 import { actionButton } from "../actions.js";
 import { href, hrefWith } from "../address.js";
-import { get } from "../api.js";
+import { get, optional } from "../api.js";
 import { serviceText } from "../attention.js";
 import { h } from "../dom.js";
 import { count, duration, money, NONE, percent, plural, secondsSince, tenths } from "../format.js";
 import { busyChart, busyPercent, gpuName, isUp } from "../gpus.js";
+import { poolCard } from "../pools.js";
 import {
   badge,
   card,
@@ -29,6 +30,8 @@ import {
 } from "../widgets.js";
 
 const PAGE_SIZE = 20;
+/** Only the leader knows the pools' providers, and the page must load without one. */
+const LEADER_S = 2;
 const ITEMS_SHOWN = 3;
 const STATES = {
   alive: ["Up", "green"],
@@ -45,12 +48,19 @@ const VIEWS = { "": ["All", () => true], idle: ["Idle", hasIdle], down: ["Down",
 
 export const title = () => "Machines";
 
-export const load = ({ params }) => get("machines", { span_s: SPANS_S[spanOf(params)] });
+export async function load({ params }) {
+  const [machines, pools] = await Promise.all([
+    get("machines", { span_s: SPANS_S[spanOf(params)] }),
+    optional(get("pools", { timeout_s: LEADER_S })),
+  ]);
+  return { ...machines, pools: pools?.items ?? [] };
+}
 
 export function view(machines, { params }) {
   const show = Object.hasOwn(VIEWS, params.show) ? params.show : "";
   const matching = machines.items.filter((machine) => matches(machine, params));
   const found = matching.filter(VIEWS[show][1]).sort(byImportance);
+  const known = new Set(machines.items.map((machine) => machine.node_id));
   const chart = !params.node && busyChart(machines, "low");
   const chips = Object.entries(VIEWS).map(([name, [text, test]]) => [
     [`${text} `, h("b", count(matching.filter(test).length))],
@@ -59,7 +69,8 @@ export function view(machines, { params }) {
   ]);
   return [
     heading("Machines", spanChoices(params)),
-    !machines.items.some((machine) => isUp(machine) && isWorker(machine)) &&
+    machines.pools.length === 0 &&
+      !machines.items.some((machine) => isUp(machine) && isWorker(machine)) &&
       notice(
         "amber",
         "No worker is running. Start one on each machine with ",
@@ -67,6 +78,7 @@ export function view(machines, { params }) {
         ".",
       ),
     !params.node && card(null, { id: "totals" }, totals(machines), chart),
+    !params.node && machines.pools.map((pool) => poolCard(pool, known)),
     h(
       "div.toolbar",
       searchField("Search name, role or GPU", params),

@@ -61,10 +61,9 @@ def test_usual_options_are_accepted():
     assert faults_of({"provider": "slurm", "slurm": {"options": options, "ssh": "me@login.example:2222"}}) == []
 
 
-def test_machines_that_cost_money_need_a_price_limit_and_no_other_providers_fields():
+def test_machines_that_cost_money_need_a_price_limit_a_gpu_and_an_image():
     assert faults_of({"provider": "vast", **POOL}) == []
-    assert [fault.split()[0] for fault in faults_of({"provider": "runpod", "vast": {}})] == ["vast", *POOL]
-    assert [fault.split()[0] for fault in faults_of({"provider": "slurm", **POOL})] == ["image"]
+    assert [fault.split()[0] for fault in faults_of({"provider": "runpod", "vast": {}})] == [*POOL]
 
 
 @pytest.mark.parametrize(
