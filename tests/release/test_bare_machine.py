@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(900)
 PROGRAM = (
     "import json, os, sys, ringraft.worker.task\n"
     "with open(os.environ['RINGRAFT_RESULT_FILE'], 'w') as file:\n"
-    "    json.dump({'python': sys.executable, 'token': os.getenv('RINGRAFT_JOIN_TOKEN')}, file)"
+    "    json.dump({'result': {'python': sys.executable, 'token': os.getenv('RINGRAFT_JOIN_TOKEN')}}, file)"
 )
 EXECUTORS = {"echo": {"command": ["python3", "-c", PROGRAM]}}
 
@@ -103,6 +103,19 @@ def test_a_python_that_is_too_old_is_named_and_a_newer_one_is_found(cluster, mac
         assert "needs Python 3.11 or newer, with ssl, on PATH; found: Python 3.8.10" in machine.start(line).ends_with(2)
     (machine.home / "bin" / "hidden").rename(machine.home / "bin" / "python3.12")
     assert "/dev/null/data cannot be used" in machine.start(line + " --data-dir /dev/null/data").ends_with(2)
+
+
+def test_the_release_is_served_only_for_a_credential(cluster):
+    def get(path, credential):
+        return cluster.get("n1", path, headers={"Authorization": f"Bearer {credential}"})
+
+    token = cluster.join_token(uses=1)
+    described = eventually(lambda: (body := get("/release", token).ok())["release"] and body)
+    for path in ("/release", f"/release/archives/{described['package']}"):
+        get(path, "unknown").refused(401, "unauthenticated")
+        assert get(path, token[:-9]).refused(403, "forbidden")["reason"] == "wrong"
+    get("/release/archives/cluster.json", token).refused(404, "not_found")
+    assert cluster.tokens()[join_id(token)]["used"] == 0
 
 
 def test_the_command_checks_settings_and_the_length(cluster):

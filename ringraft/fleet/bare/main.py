@@ -120,6 +120,8 @@ def _claim(data_dir: Path) -> IO[bytes] | None:
     except BlockingIOError:
         lock.close()
         return None
+    except OSError as error:
+        raise Refused("install", f"{data_dir} has no file locks ({error.strerror}); add: --dir DIRECTORY") from None
     return lock
 
 
