@@ -75,17 +75,27 @@ async def one_way_steps(pool: HostPool, hosts: Sequence[Host], plan: Deployment)
 
 
 async def version_step(
-    pool: HostPool, voters: Sequence[Host], moving: Sequence[Host], supported: int | None
+    pool: HostPool, voters: Sequence[Host], moving: Sequence[Host], supported: int | None, *, only_stopped: bool = False
 ) -> list[str]:
-    """Return a sentence if the command version rises once the hosts ``moving`` support the version ``supported``."""
-    before = await announced_versions(pool, voters)
+    """Return a sentence if the command version rises once the hosts ``moving`` support the version ``supported``.
+
+    With ``only_stopped``, hosts whose node runs keep their release, as in a deployment.
+    """
+
+    async def look(host: Host) -> Result:
+        return Result(host.name, "", facts=await probe(pool, host))
+
+    probed = {one.name: one.facts for one in await pool.each(voters, look, is_quiet=True) if one.is_ok}
+    installed = {name: one["command_versions"].get(one["current"]) for name, one in probed.items() if one["has_data"]}
+    before = await announced_versions(pool, voters) or {name: known for name, known in installed.items() if known}
     if not before or supported is None:
         return []
-    after = before | {host.name: supported for host in moving if host.name in before}
+    names = {host.name for host in moving} & before.keys() & probed.keys()
+    after = before | {name: supported for name in names if not only_stopped or probed[name]["pid"] is None}
     if min(after.values()) <= min(before.values()):
         return []
     return [
-        f"when the last voter restarts, the command version rises from {min(before.values())} to "
+        f"when the last voter starts, the command version rises from {min(before.values())} to "
         f"{min(after.values())}, and no voter can run the previous release again. Make a backup first "
         "(ringraft backup create FILE), or try the release on all but one voter with --nodes"
     ]

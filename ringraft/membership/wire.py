@@ -4,8 +4,8 @@ A heartbeat is ``{cluster_id, node_id, data_id, incarnation, roles, addresses, v
 applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``.
 
 A response is ``{accepted, reason, known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term,
-view, members, membership_mode, swim, report, holder, voters, authorities}``. ``view`` is a version tag of the member
-list, and ``members`` is null if the heartbeat's ``view`` is current. ``voters`` and ``authorities`` come with
+view, members, membership_mode, swim, report, holder, voters, authorities, hop_key}``. ``view`` is a version tag of the
+member list, and ``members`` is null if the heartbeat's ``view`` is current. ``voters`` and ``authorities`` come with
 ``members``. ``report`` is sent only to voters.
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ringraft.base.address import split_address
@@ -73,6 +73,8 @@ class Answer:
     """The addresses of the voters in the Raft log. Empty without ``members``, and from older voters."""
     authorities: tuple[str, ...] = ()
     """The certificates of the authorities that the responder trusts, as PEM. Sent with ``voters``."""
+    hop_key: str | None = field(default=None, repr=False)
+    """For a worker with a token: its key for the voters' signatures, in hex. None from older voters."""
 
 
 def report_fields(report: Report) -> dict[str, Any]:
@@ -144,6 +146,7 @@ def parse_answer(body: Mapping[str, Any]) -> Answer:
         holder=_holder(body["holder"]) if isinstance(body.get("holder"), Mapping) else None,
         voters=_addresses(body, "voters") if "voters" in body else (),
         authorities=_texts(body, "authorities", AUTHORITIES_MAX, PEM_CHARS_MAX) if "authorities" in body else (),
+        hop_key=_text_or_none(body, "hop_key"),
     )
 
 

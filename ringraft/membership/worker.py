@@ -56,10 +56,12 @@ class WorkerMembership:
         on_id_in_use: Callable[[str], None] = lambda reason: None,
         learn_voters: Callable[[Sequence[str], Sequence[str]], Awaitable[None]] | None = None,
         on_unauthenticated: Callable[[], None] = lambda: None,
+        learn_key: Callable[[str], None] = lambda key: None,
     ) -> None:
         """``on_id_in_use`` is called with the reason once another running node is known to have this node's id.
 
         ``learn_voters`` is called with the voters' addresses and the cluster's authorities whenever a voter names them.
+        ``learn_key`` is called with this node's key for the voters' signatures, which changes with the cluster secret.
         """
         assert join, "a worker needs the address of a voter"
         self._own = own
@@ -76,6 +78,7 @@ class WorkerMembership:
         self._on_id_in_use = on_id_in_use
         self._learn_voters = learn_voters
         self._on_unauthenticated = on_unauthenticated
+        self._learn_key = learn_key
         self.voter_addresses: tuple[str, ...] = ()
         """The addresses of the voters in the Raft log, as a voter last named them."""
         self.admitted = asyncio.Event()
@@ -303,6 +306,8 @@ class WorkerMembership:
         self._answered_s = self._clock.monotonic_s()
         self._target = _address(answer.leader_url) or target
         await self._learn(answer)
+        if answer.hop_key is not None:
+            self._learn_key(answer.hop_key)
         if answer.voters:
             self.voter_addresses = answer.voters
             if self._learn_voters is not None:

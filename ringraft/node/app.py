@@ -538,6 +538,7 @@ class Node:
             registered=self._registered,
             on_id_in_use=self._id_in_use,
             learn_voters=self._learn_voters,
+            learn_key=lambda key: self._app[SERVICE].learn_key(key),
             on_unauthenticated=self._enrolment.note_refusal if self._enrolment is not None else lambda: None,
         )
         self.membership = build_membership(at)

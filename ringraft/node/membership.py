@@ -56,6 +56,7 @@ class MembershipContext:
     on_id_in_use: Callable[[str], None] = lambda reason: None
     learn_voters: Callable[[Sequence[str], Sequence[str]], Awaitable[None]] | None = None
     on_unauthenticated: Callable[[], None] = lambda: None
+    learn_key: Callable[[str], None] = lambda key: None
 
 
 def build_membership(context: MembershipContext) -> VoterMembership | WorkerMembership:
@@ -84,6 +85,7 @@ def build_membership(context: MembershipContext) -> VoterMembership | WorkerMemb
             on_id_in_use=context.on_id_in_use,
             learn_voters=context.learn_voters,
             on_unauthenticated=context.on_unauthenticated,
+            learn_key=context.learn_key,
         )
     assert context.identity.cluster_id is not None
     return VoterMembership(

@@ -108,6 +108,7 @@ def test_a_host_list_and_one_command_make_a_cluster_whose_secret_is_guarded_and_
     assert secrets(machines) == {secret.read_text()} != {first}
     assert sorted(path.name for path in machines.directory.glob("secret*")) == ["secret"]
     succeeds(machines.ringraft("api", "/relay/to/w1/status"))
+    assert machines.pids()["w1"] == pids["w1"], "a worker follows without a restart"
     (machines.directory / "old").write_text(first)
     for name in VOTERS:
         where = ["--addr", f"{machines.address(name)}:8770", "--ca-file", "tls/ca.pem", "--token-file", "old"]
@@ -211,9 +212,9 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
         pids = machines.pids()
         machines.write_hosts(VOTERS, STEADY | AS_NOBODY, w1={"worker": {"cache_gb": 5}})
         said = succeeds(machines.fleet("update", *new, "--dry-run")).stderr
-        assert "CANNOT BE UNDONE: when the last voter restarts, the command version rises from 6 to 7" in said
+        assert "CANNOT BE UNDONE: when the last voter starts, the command version rises from 6 to 7" in said
         assert "CANNOT BE UNDONE: on w1, 0." in said and "worker.cache_gb" in said
-        assert "Update anyway?" in at_a_terminal(machines, ["update", *common, *new], answer="n")
+        assert "Go on?" in at_a_terminal(machines, ["update", *common, *new], answer="n")
         assert machines.pids() == pids
         assert "CANNOT BE UNDONE" in succeeds(machines.fleet("update", *new)).stderr
         assert versions() == [7, 7, 7]

@@ -105,9 +105,13 @@ async def register(call: Call) -> Reply:
     outcome = await submit(call, Command(op), Forwarded("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):
         return outcome
+    return Reply({**outcome.value, **_node_key(call)})
+
+
+def _node_key(call: Call) -> dict[str, str]:
+    """For a worker with a token: the key with which it verifies the voters' signatures."""
     is_worker = call.principal.role is Role.WORKER
-    fields = {"hop_key": call.service.signer.node_key(body["node_id"]).hex()} if is_worker else {}
-    return Reply({**outcome.value, **fields})
+    return {"hop_key": call.service.signer.node_key(call.body["node_id"]).hex()} if is_worker else {}
 
 
 async def heartbeat(call: Call) -> Reply:
@@ -122,6 +126,8 @@ async def heartbeat(call: Call) -> Reply:
         raise Problem("invalid_field", str(error)) from None
     if answer.get("members") is not None:
         answer |= {"voters": voter_addresses(call.node), "authorities": authorities_of(call.node.channel)}
+    if answer["accepted"]:
+        answer |= _node_key(call)  # It changes when the cluster secret is rotated.
     return Reply({**answer, "founding_id": founding_id_of(call.node)})
 
 
@@ -147,6 +153,7 @@ def _membership_routes() -> list[Route]:
             "founding_id": TEXT_OR_NULL,
             "voters": array(TEXT),
             "authorities": array(TEXT),
+            "hop_key": TEXT,
         },
     )
     example = {

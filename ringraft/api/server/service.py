@@ -85,8 +85,13 @@ class Service:
 
     def registered(self, answer: Mapping[str, Any]) -> None:
         """Handle the response to this node's registration. A node without the secret gets its signature key from it."""
-        if self.signer.lacks_secret and "hop_key" in answer:
-            self.signer.learn(bytes.fromhex(answer["hop_key"]))
+        if "hop_key" in answer:
+            self.learn_key(answer["hop_key"])
+
+    def learn_key(self, key: str) -> None:
+        """Take the key for the voters' signatures, unless this node derives it from the cluster secret."""
+        if self.signer.lacks_secret:
+            self.signer.learn(bytes.fromhex(key))
 
     def token(self, token_id: str) -> TokenRecord | None:
         """Look up an API token in this node's replica."""

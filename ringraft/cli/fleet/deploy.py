@@ -20,8 +20,11 @@ from ringraft.cli.fleet.secret_file import (
     secret_for,
 )
 from ringraft.cli.fleet.shared import (
+    ONE_WAY,
     SECURITY_AND_HEALTH,
+    YES,
     FleetOptions,
+    announce,
     certificates,
     cluster_warnings,
     dry_run_report,
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from ringraft.fleet.deploy import Deployment
     from ringraft.fleet.fanout import HostPool, Result
     from ringraft.fleet.hosts import Cluster, Host
+    from ringraft.fleet.release import Release
 
 ROUNDS = 3
 """The most deployment rounds that ``fleet repair`` runs without ``--daemon``."""
@@ -51,6 +55,7 @@ ROUNDS = 3
               help="With --restore: also the files that 'backup create --files' copied to DIR.")  # fmt: skip
 @click.option("--context", "context_name", metavar="NAME",
               help="Save the cluster under this name. Default: fleet, or fleet-2 if that is taken.")  # fmt: skip
+@YES
 @options(RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def deploy_command(
@@ -60,6 +65,7 @@ async def deploy_command(
     backup: str | None,
     files_dir: Path | None,
     context_name: str | None,
+    yes: bool,
     secret_file: Path | None,
     health_s: float,
     tls_directory: Path,
@@ -84,12 +90,14 @@ async def deploy_command(
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = await release_of(source, Path(workspace))
         async with shared.pool() as pool:
+            one_way = await _one_way_steps(shared, pool, release)
             if dry_run:
                 await check_secret(shared, pool, named)
                 intent = f"would install {release.release_id} and start the stopped nodes"
-                return await dry_run_report(shared, pool, intent)
+                return await dry_run_report(shared, pool, intent, one_way)
             is_open = insecure_transport and not shared.cluster.needs_secret
             secret = await secret_for(shared, pool, secret_file, creates=backup is None and not is_open)
+            announce(one_way, is_confirmed=yes)
             signed = certificates(tls_directory, insecure_transport)
             plan = Deployment(shared.cluster, release, secret.text, health_s, not skip_config_sync, signed)
             if backup is not None:
@@ -107,6 +115,16 @@ async def deploy_command(
     if not shared.as_json:
         steps.print()
     return code
+
+
+async def _one_way_steps(shared: FleetOptions, pool: HostPool, release: Release) -> list[str]:
+    """Starting stopped voters on a newer release is an update too."""
+    from ringraft.fleet.release import command_version
+    from ringraft.fleet.way_back import version_step
+
+    supported = await asyncio.to_thread(command_version, release)
+    found = await version_step(pool, shared.cluster.voters, shared.hosts, supported, only_stopped=True)
+    return [f"{ONE_WAY}{step}" for step in found]
 
 
 def _check_backup(shared: FleetOptions, backup: str | None, files_dir: Path | None) -> None:

@@ -7,6 +7,8 @@ import getpass
 import os
 import platform
 import re
+import signal
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -31,6 +33,7 @@ PREFIX = "/opt/ringraft"
 HEALTH_S = 60.0
 CONNECT_TIMEOUT_S = 10.0
 CONCURRENCY = 10
+ONE_WAY = "THIS UPDATE CANNOT BE UNDONE: "
 
 Command = Callable[..., Any]
 
@@ -118,6 +121,7 @@ SHARED = (
                  show_default=True, help="Machines to work on at once."),
     click.option("-v", "--verbose", is_flag=True, help="Print progress also with --json."),
 )  # fmt: skip
+YES = click.option("-y", "--yes", is_flag=True, help="Do not ask before a step that cannot be undone.")
 SECURITY_AND_HEALTH = (
     click.option("--tls", "tls_directory", type=click.Path(path_type=Path), default=Path("tls"), show_default=True,
                  metavar="DIR", help="Directory of the CA and the certificates. Missing ones are created."),
@@ -140,6 +144,20 @@ def holder() -> str:
     """The name under which this process holds the update lock: user, host and process id."""
     words = f"{getpass.getuser()}-{platform.node()}-{os.getpid()}"
     return re.sub(r"[^A-Za-z0-9._-]", "-", words)[:64]
+
+
+def announce(one_way: Sequence[str], *, is_confirmed: bool) -> None:
+    """Print the steps that cannot be undone. Ask only at a terminal, so that scripts go on."""
+    for step in one_way:
+        echo_err(f"WARNING: {step}")
+    if one_way and not is_confirmed and sys.stdin.isatty() and sys.stderr.isatty():
+        # The event loop's own handler would ignore the first Ctrl-C while this waits for a line.
+        handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+        try:
+            if not click.confirm("Go on?", err=True):
+                raise CommandFailed(ExitCode.ERROR, "nothing was changed")
+        finally:
+            signal.signal(signal.SIGINT, handler)
 
 
 def exposure_warnings(cluster: Cluster) -> list[str]:

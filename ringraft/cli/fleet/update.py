@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import signal
-import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,8 +19,11 @@ from ringraft.cli.fleet.secret_file import (
     write_secret,
 )
 from ringraft.cli.fleet.shared import (
+    ONE_WAY,
     SECURITY_AND_HEALTH,
+    YES,
     FleetOptions,
+    announce,
     certificates,
     cluster_warnings,
     dry_run_report,
@@ -30,10 +31,11 @@ from ringraft.cli.fleet.shared import (
     holder,
     report_results,
 )
-from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, options
 
 if TYPE_CHECKING:
+    from ringraft.fleet.fanout import HostPool
+    from ringraft.fleet.hosts import Host
     from ringraft.fleet.update import UpdateOptions
 
 
@@ -87,7 +89,7 @@ LEGACY = tuple(
 @click.option(
     "--sync-config/--no-sync-config", "configures", default=True, help="Also update the settings files on the machines."
 )
-@click.option("-y", "--yes", is_flag=True, help="Do not ask before a step that cannot be undone.")
+@YES
 @options(LEGACY, RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def update(
@@ -125,29 +127,28 @@ async def update(
             await check_secret(shared, pool, secret)
             seen = await view(pool, shared.cluster.voters)
             found = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if pace.restarts else []
-            one_way = [f"THIS UPDATE CANNOT BE UNDONE: {step}" for step in found]
+            one_way = [f"{ONE_WAY}{step}" for step in found]
             if dry_run:
-                steps = [names(wave.hosts) for wave in waves(hosts, seen.leader_id, pace.batch_size)]
-                intent = f"would update to {release.release_id}: {', then '.join(steps)}"
+                due = await _outdated(shared, pool, hosts, release.release_id)
+                steps = [names(wave.hosts) for wave in waves(due, seen.leader_id, pace.batch_size)]
+                intent = f"would update to {release.release_id}: {', then '.join(steps) or 'all nodes run it already'}"
                 return await dry_run_report(shared, pool, intent, one_way)
-            _announce(one_way, is_confirmed=yes)
+            announce(one_way, is_confirmed=yes)
             results = await Update(pool, shared.hosts, plan, pace, holder()).run()
             warnings = await cluster_warnings(shared, pool)
     return report_results(shared, results, warnings, release=release.release_id, cannot_be_undone=found)
 
 
-def _announce(one_way: Sequence[str], *, is_confirmed: bool) -> None:
-    """Print the steps that cannot be undone. Ask only at a terminal, so that scripts go on."""
-    for step in one_way:
-        echo_err(f"WARNING: {step}")
-    if one_way and not is_confirmed and sys.stdin.isatty() and sys.stderr.isatty():
-        # The event loop's own handler would ignore the first Ctrl-C while this waits for a line.
-        handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-        try:
-            if not click.confirm("Update anyway?", err=True):
-                raise CommandFailed(ExitCode.ERROR, "nothing was changed")
-        finally:
-            signal.signal(signal.SIGINT, handler)
+async def _outdated(shared: FleetOptions, pool: HostPool, hosts: Sequence[Host], release_id: str) -> list[Host]:
+    """The hosts that are not known to run this release with the host list's settings."""
+    from ringraft.fleet.survey import survey
+
+    found = [result.facts for result in await survey(pool, shared.cluster, hosts)]
+    return [
+        host
+        for host, facts in zip(hosts, found, strict=True)
+        if facts.get("pid") is None or facts["current"] != release_id or facts["needs_restart_for"]
+    ]
 
 
 @click.command()
@@ -195,7 +196,7 @@ async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, healt
 async def rotate_secret(shared: FleetOptions, secret_file: Path | None, health_s: float) -> int:
     """Replace the cluster secret without downtime.
 
-    Each voter is restarted three times and each worker once. Tokens stay valid. If it stops half way, run it again.
+    Each voter is restarted three times. Tokens stay valid. If it stops half way, run it again.
 
     \b
     Examples:
@@ -224,9 +225,7 @@ async def rotate_secret(shared: FleetOptions, secret_file: Path | None, health_s
     code = report_results(shared, results, rotated=is_done)
     if is_done:
         pending.unlink()
-        echo_err(
-            f"{file} has the new secret; replace its copies, and restart the workers that are not in the host list"
-        )
+        echo_err(f"{file} has the new secret; replace its copies, also on nodes that you started by hand")
     else:
         echo_err(f"the rotation is not finished; fix the failure, keep {file} and {pending}, and run this again")
     return code
