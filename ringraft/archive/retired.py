@@ -31,10 +31,10 @@ def retired_group(connection: sqlite3.Connection, group: str, recent: Container[
     return found
 
 
-def newest_keys(connection: sqlite3.Connection, group: str, limit: int) -> list[str]:
-    """The ids of a group's finished items in lower case, the last to finish first."""
-    sql = "SELECT key FROM item WHERE grp = ? ORDER BY finished_wall_ms DESC, key DESC LIMIT ?"
-    return [key for (key,) in connection.execute(sql, (group, limit))]
+def newest_keys(connection: sqlite3.Connection, group: str, limit: int) -> dict[str, int]:
+    """The ids of a group's finished items in lower case with their finish times, the last to finish first."""
+    sql = "SELECT key, finished_wall_ms FROM item WHERE grp = ? ORDER BY finished_wall_ms DESC, key DESC LIMIT ?"
+    return dict(connection.execute(sql, (group, limit)))
 
 
 def retryable_keys(connection: sqlite3.Connection, group: str) -> list[str]:

@@ -13,6 +13,8 @@ from ringraft.client.transfer import Progress
 ROWS_MAX: Final = 50_000
 IDS_MAX: Final = 100
 """The most rows that the API compares, and the most that can be named by their ids."""
+BUILD_S: Final = 60.0
+"""The time that a busy voter gets for a large table, beyond the client's time-out."""
 READS_AT_ONCE: Final = 8
 NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 
@@ -33,7 +35,7 @@ async def read_table(client: Client, query: Mapping[str, str | None], limit: int
     params = {name: value for name, value in query.items() if value is not None}
     params["limit"] = str(ROWS_MAX if limit is None else min(limit, ROWS_MAX))
     try:
-        table: dict[str, Any] = await client.get("/work/compare", params=params)
+        table: dict[str, Any] = await client.get("/work/compare", params=params, wait_s=BUILD_S)
     except ApiError as error:
         if error.code == "not_found" and error.detail.startswith("unknown path"):
             detail = "this node runs an earlier release, which cannot compare items; upgrade it, or ask another voter"
@@ -41,7 +43,7 @@ async def read_table(client: Client, query: Mapping[str, str | None], limit: int
         raise
     rows = {row["work_id"]: row for row in table["items"]}
     while (cursor := table.pop("next_cursor")) is not None and (limit is None or len(rows) < limit):
-        page = await client.get("/work/compare", params=params | {"cursor": cursor})
+        page = await client.get("/work/compare", params=params | {"cursor": cursor}, wait_s=BUILD_S)
         # Rows of a running sweep may move between two pages.
         rows |= {row["work_id"]: row for row in page["items"]}
         table["next_cursor"] = page["next_cursor"]

@@ -1,7 +1,7 @@
 """``GET /work/compare``: items side by side, with their parameters, results and last metrics.
 
-The table is built for each request, from this voter's state, archive and stored metrics. The databases are read in
-batches on their own threads, and the rest runs on the event loop in time slices.
+The table is built from this voter's state, archive and stored metrics. The databases are read in batches on their own
+threads, and the rest runs on the event loop in time slices. The last group's table is reused while nothing changes.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -32,7 +33,7 @@ from ringraft.base.timeslice import in_slices
 from ringraft.data.comparison import fields
 from ringraft.data.comparison.order import UnknownColumn, default_order, order_of, rank, unsigned
 from ringraft.data.comparison.table import FIXED, Builder, Kind, Table
-from ringraft.state.model import WorkState
+from ringraft.state.model import FINAL, WorkState
 from ringraft.state.records import Item
 from ringraft.state.training import unpacked, unpacked_map
 from ringraft.state.view import rfc3339
@@ -49,6 +50,21 @@ WAITING_MAX: Final = 8
 """One table is built at a time, which bounds the memory. So many requests may wait for their turn."""
 SLICE_MS: Final = 4
 ERROR_CHARS_MAX: Final = 200
+KEPT_S: Final = 60.0
+"""The last table is freed after this time."""
+CHANGES_MAX: Final = 5000
+"""After so many changes to the stored output of any items, the last table is built again without looking at them."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Kept:
+    """A table, and what it was built from."""
+
+    table: Table
+    version: object
+    """Equal as long as no item of the group has changed."""
+    output_cursor: tuple[str, int]
+    sort: str
 
 
 class Comparisons:
@@ -57,6 +73,8 @@ class Comparisons:
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
         self._waiting = 0
+        self._kept: _Kept | None = None
+        self._expiry: asyncio.TimerHandle | None = None
 
     async def __call__(self, call: Call) -> Reply:
         if ("group" in call.query) == ("ids" in call.query):
@@ -67,26 +85,53 @@ class Comparisons:
         try:
             await asyncio.gather(call.node.replica.wait_archived(), call.request.app[OUTPUT_SYNC].refresh())
             async with self._turn:
-                return await _page(call, *await _table(call))
+                return await _page(call, *await self._current(call))
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
         finally:
             self._waiting -= 1
 
+    async def _current(self, call: Call) -> tuple[Table, list[str]]:
+        keys, version = await _keys(call)
+        sync, sort = call.request.app[OUTPUT_SYNC], unsigned(call.query.get("sort", ""))
+        try:
+            cursor = await sync.on_disk(sync.store.cursor)
+            if (kept := self._kept) is not None and kept.version == version and kept.output_cursor[0] == cursor[0]:
+                changes = await sync.on_disk(sync.store.changes, kept.output_cursor[1], CHANGES_MAX)
+                is_same = len(changes) < CHANGES_MAX and {one.work_id for one in changes}.isdisjoint(keys)
+                if is_same and (sort == kept.sort or not kept.table.is_cut):
+                    return kept.table, []
+        except Problem:
+            version = None
+        table, notes = await _table(call, keys)
+        if version is not None and not notes:
+            self._kept = _Kept(table, version, cursor, sort)
+            if self._expiry is not None:
+                self._expiry.cancel()
+            self._expiry = asyncio.get_running_loop().call_later(KEPT_S, setattr, self, "_kept", None)
+        return table, notes
 
-async def _keys(call: Call) -> list[str]:
-    """The ids to compare, in lower case and oldest first. There is one too many if some are left out."""
+
+async def _keys(call: Call) -> tuple[list[str], object]:
+    """The ids to compare, in lower case and oldest first, with one too many if some are left out.
+
+    Also a value that changes when one of the items does. It is None until all of them have finished.
+    """
     if "ids" in call.query:
-        return list(dict.fromkeys(work_id.lower() for work_id in call.query["ids"]))
+        return list(dict.fromkeys(work_id.lower() for work_id in call.query["ids"])), None
+    group, indexes = call.query["group"], call.node.replica.machine.tables.indexes
     # The state is read first, so that an item that is retired meanwhile is found in the archive.
-    recent = call.node.replica.machine.tables.indexes.groups.get(call.query["group"], {}).copy()
-    archived = await call.node.archive.read(partial(newest_keys, group=call.query["group"], limit=ROWS_MAX + 1))
-    return [*(key for key in reversed(archived) if key not in recent), *recent][-ROWS_MAX - 1 :]
+    recent, counts = indexes.groups.get(group, {}).copy(), indexes.group_counts.by_name.get(group)
+    by_state = {} if counts is None else dict(counts.by_state)
+    archived = await call.node.archive.read(partial(newest_keys, group=group, limit=ROWS_MAX + 1))
+    keys = [*(key for key in reversed(archived) if key not in recent), *recent][-ROWS_MAX - 1 :]
+    version = (group, call.query.get("work_type"), keys, by_state, archived)
+    return keys, version if by_state.keys() <= FINAL else None
 
 
-async def _table(call: Call) -> tuple[Table, list[str]]:
-    """The table, and a sentence for each way in which it is incomplete."""
-    keys, notes = await _keys(call), []
+async def _table(call: Call, keys: list[str]) -> tuple[Table, list[str]]:
+    """The table, and a sentence for each way in which its rows are incomplete."""
+    notes = []
     if len(keys) > ROWS_MAX:
         del keys[0]
         notes.append(f"only the newest {ROWS_MAX:,} items of the group are compared")
@@ -107,11 +152,6 @@ async def _table(call: Call) -> tuple[Table, list[str]]:
         where = f" in group {call.query['group']}" if "group" in call.query else " among these ids"
         raise Problem("not_found", f"there are no items{of_type}{where}")
     await in_slices(builder.finish(), call.node.clock, SLICE_MS)
-    if builder.table.is_cut:
-        notes.append(
-            f"columns are left out: this table has room for {builder.columns_max} each of parameters, results and "
-            "metrics; to see another one, sort by it"
-        )
     return builder.table, list(dict.fromkeys(notes))
 
 
@@ -175,6 +215,11 @@ async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
             yield
 
     await in_slices(encode(), call.node.clock, SLICE_MS)
+    if table.is_cut:
+        notes.append(
+            f"columns are left out: this table has room for {table.columns_max} each of parameters, results and "
+            "metrics; to see another one, sort by it"
+        )
     by_state, end = Counter(table.states), offset + len(encoded)
     answer = {
         "columns": [{"name": one.name, "kind": one.kind, "better": one.better} for one in table.columns],

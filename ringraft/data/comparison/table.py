@@ -55,6 +55,8 @@ class Column:
 class Table:
     """The rows are positions in the lists of the fixed fields and of the columns."""
 
+    columns_max: int
+    """The most columns of one kind."""
     work_ids: list[str] = field(default_factory=list)
     states: list[str] = field(default_factory=list)
     errors: list[str | None] = field(default_factory=list)
@@ -82,10 +84,9 @@ class Builder:
 
     def __init__(self, rows_max: int, wanted: str = "") -> None:
         """The column named ``wanted`` is kept whatever the limits."""
-        self.table = Table()
+        self.table = Table(min(COLUMNS_MAX, CELLS_MAX // max(1, rows_max)))
         self._rows_max = rows_max
         self._wanted = wanted
-        self.columns_max = min(COLUMNS_MAX, CELLS_MAX // max(1, rows_max))
         self._columns: dict[Kind, dict[str, Column]] = {kind: {} for kind in Kind}
         self._constant: dict[str, Cell] = {}
         """The parameters that have had one value in all rows so far. Most do, and they need no column."""
@@ -119,8 +120,8 @@ class Builder:
 
     def _new_column(self, kind: Kind, name: str) -> Column | None:
         columns, refused = self._columns[kind], self._refused[kind]
-        if len(columns) >= self.columns_max and self._wanted not in (name, f"{kind}.{name}"):
-            is_full = kind is Kind.PARAMETER or len(columns) >= self.columns_max + OBJECTIVES_EXTRA
+        if len(columns) >= self.table.columns_max and self._wanted not in (name, f"{kind}.{name}"):
+            is_full = kind is Kind.PARAMETER or len(columns) >= self.table.columns_max + OBJECTIVES_EXTRA
             if is_full or name in refused or objective.better(name) is None:
                 self.table.is_cut = True
                 if len(refused) < STEP_ROWS:

@@ -14,7 +14,7 @@ from ringraft.data.output import Point, Position, Update
 from ringraft.state.commands import Tick
 from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import finish, ok
+from tests.api.finishing import archive, finish, ok
 
 
 @pytest.fixture
@@ -139,6 +139,26 @@ async def test_retired_and_waiting_items_are_compared_together(api, monkeypatch)
     monkeypatch.setattr(compare, "ROWS_MAX", 2)
     found = await table(api)
     assert column(found, "work_id") == ["g2", "Late"] and "newest 2 items" in found["notes"][0]
+
+
+async def test_a_table_is_reused_only_until_an_item_or_its_metrics_change(api, monkeypatch):
+    await sweep(api, ({"n": 0}, Exception("first")), ({"n": 1}, {"loss": 1}))
+    await finish(api, {"work_type": "t", "work_id": "other"}, result={})
+    await report(api, "g1", {"acc": 0.1})
+    first = await table(api)
+    with monkeypatch.context() as patch:
+        patch.delattr(compare, "Builder")
+        await report(api, "other", {"acc": 1})
+        assert await table(api) == first
+        assert column(await table(api, sort="n"), "n") == [0, 1]
+    await report(api, "g1", {"acc": 0.2}, token=2)
+    assert column(await table(api), "acc") == [0.2, None]
+    await ok(api.post("/work/retry", {"work_id": "g0"}))
+    token = (await ok(api.post("/work/claim", {"node_id": "w1"})))["work"]["lease"]["token"]
+    api.node.clock.advance_ms(1000)
+    await ok(api.post("/work/fail", {"work_id": "g0", "token": token, "error": "second", "retryable": False}))
+    await archive(api.node)
+    assert column(await table(api), "error") == [None, "second"]
 
 
 async def test_too_many_columns_keep_the_objective_and_the_sorted_one(api, monkeypatch):
