@@ -121,3 +121,10 @@ def test_a_resumed_attempt_replaces_the_steps_that_it_repeats_series_by_series()
     second = [{"step": 0, "elo": 1}, {"step": 3, "loss": 6}, {"note": "b"}]
     joined = curve.join([[Point(0, 0, 0, json.dumps(point)) for point in one] for one in (first, second)])
     assert joined == [*first[:2], first[3], *second]
+
+
+def test_downsampling_keeps_the_step_at_which_a_run_diverged(tmp_path):
+    lines = (json.dumps({"step": step, "loss": 1.0 if step < 4567 else float("nan")}) for step in range(9000))
+    points = curve.join([read_metrics(tmp_path, "\n".join(lines).encode()).sample.points])
+    assert len(points) < 4000 and {"step": 4566, "loss": 1.0} in points
+    assert curve.divergences(points) == {"loss": {"value": "NaN", "x": "step", "at": 4567}}

@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.integration.cluster import ROOT, Cluster, clean_environment, eventually
 
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.MULTILINE | re.DOTALL)
-EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "at work on cat.png"]
+EXPECTED_OUTPUTS = ["COMPLETED {'pixels': 2000}", "{'pixels': 7000} PENDING\nn1", "2 2000 False", "at work on cat.png"]
 """The expected output of the programs that exit by themselves."""
 
 

@@ -1,7 +1,9 @@
 """``ringraft run`` and ``Queue.run`` on a real cluster with a secret, tokens, and three kinds of worker."""
 
 import asyncio
+import csv
 import json
+import math
 import shutil
 import signal
 import sqlite3
@@ -16,6 +18,7 @@ from ringraft.base.run_config import RUN_TYPE
 from ringraft.client import ApiError, Client, SyncQueue, batches
 from ringraft.client.runs import LARGE_INPUT_BYTES
 from tests import forking
+from tests.cli.kit import on_terminal
 from tests.integration.cluster import Cluster, eventually, files_containing, fresh
 from tests.node.processes import ROOT
 
@@ -129,6 +132,44 @@ def test_a_sweep_over_a_csv_file_downloads_its_artifacts(cluster, tmp_path):
         }  # fmt: skip
         assert (tmp_path / "out" / item["work_id"] / "sub" / "name.txt").read_text() == name
     assert (tmp_path / "setups").read_text() == "ran\n" and not (tmp_path / "x").exists()
+
+
+TRAINING = """
+import json, os, sys
+lr = float(sys.argv[1])
+with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as file:
+    for step in range(5):
+        loss = float("nan") if lr > 1 and step >= 3 else lr - 0.5 + 1 / (1 + step)
+        print(json.dumps({"step": step, "loss": loss}), file=file)
+if lr == 0:
+    sys.exit("no rate")
+print(json.dumps({"lr": lr, "loss": loss}))
+"""
+
+
+def test_the_best_row_of_a_sweep_with_a_failure_and_a_divergence_comes_first(cluster, queue):
+    rows = [{"lr": 2, "=tag": "=1+1"}, {"lr": 0, "=tag": "a;@b"}, {"lr": 0.8, "=tag": "-x"}, {"lr": 0.05, "=tag": -3}]
+    job = queue.run([sys.executable, "-S", "-c", TRAINING, "{lr}"], each=rows, max_attempts=1)
+    diverged, failed, second, best = (item.work_id for item in queue.wait_all(job))
+    eventually(lambda: all(len(points) == 5 for points in queue.metrics_many(job.work_ids).values()))
+    found = queue.compare(job.group, sort="loss")
+    assert [row["work_id"] for row in found] == [best, second, failed, diverged]
+    assert math.isnan(found[-1]["loss"]) and queue.item(diverged).result["loss"] == "NaN"
+    assert list(queue.metrics_many(group=job.group, sort="-loss", limit=2)) == [second, best]
+
+    table = list(csv.reader(cluster.cli("work", "compare", "--group", job.group, "-o", "csv").stdout.splitlines()))
+    assert [row[2:6] for row in table] == [
+        ["'=tag", "lr", "loss", "diverged"], ["-3", "0.05", "-0.25", "false"], ["'-x", "0.8", "0.5", "false"],
+        ["a;'@b", "0", "-0.3", "false"], ["'=1+1", "2", "NaN", "true"],
+    ]  # fmt: skip
+    assert "=tag, lr, loss" in cluster.cli("work", "compare", "--group", job.group, "--sort", "-x", code=2).stderr
+    plot = cluster.cli("work", "metrics", best, diverged, "loss").stdout.splitlines()
+    assert plot[2].startswith(f"B {diverged}  diverged, NaN from step 3,") and "x" in plot[-3]
+    points = json.loads(cluster.cli("work", "metrics", "--group", job.group, "--json").stdout)["items"]
+    assert [list(one["diverged"]) for one in points] == [[], [], [], ["loss"]]
+
+    lines, _ = on_terminal(["-m", "ringraft", "work", "compare", best, second], columns=44, env=cluster.environment())
+    assert lines[1].startswith(best) and "-0.25" in lines[1] and max(map(len, lines)) <= 44
 
 
 def test_a_changed_setup_runs_again_and_a_failed_one_shows_its_output(queue):

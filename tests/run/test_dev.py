@@ -111,6 +111,9 @@ def test_the_array_of_the_page_is_cancelled_retried_and_awaited(dev):
 def test_the_sweep_of_the_page_brings_back_a_model_for_each_row(dev):
     assert dev.type(printed("--each examples/sweep")).stdout.count('"loss"') == 3
     assert len({path.read_bytes() for path in dev.directory.glob("results/*/model.pt")}) == 3
+    comparing = [line for line in listed(PAGE) if line.startswith("ringraft work") and "--group sweep" in line]
+    best, worst, *_ = (dev.type(line).stdout.splitlines()[1:2] for line in comparing)
+    assert best != worst and (dev.directory / "sweep.csv").read_text().startswith("work_id,state,hidden,lr,loss,")
     assert "step 200: loss" in dev.type(printed("examples/sweep", "--lr 0.02")).stdout
     [program] = [text for text in code(PAGE, "python") if "queue.run(" in text]
     (dev.directory / "page.py").write_text(program.replace("127.0.0.1:8770", dev.url))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import math
 import os
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -134,7 +135,7 @@ class MetricsReader:
         self._add(value)
 
     def _add(self, value: dict[str, Any]) -> None:
-        number = self._numbers.get(kind := frozenset(value), min(len(self._series), SERIES_MAX - 1))
+        number = self._numbers.get(kind := self._kind(value), min(len(self._series), SERIES_MAX - 1))
         if number == len(self._series):
             self._numbers[kind] = number
             self._series.append(_Series())
@@ -154,6 +155,18 @@ class MetricsReader:
             self._halve(series)
         while self._size_bytes > METRICS_BYTES_MAX:
             self._halve(max(self._series, key=lambda one: one.size_bytes))
+
+    def _kind(self, value: dict[str, Any]) -> frozenset[str]:
+        """The key of a point's series.
+
+        Points with values that are not finite get their own while half the series are free. A series keeps its first
+        and last point, so the step at which a run diverged survives the downsampling.
+        """
+        kind = frozenset(value)
+        marks = [f"\0{name}" for name, one in value.items() if isinstance(one, float) and not math.isfinite(one)]
+        if marks and (kind.union(marks) in self._numbers or len(self._series) < SERIES_MAX // 2):
+            return kind.union(marks)
+        return kind
 
     def _text(self, value: dict[str, Any]) -> str | None:
         try:
