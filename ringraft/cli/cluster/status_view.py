@@ -129,7 +129,7 @@ def _loop_problems(loops: Sequence[Answer]) -> Iterator[Text]:
         line = f"{loop['id']} failed: {escape_controls(loop['why'])}"
         yield Text(_shortened(line, f"ringraft loop status {loop['id']}"), "red")
     for loop in loops:
-        if loop.get("why") and loop["state"] in ("running", "pending"):
+        if loop.get("why") and not loop.get("failed_item") and loop["state"] in ("running", "pending"):
             line = f"{loop['id']} is stuck: {escape_controls(readable(loop['why']))}"
             yield Text(_shortened(line, f"ringraft loop status {loop['id']}"), "yellow")
 

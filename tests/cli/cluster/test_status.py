@@ -115,3 +115,10 @@ def test_every_work_type_is_named_for_which_a_worker_is_out_of_service() -> None
 def test_a_shortened_failure_of_a_loop_says_where_the_rest_is() -> None:
     loop = {"id": "loop-1", "created_at": "", "failed_item": "i", "why": "long " * 99}
     assert "… (see ringraft loop status loop-1)" in screen(status_data() | {"loops": [loop]}, terminal=False)
+
+
+@pytest.mark.parametrize(("next_started", "is_named"), [("2", True), ("4", False)])
+def test_the_first_line_names_a_failed_loop_until_another_is_started_after_it(next_started, is_named) -> None:
+    failed = {"id": "loop-1", "created_at": "1", "ended_at": "3", "failed_item": "i", "why": "no engine"}
+    loops = [failed, {"id": "loop-2", "created_at": next_started}]
+    assert ("loop-1 failed" in health(status_data() | {"loops": loops})[1]) == is_named
