@@ -23,8 +23,8 @@ PREFIX: Final = "rrj1_"
 CHECKSUM_BYTES: Final = 4
 ADDRESSES_MAX: Final = 9
 """The most addresses in a token, so that it fits a provider's start command. A worker needs one that answers."""
-WRAPPING: Final = BOM + "\"'`<>\u2018\u2019\u201c\u201d\u200b"
-"""The characters that shells, editors and chats put around a pasted word."""
+WRAPPING: Final = BOM + "\"'`<>\u2018\u2019\u201c\u201d\u200b\udcff\udcfe"
+"""What shells, editors and chats put around a pasted word. The last two are what ``$(cat …)`` leaves of UTF-16."""
 NEXT_STEP: Final = "make one with: ringraft token create join"
 
 

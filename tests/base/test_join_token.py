@@ -21,7 +21,8 @@ TEXT = TOKEN.encode()
 @pytest.mark.parametrize(
     "form",
     ["{}", "{}\n", "{}\r\n", "  {}\t", '"{}"', "'{}'\n", "`{}`", "<{}>", "\u201c{}\u201d", "\ufeff{}", "\u00a0{}\u200b",
-     "# for the lab\n{}\n", "{}  # until June", "-----\n{}\n-----\n", "```\n{}\n```"],
+     "# for the lab\n{}\n", "{}  # until June", "-----\n{}\n-----\n", "```\n{}\n```", "\udcff\udcfe{}\r"],
+    ids=ascii,
 )  # fmt: skip
 def test_what_pasting_adds_is_ignored(form):
     assert JoinToken.parse(form.format(TEXT)) == TOKEN

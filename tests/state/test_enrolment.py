@@ -73,6 +73,26 @@ def test_a_join_token_cannot_take_a_node_id_that_exists_or_is_reserved(queue):
     assert (enrol(queue, "other", "bound"), enrol(queue, "rented", "bound")) == ("other_node", "enrolled")
 
 
+def test_only_an_administrator_gives_a_down_workers_id_to_another_machine(queue):
+    enrol(queue, "gpu-7")
+    register(queue, "gpu-7")
+    queue.done(ops.NodeStatus("gpu-7", 1, False))
+    assert code(join_token(queue, "bound", node_id="gpu-7")) == "conflict"
+    queue.done(ops.RevokeToken(token_id_of("gpu-7")))
+    assert enrol(queue, "gpu-7", own="thief") == "node_id_taken"
+    assert code(join_token(queue, "bound", node_id="gpu-7")) == "done"
+    assert enrol(queue, "gpu-7", "bound", own="reinstalled") == "enrolled"
+
+
+def test_pruning_a_token_leaves_the_drain_of_a_node_that_has_its_id_now(queue):
+    enrol(queue, "gpu-7")
+    queue.done(ops.RevokeToken(token_id_of("gpu-7")))
+    register(queue, "gpu-7")
+    queue.done(ops.DrainNode("gpu-7"))
+    enrol(queue, "other", step_ms=ABSENT_MS)
+    assert token_of(queue.machine.tables, "gpu-7") is None and "gpu-7" in queue.machine.tables.drained
+
+
 def test_a_join_token_cannot_crowd_out_other_tokens(queue, monkeypatch):
     monkeypatch.setattr(credential, "TOKENS_MAX", 2)
     monkeypatch.setattr(enrolment, "ENROLLED_PER_TOKEN_MAX", 3)

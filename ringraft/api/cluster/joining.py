@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
 from ringraft.api.server.responses import FLAG, TEXT, array, enum, shape
@@ -16,6 +18,8 @@ from ringraft.state.commands import Enrol
 from ringraft.state.decide import enrolment
 from ringraft.state.model import Command, Rejected
 from ringraft.tls.trust import authorities_of
+
+log = logging.getLogger(__name__)
 
 PEM_TYPE = "application/x-pem-file"
 ENROL = Object(
@@ -46,6 +50,9 @@ async def enrol(call: Call) -> Reply:
     tables, wall_ms = call.node.replica.machine.tables, call.service.wall_ms()
     if not enrolment.is_enrolled(tables, op, wall_ms):
         if isinstance(refused := enrolment.refusal(tables, op, wall_ms), Rejected):
+            # Anyone can send a wrong token, and so must not be able to fill the log.
+            level = logging.DEBUG if refused.members["reason"] == "wrong" else logging.WARNING
+            log.log(level, "a worker cannot join action=enrol_refused node=%s reason=%s", op.node_id, refused.detail)
             raise problem_from_rejection(refused)
         if isinstance(outcome := await submit(call, Command(op), forwarded), Reply):
             return outcome

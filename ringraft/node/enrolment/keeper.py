@@ -60,7 +60,12 @@ class Enrolment:
     async def begin(self) -> Settings:
         """Enrol unless that is done, and return the node's settings. Raises StartRefused."""
         stored, token = self._stored, self._token
-        is_other = self._fixed_id not in (None, stored.node_id) and bool(token.node_id or not stored.is_enrolled)
+        is_other = self._fixed_id is not None and self._fixed_id.lower() != stored.node_id.lower()
+        if is_other and stored.is_enrolled and not token.node_id:
+            raise StartRefused(
+                f"data directory {self.directory.path} belongs to node {stored.node_id}, not {self._fixed_id}; "
+                "leave out --node-id, or name another with --data-dir"
+            )
         if self._is_clone or is_other or not stored.node_id:
             await self._become_new_node()
         # A new join token may come with a new authority.
@@ -167,7 +172,7 @@ class Enrolment:
         origins = dict.fromkeys(("node.data_dir", "cluster.join"), "auth.join_token")
         return replace(
             given,
-            node=replace(given.node, node_id=self._fixed_id or stored.node_id, data_dir=self.directory.path),
+            node=replace(given.node, node_id=stored.node_id, data_dir=self.directory.path),
             cluster=replace(given.cluster, join=tuple(self._addresses()), cluster_id=self._token.target.cluster_id),
             auth=replace(given.auth, token=Secret(stored.token) if stored.needs_token else None),
             origins={**given.origins, **origins, "node.node_id": "auth.join_token"},

@@ -62,8 +62,9 @@ def _room_for_api_token(tables: Tables, at: EntryContext) -> list[TokenRecord] |
 
 
 def _room_for_join_token(tables: Tables, new: TokenRecord, at: EntryContext) -> list[TokenRecord] | Rejected:
-    if new.node_id and enrolment.is_taken(tables, new.node_id, at.wall_ms):
-        return Rejected("conflict", f"the cluster already has a node {new.node_id}: choose another node_id")
+    if new.node_id and enrolment.is_taken(tables, new.node_id, new, at.wall_ms):
+        message = f"{new.node_id} is a running node or has a token: stop it and revoke that, or choose another node_id"
+        return Rejected("conflict", message)
     leaving = enrolment.room_for_join_token(tables, at.wall_ms)
     if leaving is None:
         message = f"there are {enrolment.JOIN_TOKENS_MAX} join tokens, which is the limit: revoke one first"

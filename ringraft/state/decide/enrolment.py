@@ -57,7 +57,9 @@ def enrol(tables: Tables, op: ops.Enrol, at: EntryContext) -> Decision | Rejecte
     join = tables.tokens[op.join_id]
     leaving = _room_for(tables, join, at.wall_ms)
     assert leaving is not None
-    records = removal(tables, leaving)
+    # Another node may have the id of an expired token by now.
+    records = _without_settings(tables, {one.node_id.lower() for one in leaving} - tables.nodes.keys())
+    records |= {("token", one.token_id): None for one in leaving}
     records["token", join.token_id] = replace(join, used=join.used + 1)
     by = f"join:{join.token_id}"
     records["token", token_id] = TokenRecord(
@@ -87,7 +89,7 @@ def refusal(tables: Tables, op: ops.Enrol, wall_ms: int) -> Rejected | None:
     if join.node_id and join.node_id != op.node_id:
         return _refused("other_node", f"the join token {join.token_id} is for {join.node_id}, not for {op.node_id}")
     is_returning = own is not None and own.sha256 == op.sha256
-    if not is_returning and is_taken(tables, op.node_id, wall_ms, but=join.token_id):
+    if not is_returning and is_taken(tables, op.node_id, join, wall_ms):
         return _refused("node_id_taken", f"the cluster already has a node {op.node_id}", "conflict")
     if _room_for(tables, join, wall_ms) is None:
         message = (
@@ -110,23 +112,30 @@ def join_refusal(tables: Tables, token_id: str, sha256: bytes, wall_ms: int) -> 
     return None
 
 
-def is_taken(tables: Tables, node_id: str, wall_ms: int, *, but: str = "") -> bool:
-    """Whether the cluster knows this node id, or a token other than ``but`` reserves it."""
-    name = node_id.lower()
-    if any(name in table for table in (tables.nodes, tables.voters, tables.drained, tables.indexes.leases)):
+def is_taken(tables: Tables, node_id: str, join: TokenRecord, wall_ms: int) -> bool:
+    """Whether the cluster knows this node id, or a valid token other than ``join`` reserves it.
+
+    An administrator made a join token with a node id for that id, so it may replace a worker that is down.
+    """
+    name, own_id = node_id.lower(), token_id_of(node_id)
+    node = tables.nodes.get(name)
+    if (
+        name in tables.voters
+        or name in tables.indexes.leases
+        or (node is not None and (node.is_up or not join.node_id))
+    ):
         return True
-    own_id = token_id_of(name)
     return any(
         (one.node_id.lower() == name or one.token_id == own_id)
-        and one.token_id != but
-        and not (one.is_expired(wall_ms) or (one.role == JOIN and has_ended(one, wall_ms)))
+        and one.token_id != join.token_id
+        and not has_ended(one, wall_ms)
         for one in tables.tokens.values()
     )
 
 
-def has_ended(join: TokenRecord, wall_ms: int) -> bool:
-    """Whether a join token can enrol no more workers."""
-    return join.is_used_up or not join.is_valid(wall_ms)
+def has_ended(token: TokenRecord, wall_ms: int) -> bool:
+    """Whether a token is revoked, expired or used up."""
+    return token.is_used_up or not token.is_valid(wall_ms)
 
 
 def room_for_join_token(tables: Tables, wall_ms: int) -> list[TokenRecord] | None:
@@ -163,12 +172,9 @@ def _absence(token: TokenRecord) -> tuple[int, str]:
     return token.expires_wall_ms or 0, token.token_id
 
 
-def removal(tables: Tables, tokens: Iterable[TokenRecord]) -> Records:
-    """The records that go with these tokens: an enrolled worker takes its drain and its limits along."""
-    tokens = list(tokens)
-    records = _without_settings(tables, {one.node_id.lower() for one in tokens if one.join_id})
-    records |= {("token", one.token_id): None for one in tokens}
-    return records
+def _removal(tables: Tables, own: TokenRecord) -> Records:
+    """The records that remove an enrolled worker's token, its drain and its limits."""
+    return _without_settings(tables, {own.node_id.lower()}) | {("token", own.token_id): None}
 
 
 def _without_settings(tables: Tables, names: set[str]) -> Records:
@@ -192,7 +198,7 @@ def dismissal(tables: Tables, node_id: str, at: EntryContext) -> Records:
     own, name = token_of(tables, node_id), node_id.lower()
     joins = [one for one in tables.tokens.values() if one.role == JOIN and one.node_id.lower() == name]
     records = revocation(tables, sorted(joins, key=_absence), at)
-    return records if own is None else records | removal(tables, [own])
+    return records if own is None else records | _removal(tables, own)
 
 
 def after_return(tables: Tables, name: str, at: EntryContext) -> Records:
@@ -209,7 +215,7 @@ def after_forgetting(tables: Tables, name: str, at: EntryContext) -> Records:
     if own is None or own.is_revoked:
         return {}
     if name in tables.drained:
-        return removal(tables, [own])
+        return _removal(tables, own)
     return {("token", own.token_id): replace(own, expires_wall_ms=at.wall_ms + ABSENT_MS)}
 
 

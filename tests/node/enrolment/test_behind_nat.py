@@ -92,9 +92,5 @@ async def test_a_machine_behind_nat_joins_and_moves_code_files_checkpoints_and_o
         assert f"{INSIDE}.2:" in cli("node", "list", "--json")
         assert await network.refused() == 0
         assert not list(tmp_path.glob("data/joined/*/*.key"))
-        (tmp_path / "doctor.out").write_text(
-            start("client", "ringraft", "doctor", "--no-node", **operator).communicate()[0]
-            + cli("node", "list")
-            + cli("token", "list")
-            + cli("relay", "status")
-        )
+        doctor = start("client", "ringraft", "doctor", "--no-node", **operator).communicate(timeout=200)[0]
+        assert f"{node_id} answers through the relay" in doctor and f"{INSIDE}.2" not in doctor
