@@ -4,7 +4,7 @@
     python -m bench.compare --results 200
     python -m bench.compare --hold          then keeps the voter running, to try the page in a browser
 
-Each item has 4 parameters that vary, 10 that do not, and 20 points of metrics. The stall is the slowest answer to
+Each item has 4 parameters that vary, 10 that do not, and 5 points of metrics. The stall is the slowest answer to
 /health, which is asked for in a loop meanwhile. The command's time includes the start of Python. The table of a
 running sweep is built for each request, and that of a finished one is reused.
 """
@@ -29,20 +29,21 @@ from ringraft.client import Client, Queue
 from ringraft.data.output import Point, Position, Update
 
 GROUP: Final = "sweep"
-BATCH: Final = 50
-POINTS: Final = 20
+BATCH: Final = 100
+POINTS: Final = 5
 REPEATS: Final = 3
 PROBE_S: Final = 0.005
 
 
 async def fill(client: Client, rows: int, results: int) -> None:
-    """Add the sweep, and complete its items with a result and metrics. One more item keeps waiting."""
+    """Add the sweep, and complete its items with a result and metrics. One item keeps waiting."""
     rng, fixed = random.Random(0), {f"option_{number}": number for number in range(10)}
     configs = [
         {"lr": 10 ** rng.uniform(-5, -1), "hidden": 2 ** rng.randrange(4, 10), "seed": seed, **fixed}
         | {"optimizer": rng.choice(["adam", "sgd"])}
         for seed in range(rows)
     ]
+    await Queue(client).add("train", configs.pop(), group=GROUP, target_node="absent")
     await Queue(client).add_many("train", configs, group=GROUP)
     claim, done = {"node_id": "w1", "work_types": ["train"], "max_items": BATCH, "lease_s": 300}, 0
     with count_bar("completing") as progress:
@@ -51,7 +52,6 @@ async def fill(client: Client, rows: int, results: int) -> None:
             await client.post("/work/output", {"updates": [update.as_json() for update, _ in ended]})
             await client.post("/work/complete_batch", {"items": [completion for _, completion in ended]})
             progress(done := done + len(items), rows)
-    await Queue(client).add("train", configs[0], group=GROUP)
 
 
 def _ending(item: dict[str, Any], rng: random.Random, results: int) -> tuple[Update, dict[str, Any]]:
@@ -120,8 +120,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--results", type=int, default=5, help="numbers in each result")
     parser.add_argument("--hold", action="store_true", help="keep the voter running afterwards")
     given = parser.parse_args(argv)
-    if not (1 <= given.rows <= 10_000 and 1 <= given.results <= 1000):
-        parser.error(f"--rows is {given.rows} and --results {given.results}; their limits are 10,000 and 1,000")
+    if not (2 <= given.rows <= 10_000 and 1 <= given.results <= 1000):
+        parser.error(f"--rows is {given.rows} and --results {given.results}; give 2 to 10,000 and 1 to 1,000")
     print(machine_line())
     asyncio.run(measure(given.rows, given.results, holds=given.hold))
 
