@@ -151,8 +151,9 @@ def test_only_config_reads_the_environment() -> None:
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
         # warm_entry.py runs in a user's program, and only sets the variables of each item there.
-        # bare/main.py runs on a machine before ringraft is installed there.
-        if path not in ("ringraft/config.py", "ringraft/worker/process/warm_entry.py", "ringraft/fleet/bare/main.py")
+        if path not in ("ringraft/config.py", "ringraft/worker/process/warm_entry.py")
+        # These two run on a bare machine, before ringraft is installed there.
+        if path not in ("ringraft/release/stub.py", "ringraft/fleet/bare/main.py")
         for node in ast.walk(tree)
         if isinstance(node, ast.Attribute) and dotted(node) in ("os.environ", "os.environb", "os.getenv", "os.putenv")
     ]

@@ -116,7 +116,9 @@ def main(line: dict[str, Any]) -> None:
             with open(descriptor, "wb") as file:
                 file.write(installer)
             with zipfile.ZipFile(path, "a") as archive:
-                archive.writestr("line.json", json.dumps(line | {"first": address}))
+                # Programs of the worker's user could read the token in the installer's environment.
+                more = {"first": address, "token": os.environ.pop("RINGRAFT_JOIN_TOKEN")}
+                archive.writestr("line.json", json.dumps(line | more))
             os.execv(sys.executable, [sys.executable, "-I", path, *sys.argv[1:]])
         if unverified == len(addresses) and not line["lost_command"]:
             say("no server could be verified, and nothing was sent; make a new line: ringraft token create join")

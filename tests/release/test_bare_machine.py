@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -112,7 +113,7 @@ def test_the_release_is_served_only_for_a_credential(cluster):
     token = cluster.join_token(uses=1)
     described = eventually(lambda: (body := get("/release", token).ok())["release"] and body)
     for path in ("/release", f"/release/archives/{described['package']}"):
-        get(path, "unknown").refused(401, "unauthenticated")
+        get(path, "unknown").refused(403, "forbidden")
         assert get(path, token[:-9]).refused(403, "forbidden")["reason"] == "wrong"
     get("/release/archives/cluster.json", token).refused(404, "not_found")
     assert cluster.tokens()[join_id(token)]["used"] == 0
@@ -146,6 +147,9 @@ def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_clus
     work_id = cluster.add(work_type="echo")
     eventually(lambda: cluster.item(work_id)["state"] == "COMPLETED", SLOW_S)
     assert cluster.item(work_id)["result"] == {"python": str(machine.home / "bin" / "python3"), "token": None}
+
+    for name in ("cmdline", "environ"):
+        assert made["token"] not in Path(f"/proc/{machine.process.pid}/{name}").read_text()
 
     os.kill(first["pid"], signal.SIGKILL)
     assert machine.ready(2)["node_id"] == first["node_id"]

@@ -13,7 +13,6 @@ from typing import Any, BinaryIO, Final, TypeVar
 
 from aiohttp import web
 
-from ringraft.api.server.middleware import unauthenticated
 from ringraft.api.server.responses import FLAG, TEXT, TEXT_OR_NULL, array, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.voters import voter_addresses
@@ -166,7 +165,8 @@ def _admit(call: Call) -> str | None:
     if not text.startswith(PREFIX):
         principal = service.credentials.principal(header)
         if principal is None or not principal.may((Role.READER,)):
-            raise unauthenticated()
+            detail = "send a join token, or another valid credential, as Authorization: Bearer …"
+            raise Problem("forbidden", detail, members={"reason": "wrong"})
         return principal.node_id
     try:
         token = JoinToken.parse(text)
@@ -193,7 +193,7 @@ def routes() -> list[Route]:
                "has_leader": True, "is_idle": False}  # fmt: skip
     needs = "Send a join token, or any other valid credential, as `Authorization: Bearer …`. No use is counted."
     name = Field(String(128, 1, r"^[A-Za-z0-9.+!_-]+$", "an archive's name"), "A name from `GET /release`.")
-    refusals = ("unauthenticated", "forbidden", "conflict", "no_leader")
+    refusals = ("forbidden", "conflict", "no_leader")
     return [
         Route("GET", "/release", manifest, (Role.OPEN,), "Describe the release that this voter serves", "nodes",
               answers=[Answer(200, "Without `release`, `fault` says why. `is_idle` is true for the token of a worker "

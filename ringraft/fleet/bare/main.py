@@ -55,8 +55,9 @@ def _raise_stopped(*_: object) -> NoReturn:
 def _run(line: dict[str, Any], program: Path) -> int:
     begun_s = time.monotonic()
     directory, data_dir, arguments = places(line, sys.argv[1:])
-    voters = Voters(line, os.environ.get("RINGRAFT_JOIN_TOKEN", ""), data_dir)
-    supervisor = Supervisor(voters, Releases(directory, voters), arguments, line["lost_after_s"])
+    voters = Voters(line, data_dir)
+    environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
+    supervisor = Supervisor(voters, Releases(directory, voters), arguments, environment, line["lost_after_s"])
     try:
         try:
             if (lock := _claim(data_dir)) is None:

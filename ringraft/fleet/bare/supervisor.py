@@ -35,12 +35,20 @@ class Lost(Exception):
 
 
 class Supervisor:
-    """Installs and runs ``ringraft-worker`` with ``arguments``."""
+    """Installs and runs ``ringraft-worker`` with ``arguments`` and ``environment``."""
 
-    def __init__(self, voters: Voters, releases: Releases, arguments: list[str], lost_after_s: float | None) -> None:
+    def __init__(
+        self,
+        voters: Voters,
+        releases: Releases,
+        arguments: list[str],
+        environment: dict[str, str],
+        lost_after_s: float | None,
+    ) -> None:
         self._voters = voters
         self._releases = releases
         self._arguments = arguments
+        self._environment = environment
         self._lost_after_s = lost_after_s
         self._failing_since_s: float | None = None
         self._install_after_s = 0.0
@@ -111,7 +119,7 @@ class Supervisor:
         command = [str(current.python), "-I", "-m", "ringraft.cli.worker", "--end-with-parent", str(os.getpid())]
         try:
             # In a session of its own, Ctrl-C reaches the worker once: a second signal would end it abruptly.
-            self._worker = subprocess.Popen([*command, *self._arguments], start_new_session=True)
+            self._worker = subprocess.Popen([*command, *self._arguments], env=self._environment, start_new_session=True)
         except OSError as error:
             raise Refused("worker", f"{current.python} cannot be started: {error.strerror}") from None
         interval_s = min(POLL_S, (self._lost_after_s or POLL_S * 4) / 4)

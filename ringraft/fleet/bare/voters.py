@@ -43,12 +43,12 @@ class Offer:
 class Voters:
     """The cluster's voters. Their addresses and authorities follow what a voter with a leader reports."""
 
-    def __init__(self, line: dict[str, Any], join_token: str, data_dir: Path) -> None:
+    def __init__(self, line: dict[str, Any], data_dir: Path) -> None:
         self._given: list[str] = list(dict.fromkeys((line["first"], *line["addresses"])))
         self._addresses = list(self._given)
         self._authorities: str | None = line["authorities"]
         self._memory = Path(os.path.expanduser(line["memory"]))
-        self._join_token = join_token
+        self._join_token: str = line["token"]
         self._data_dir = data_dir
         self.failures: dict[str, Exception] = {}
         """Why each voter made no offer in the last round."""
@@ -98,11 +98,11 @@ class Voters:
                     detail = str(json.loads(answer.read(stub.ANSWER_BYTES_MAX))["detail"])
             except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
                 raise Unavailable(str(error)) from None
-            if answer.status != 401:
+            if answer.status != 403:
                 break
         if answer.status in RETRYABLE:
             raise Unavailable(detail)
-        raise Refused("token" if answer.status in (401, 403) else "not_served", detail)
+        raise Refused("token" if answer.status == 403 else "not_served", detail)
 
     def _own_token(self) -> list[str]:
         try:
