@@ -36,7 +36,10 @@ _SSH_REFUSED: Final = re.compile(r"Permission denied \(|Host key verification fa
 _UNREACHED: Final = re.compile(
     r"ssh: (connect to host|Could not resolve)|\(connect failure\)|configuration (source|file)|[Mm]unge encode failed"
 )
-_NO_ANSWER: Final = re.compile(r"timed out|Zero Bytes|Unable to contact|[Cc]ommunication|[Cc]onnection|[Mm]essage")
+_NO_ANSWER: Final = re.compile(
+    r"timed out|zero bytes|unable to contact|communication|connect|message|protocol|broken pipe", re.IGNORECASE
+)
+"""The request may have arrived, even if sbatch says that the submission failed."""
 _QUOTA: Final = re.compile(r"MaxSubmit|GrpSubmit|temporarily (unavailable|unable)")
 _REFUSED: Final = re.compile(
     r"(submission failed|allocation failure): |unrecognized option|is ambiguous|requires an argument"
