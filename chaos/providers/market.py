@@ -137,7 +137,7 @@ class Market:
             return
         home = self.directory / str(rental.id)
         home.mkdir(parents=True)
-        words = [*words[:-1], _with_gpus(words[-1], rental)]
+        words = [*words[:-1], _adapted(words[-1], rental, self.directory / "shared")]
         environment = {name: value for name, value in os.environ.items() if name.startswith(PASSED_VARIABLES)}
         environment["HOME"] = str(home)
         environment["PATH"] = f"{Path(sys.executable).parent}:{environment.get('PATH', os.defpath)}"
@@ -171,11 +171,15 @@ class Market:
         self.stop(rental)
 
 
-def _with_gpus(script: str, rental: Rental) -> str:
-    """Declare the GPUs among a pool's worker's capabilities. A worker trusts that where NVIDIA's library is missing."""
+def _adapted(script: str, rental: Rental, shared: Path) -> str:
+    """Let a pool's start command declare the GPUs, and install the release once for all machines.
+
+    A worker trusts declared GPUs where NVIDIA's library is missing.
+    """
     key = "worker.capabilities="
     given = [word.removeprefix(key) for word in shlex.split(script) if word.startswith(key)]
     if not given:
         return script
     gpus = [{"name": rental.model.driver_name, "vram_gb": rental.model.vram_gb}] * rental.gpu_count
-    return f"{script} --set {shlex.quote(key + json.dumps(json.loads(given[-1]) | {'gpus': gpus}))}"
+    capabilities = json.dumps(json.loads(given[-1]) | {"gpus": gpus})
+    return f"{script} {shlex.join(['--set', key + capabilities, '--dir', str(shared)])}"
