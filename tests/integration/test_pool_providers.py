@@ -1,0 +1,223 @@
+"""Pools from end to end: real voters, real Slurm or a stand-in, and workers that the start command installs."""
+
+import contextlib
+import time
+
+import pytest
+import yaml
+
+from chaos.providers.market import Fault
+from chaos.providers.server import stand_in
+from tests.integration.cluster import eventually, files_containing
+from tests.integration.loops import SECRET, SECURED, Loops
+from tests.pools.providers.slurm_site import LOGIN, slurm_site
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1500)]
+
+WAIT_S = 600
+WORKER = {"allow_code": True, "slots": 1, "memory_percent_max": None}
+RESUMABLE = """\
+saved="$RINGRAFT_CHECKPOINT_DIR/saved"
+if [ -e "$saved" ]; then echo "resumed with $(cat "$saved")"; exit; fi
+trap 'sleep 1; echo "the state at the warning" > "$saved"; exit 143' TERM
+while :; do sleep 0.2; done
+"""
+
+
+class Pools(Loops):
+    def add_pool(self, **fields):
+        path = self.directory / "pool.yaml"
+        path.write_text(
+            yaml.safe_dump({"name": "cheap", "machines_max": 2, "idle_s": 5, "start_within_s": 1, **fields})
+        )
+        self.cli("pool", "add", str(path))
+
+    def pool(self):
+        return self.get(self.leader(), "/pools/cheap").ok()
+
+    def running(self):
+        return {one["node_id"] for one in self.pool()["machines"] if one["state"] == "running"}
+
+    def generation(self, loop):
+        return self.until(loop, lambda report: True)["generation"]
+
+
+@contextlib.contextmanager
+def cluster_of(directory, *flags, voters=3, environment=None):
+    cluster = Pools(directory, *flags, voters=voters, environment=SECURED | (environment or {}))
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    try:
+        yield cluster.start()
+    except BaseException:
+        print(cluster.cli("pool", "show", "cheap").stdout)
+        for path in sorted(directory.rglob("output.log")):
+            print(path, path.read_text()[-2000:])
+        raise
+    finally:
+        cluster.close()
+
+
+def wait_for(condition):
+    """These waits are long, so they poll slowly."""
+    return eventually(lambda: condition() or time.sleep(1), WAIT_S)
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    """The stand-ins of all tests share one installation, which takes longer than the rest of a test."""
+    return tmp_path_factory.mktemp("releases")
+
+
+class Rented:
+    """What a test needs to know of a stand-in."""
+
+    def __init__(self, server):
+        self.market, self.flags, self.environment = server.market, server.flags, {}
+        self.fields = {"provider": server.provider, "gpu": "RTX 4090", "price_max_per_hour": 0.45, "image": "any"}
+        self.theirs = self.market.rent("another's")
+
+    def labels(self):
+        assert self.theirs.id in self.market.rentals
+        return [one.label for one in list(self.market.rentals.values()) if one is not self.theirs]
+
+    def ever(self):
+        return [one.label for one in self.market.history if one is not self.theirs]
+
+    def take_away(self, node_id):
+        self.market.remove(next(one for one in self.market.history if one.label.endswith(node_id)))
+
+
+class Allocated:
+    """The same of Slurm."""
+
+    def __init__(self, site):
+        self.site, self.flags, self.environment = site, [], site.environment
+        self.fields = {"provider": "slurm", "slurm": {"ssh": LOGIN}}
+        site.run("sbatch", "--job-name=theirs", "--output=/dev/null", "--wrap=sleep 3000")
+
+    def labels(self, *options):
+        names = self.site.run("squeue", "--noheader", "--format=%j", *options).split()
+        names.remove("theirs")
+        return names
+
+    def ever(self):
+        return self.labels("--states=all")
+
+    def take_away(self, node_id):
+        self.site.run("scancel", f"--name={next(name for name in self.labels() if name.endswith(node_id))}")
+
+
+@contextlib.contextmanager
+def provider_of(name, directory, releases):
+    if name == "slurm":
+        with slurm_site() as site:
+            yield Allocated(site)
+    else:
+        with stand_in(name, directory / "provider") as server:
+            (server.market.directory / "shared").mkdir(parents=True)
+            (server.market.directory / "shared" / "releases").symlink_to(releases)
+            yield Rented(server)
+
+
+@pytest.mark.parametrize("name", ["vast", "runpod"])
+def test_a_pool_is_empty_when_its_budget_is_spent(name, tmp_path, releases):
+    with provider_of(name, tmp_path, releases) as provider, cluster_of(tmp_path, *provider.flags, voters=1) as cluster:
+        cluster.add_game("ever")
+        fields = provider.fields | {"machines_max": 1, "worker": WORKER}
+        cluster.add_pool(**fields)
+        loop = cluster.start_loop("ever", "endless=true")
+        wait_for(cluster.running)
+        [worker] = [node for node in cluster.get("n1", "/nodes").ok()["items"] if node["node_id"] in cluster.running()]
+        assert worker["capabilities"]["gpus"] == [{"name": "NVIDIA GeForce RTX 4090", "vram_gb": 24}]
+        cluster.add_pool(**fields, budget=cluster.pool()["spend"] + 0.001)
+        wait_for(lambda: not cluster.pool()["machines"])
+        pool = cluster.pool()
+        assert pool["budget"] <= pool["spend"]
+        assert "budget" in pool["not_growing"]["detail"]
+        assert (provider.labels(), len(provider.ever())) == ([], 1)
+        assert cluster.until(loop, lambda report: True)["state"] != "failed"
+
+
+@pytest.mark.parametrize("name", ["vast", "runpod", "slurm"])
+def test_a_pool_serves_an_endless_loop_through_a_lost_machine_and_a_killed_leader(name, tmp_path, releases):
+    with (
+        provider_of(name, tmp_path, releases) as provider,
+        cluster_of(tmp_path, *provider.flags, environment=provider.environment) as cluster,
+    ):
+        if name != "slurm":
+            provider.market.page_size, provider.market.list_delay_s = 2, 3
+            provider.market.fail("create", Fault.BAD_GATEWAY_AFTER, Fault.RATE_LIMIT)
+            provider.market.fail("list", None, None, Fault.BAD_GATEWAY, None, Fault.EMPTY_AFTER)
+            provider.market.fail("delete", Fault.IGNORE, Fault.BAD_GATEWAY)
+        cluster.add_game("ever")
+        cluster.add_pool(**provider.fields, worker=WORKER)
+        assert provider.labels() == []
+        loop = cluster.start_loop("ever", "endless=true", "num_games=16")
+        first = wait_for(lambda: len(found := cluster.running()) == 2 and found)
+        cluster.until(loop, lambda report: report["generation"] >= 2)
+
+        provider.take_away(min(first))
+        wait_for(lambda: min(first) not in cluster.running() and len(provider.ever()) == 3)
+        cluster.nodes[cluster.leader()].kill()
+        second = wait_for(lambda: len(found := cluster.running()) == 2 and found)
+        assert first & second == {max(first)}
+        generation = cluster.generation(loop)
+        cluster.until(loop, lambda report: report["generation"] > generation)
+
+        cluster.cli("loop", "cancel", loop)
+        wait_for(lambda: not cluster.pool()["machines"])
+        assert provider.labels() == []
+        assert len(provider.ever()) == len(set(provider.ever())) == 3
+        if name != "slurm":
+            assert provider.market.peak == 1 + 2
+            assert files_containing(tmp_path, provider.market.key) == [tmp_path / "provider" / f"{name}.key"]
+
+
+def test_a_pod_that_is_billed_above_the_limit_is_deleted_and_the_pool_pauses(tmp_path):
+    with stand_in("runpod", tmp_path, boots=False) as server, cluster_of(tmp_path, *server.flags, voters=1) as cluster:
+        provider, server.market.surcharge = Rented(server), 1
+        cluster.add_pool(**provider.fields, machines_min=1)
+        wait_for(lambda: cluster.pool()["state"] == "paused" and not provider.labels())
+        assert "price_max_per_hour" in cluster.pool()["not_growing"]["detail"]
+
+
+def test_an_item_outlives_the_time_limit_of_its_slurm_job(tmp_path):
+    with slurm_site() as site, cluster_of(tmp_path, voters=1, environment=site.environment) as cluster:
+        gpus = [{"name": "NVIDIA GeForce RTX 4090"}] * 2
+        worker = {"allow_code": True, "memory_percent_max": None, "capabilities": {"gpus": gpus}}
+        slurm = {"time": "2:00", "options": ["--cpus-per-task=1", "--mem=2G"]}
+        fields = {"provider": "slurm", "gpu": "RTX 4090", "machines_max": 1, "worker": worker}
+        # On a busy machine the installation alone could outlast the time limit.
+        cluster.add_pool(**fields, machines_min=1)
+        wait_for(cluster.running)
+        cluster.add_pool(**fields, slurm=slurm)
+        wait_for(lambda: not cluster.pool()["machines"])
+        (tmp_path / "job").mkdir()
+        (tmp_path / "job" / "job.sh").write_text(RESUMABLE)
+        flags = ["--workdir", str(tmp_path / "job"), "--id", "long", "--grace-s", "10", "--max-attempts", "1"]
+        cluster.cli("run", *flags, "--gpu", "RTX 4090", "--", "sh", "job.sh")
+
+        first = wait_for(lambda: cluster.item("long")["state"] == "RUNNING" and cluster.running())
+        [node] = [node for node in cluster.get("n1", "/nodes").ok()["items"] if node["node_id"] in first]
+        offered = node["capabilities"]
+        assert (offered["cpus"], offered["memory_gb"], len(offered["gpus"])) == (1, 2, 1)
+
+        item = wait_for(lambda: (item := cluster.item("long"))["finished_at"] and item)
+        assert (item["state"], item["attempts"]) == ("COMPLETED", 1)
+        assert "resumed with the state at the warning" in cluster.cli("work", "logs", "long").stdout
+        wait_for(lambda: not cluster.pool()["machines"])
+        pool = cluster.pool()
+        assert (len(pool["ended"]), pool["avoided"], site.jobs(), list(site.scratch.iterdir())) == (3, [], [], [])
+
+
+def test_a_wait_in_slurms_queue_is_no_boot_timeout_and_an_impossible_one_is_explained(tmp_path):
+    with slurm_site() as site, cluster_of(tmp_path, voters=1, environment=site.environment) as cluster:
+        site.run("scontrol", "update", "PartitionName=gpu", "State=DOWN")
+        cluster.add_pool(provider="slurm", machines_min=1, boot_timeout_s=1, slurm={"time": "30:00"})
+        [queued] = wait_for(lambda: [one for one in cluster.pool()["machines"] if one["state"] == "queued"])
+        site.run("scontrol", "update", "PartitionName=gpu", "State=UP", "MaxTime=10")
+        wait_for(lambda: "slurm.time" in cluster.pool()["machines"][0]["detail"])
+        pool = cluster.pool()
+        assert ([one["node_id"] for one in pool["machines"]], pool["ended"]) == ([queued["node_id"]], [])
+        cluster.cli("pool", "remove", "cheap")
+        wait_for(lambda: not site.jobs())
