@@ -21,6 +21,7 @@ SINGLE_NODE_COMMANDS = commands(code(README, "bash")[-1])
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 TESTED_ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
+    "docs/machines.md": "tests/integration/test_pool_providers.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/running-jobs.md": "tests/run/test_dev.py",
     "docs/secure.md": "tests/tls/test_secure_docs.py",
