@@ -152,16 +152,20 @@ class Voter:
         )
         self.replica.attach(self.consensus)
         self.elections = Elections(clock)
-        self.replica.listen(self.elections.applied)
-        self.replica.listen(self._follow_voters)
-        self.replica.listen(self._note_mode)
         self.replicator = self._make_replicator(settings.data)
         self._space = DiskSpace(self.replica, self.consensus, self.replicator, settings.data, clock)
         self.scaler = self._make_scaler(settings.scaling)
-        self.replica.listen(self.scaler.applied)
         self.pools = self._make_pools(settings.scaling, join_target)
-        self.replica.listen(self.pools.applied)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
+        self._listen()
+
+    def _listen(self) -> None:
+        """Tell the parts that follow the log of each applied entry."""
+        self.replica.listen(self.elections.applied)
+        self.replica.listen(self._follow_voters)
+        self.replica.listen(self._note_mode)
+        self.replica.listen(self.scaler.applied)
+        self.replica.listen(self.pools.applied)
         self.replica.listen(self._drain_transfer.applied)
 
     def _make_replicator(self, settings: DataSettings) -> FileReplicator:
