@@ -43,7 +43,8 @@ Answers = dict[str, dict[str, Any]]
 
 
 @click.command()
-@click.argument("words", nargs=-1, metavar="[WORK_ID]… [NAME]…", shell_complete=completion.work_ids)
+@click.argument("first", required=False, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
+@click.argument("rest", nargs=-1, metavar="[NAME]…", shell_complete=completion.work_ids)
 @click.option("--group", help="The first items of this group, in the order of work compare.")
 @compare.SORT
 @click.option(
@@ -55,8 +56,8 @@ Answers = dict[str, dict[str, Any]]
 @cluster_command
 @with_csv
 async def metrics(
-    target: Target, words: tuple[str, ...], group: str | None, sort: str | None, limit: int | None, is_log: bool,
-    attempt: int | None, rank: int,
+    target: Target, first: str | None, rest: tuple[str, ...], group: str | None, sort: str | None, limit: int | None,
+    is_log: bool, attempt: int | None, rank: int,
 ) -> int:  # fmt: skip
     """Plot the metrics that items' programs have written.
 
@@ -72,6 +73,7 @@ async def metrics(
     from ringraft.client.comparison import read_metrics
     from ringraft.client.output import selection
 
+    words = () if first is None else (first, *rest)
     if group is None and (not words or sort or limit):
         raise click.UsageError("--sort and --limit need --group" if words else "give work ids or --group")
     is_plot = not target.as_json and output_format() is not OutputFormat.CSV
@@ -197,7 +199,7 @@ def _points(name: str, answer: Mapping[str, Any]) -> tuple[str, list[tuple[float
     """The name of the x axis, and the metric's points."""
     x = answer["x"] or ""
     points = map(flat, answer["items"])
-    rows = [(point.get(x), value) for point in points if (value := _number(point.get(name))) is not None]
+    rows: list[Any] = [(point.get(x), value) for point in points if (value := _number(point.get(name))) is not None]
     if all(type(at) in (int, float) for at, _ in rows):
         return x, rows
     return "point", [(number, value) for number, (_, value) in enumerate(rows, 1)]
