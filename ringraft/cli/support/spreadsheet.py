@@ -20,9 +20,11 @@ AFTER_SEMICOLON: Final = re.compile(r"(?<=;)(?=[\s\"]*[-=+@\uff1d\uff0b\uff0d\uf
 
 def cell(value: Any) -> str:
     """A value as a cell. Text that a spreadsheet would read as a formula gets an apostrophe before it."""
-    if not isinstance(value, str):
-        return "" if value is None else cell(as_text(value)) if isinstance(value, list | dict) else as_text(value)
-    text = AFTER_SEMICOLON.sub("'", escape_controls(value))
+    if value is None:
+        return ""
+    if isinstance(value, int | float):
+        return repr(value).lower()
+    text = AFTER_SEMICOLON.sub("'", escape_controls(as_text(value)))
     is_formula = unicodedata.normalize("NFKC", text).lstrip(' "').startswith(FORMULA_STARTS)
     return f"'{text}" if is_formula and not NEGATIVE.fullmatch(text) else text
 
