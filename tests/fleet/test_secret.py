@@ -7,9 +7,11 @@ import click
 import pytest
 
 from ringraft.cli.fleet.first_steps import check_context_name, first_steps
-from ringraft.cli.fleet.secret_file import default_file
+from ringraft.cli.fleet.secret_file import ClusterSecret, default_file, secret_for
+from ringraft.cli.fleet.shared import HostsRefused
 from ringraft.cli.support import contexts
 from ringraft.fleet.hosts import Cluster, Host
+from ringraft.fleet.remote import Kind
 from ringraft.fleet.secret import HALF_WAY, OTHER, compare, objection
 from ringraft.settings.tree import NodeEntry
 from tests.fleet.fake_hosts import FakeFleet, FakeRemote
@@ -96,3 +98,17 @@ def test_a_damaged_contexts_file_is_reported_and_kept(home):
     contexts.path().write_text("[")
     assert "fix or delete it" in deployed(cluster_at(1)).notes[0]
     assert contexts.path().read_text() == "["
+
+
+async def test_no_secret_is_made_while_the_voters_cannot_be_reached(home, tmp_path):
+    """A repair goes on to its next round, and a deployment to the workers that exist."""
+    fleet = FakeFleet(tmp_path, "n1", "w1")
+    fleet.faults["n1", "connect"] = Kind.TIMEOUT
+    shared = SimpleNamespace(cluster=Cluster(fleet.hosts, {}, ()), hosts=fleet.hosts)
+    async with fleet.pool() as pool:
+        assert await secret_for(shared, pool, None, creates=True) == ClusterSecret()
+        fleet.running["w1"], fleet.emptied = None, {"w1"}
+        assert await secret_for(shared, pool, None, creates=False) == ClusterSecret()
+        with pytest.raises(HostsRefused, match="unknown whether this cluster exists"):
+            await secret_for(shared, pool, None, creates=True)
+    assert not (tmp_path / "secret").exists()

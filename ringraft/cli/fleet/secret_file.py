@@ -108,6 +108,8 @@ async def secret_for(shared: FleetOptions, pool: HostPool, named: Path | None, *
                 return ClusterSecret(candidate, text)
         return ClusterSecret()
     if not all(one.is_ok for one in voters):
+        if not creates or any(one.is_ok and is_in_use(one.facts) for one in found):
+            return ClusterSecret()
         raise HostsRefused(
             "nothing was changed: not every voter was reached, so it is unknown whether this cluster exists already. "
             "To go on without them, name the secret with --secret-file",
