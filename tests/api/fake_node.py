@@ -561,7 +561,7 @@ class ApiClient:
         async with self.session.request(
             method, self.node.url + path, headers=headers, allow_redirects=False, **options
         ) as answer:
-            body = await answer.json() if answer.content_type.endswith("json") else await answer.text()
+            body = await answer.json() if answer.content_type.endswith("json") else await answer.text(errors="replace")
             return answer.status, body, answer.headers
 
     async def get(self, path: str, **options: Any) -> tuple[int, Any, Mapping[str, str]]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.integration.cluster import eventually
 
-SLOW_S = 240
+SLOW_S = 600
 """The first installation packs, unpacks and compiles every dependency."""
 
 

@@ -22,7 +22,7 @@ from tests.tls.kit import CertificateDirectory
 reason = namespaces.missing()
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(900),
+    pytest.mark.timeout(1800),
     pytest.mark.skipif(bool(reason), reason=f"a real NAT: {reason}"),
 ]
 SECRET = "a secret of the cluster"

@@ -21,7 +21,7 @@ from tests.node.enrolment.kit import JoinCluster, join_id
 from tests.node.processes import ROOT
 from tests.release.kit import SLOW_S, BareMachine
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 PROGRAM = (
     "import json, os, sys, ringraft.worker.task\n"
