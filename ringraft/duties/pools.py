@@ -177,7 +177,7 @@ class Pools:
             log.info("a pool's command was not committed action=pool_unheard fault=%s", fault)
 
     async def _round(self, term: _Term) -> None:
-        waiting = self._observe(term)
+        waiting, index = self._observe(term), self._tables.index
         for name, site in list(term.sites.items()):
             for stray in list(lifecycle.strays(self._tables, name, site.listings[-1])) if site.listings else ():
                 await self._propose(stray)
@@ -187,7 +187,7 @@ class Pools:
                     await self._propose(step)
         if term.pools.keys() == self._tables.pools.keys():
             self._delete(term)
-            self._grow(term, self._survey(term))
+            self._grow(term, waiting if self._tables.index == index else self._survey(term))
         term.round_ms = self._clock.wall_ms()
 
     # Observing.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
@@ -65,14 +65,17 @@ AVOID_OFFER_MS: Final = 60_000
 Step = AdoptMachine | MoveMachine | NoteMachine | Release
 
 
-class Listing(NamedTuple):
+class Listing:
     """One complete list of a site's machines that have the cluster's label."""
 
-    begun_ms: int
-    machines: Sequence[Machine]
+    def __init__(self, begun_ms: int, machines: Sequence[Machine]) -> None:
+        self.begun_ms, self.machines = begun_ms, machines
+        self._by_label: dict[str, list[Machine]] = {}
+        for entry in machines:
+            self._by_label.setdefault(entry.label, []).append(entry)
 
     def entry_of(self, machine: MachineRecord) -> Machine | None:
-        return next((one for one in self.machines if _is_entry_of(machine, one)), None)
+        return next((one for one in self._by_label.get(machine.label, ()) if _is_entry_of(machine, one)), None)
 
 
 def _is_entry_of(machine: MachineRecord, entry: Machine) -> bool:

@@ -55,8 +55,14 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
                 yield PoolProblem(name, "pool_budget_spent", True, detail, f"{fix}, or remove the pool")
             else:
                 rate = sum(one.price_micros for one in machines)
-                left = f"; the rest lasts {(budget - spend) / rate:.1f} hours" if rate else ""
+                left = f"; the rest lasts {_about((budget - spend) / rate)}" if rate else ""
                 yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
+
+
+def _about(hours: float) -> str:
+    if hours >= 2:
+        return f"about {hours:.0f} hours"
+    return f"about {60 * hours:.0f} minutes" if 60 * hours >= 2 else "less than 2 minutes"
 
 
 def pool_view(tables: Tables, record: PoolRecord, verdict: Verdict | None, wall_ms: int) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from ringraft.state.matching import unpack_map
 from ringraft.state.records import MachineRecord, PoolRecord
 from ringraft.state.tables import Tables
 
@@ -31,6 +32,16 @@ def machines_of(tables: Tables, pool: str) -> list[MachineRecord]:
     """The pool's machines that have not ended, oldest first."""
     found = (one for one in tables.machines.values() if one.pool == pool)
     return sorted(found, key=lambda one: (one.requested_wall_ms, one.node_id))
+
+
+def is_given_back(tables: Tables, node_id: str) -> bool:
+    """Whether a node is a pool's machine that is being deleted, or was. Its silence is no failure."""
+    name = node_id.lower()
+    if (machine := tables.machines.get(name)) is not None:
+        return machine.state == DELETING
+    node = tables.nodes.get(name)
+    labels = unpack_map(node.capabilities).get("labels") if node is not None else None
+    return labels is not None and labels.get("pool") == name.rpartition("-")[0]
 
 
 def cost_of(machine: MachineRecord, wall_ms: int) -> int:

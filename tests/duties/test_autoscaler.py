@@ -17,6 +17,7 @@ from ringraft.duties.autoscaler import BY, PENDING_WORKER_S, Autoscaler, Program
 from ringraft.pools.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
+from ringraft.state.model import Command, Entry, Epoch
 from tests.duties.kit import LONG, WALL_MS, Log, campaign
 from tests.state.support import Queue, new_item
 
@@ -41,6 +42,19 @@ def demand(queue: Queue, *, run_s: float = 300, later_s: float = 0, **rates: flo
     wall_ms = WALL_MS + round(later_s * 1000)
     target_rates = {name.replace("_of_", "/"): rate for name, rate in rates.items()}
     return wanted(survey(queue.machine.tables, RunTimes(run_s), wait_s=600, rates=target_rates, wall_ms=wall_ms))
+
+
+def test_the_run_time_of_an_item_ends_when_its_program_exits() -> None:
+    queue, runs = Queue(limits=LONG), RunTimes(600)
+    add(queue)
+    [item] = queue.claim()
+    work_id, token = item["work_id"], item["lease"]["token"]
+    exited = ops.Renew("n1", (ops.LeaseRef(work_id, token, has_exited=True),))
+    for op, step_ms in ((ops.Start(work_id, token), 0), (exited, 10_000), (ops.Complete(work_id, token), 50_000)):
+        queue.log_ms += step_ms
+        entry = Entry(queue.log_ms, WALL_MS + queue.log_ms, Epoch(1, 1), (Command(op),))
+        runs.applied(queue.machine.tables, queue.machine.apply(queue.machine.index + 1, entry))
+    assert runs.expected_s(("selfplay", "")) == 10
 
 
 def test_demand_is_the_workers_needed_to_finish_the_queue_in_time() -> None:

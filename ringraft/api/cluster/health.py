@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 import ringraft
+from ringraft.api.cluster.machines import shown_state
 from ringraft.api.server import responses
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.partition import is_cut_off, local_leader_id, voter_ids
@@ -330,6 +331,8 @@ def _peer(call: Call, member: Member) -> dict[str, Any]:
             view[name] = gossiped[name]
     # A node without a log does not know which nodes are drained.
     view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.has_log else None
+    if call.service.has_log:
+        view["state"] = shown_state(call.node.replica.machine.tables, member)
     if call.service.has_log and (faults := out_of_service(call.node.replica.machine.tables, member.node_id)):
         view["out_of_service"] = faults
     return view

@@ -27,9 +27,11 @@ from ringraft.archive.usage import NO_GPU, SUMS, Report
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, Integer
-from ringraft.membership.base import HEALTH_FAULT_KEY, MemberState
+from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, MEASURES, WORK_IDS_MAX, Machine, figure
+from ringraft.state.pools import is_given_back
 from ringraft.state.scheduling.explain import out_of_service
+from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
 SPAN_S = 86_400
@@ -59,12 +61,18 @@ def _added(rows: Iterable[Mapping[str, float]]) -> dict[str, float]:
     return {name: round(sum(row[name] for row in listed_rows), 6) for name in SUMS}
 
 
+def shown_state(tables: Tables, member: Member) -> str:
+    """A provider ends a machine without warning, so one that was given back could not announce that it left."""
+    has_left = member.state is MemberState.DEAD and is_given_back(tables, member.node_id)
+    return (MemberState.LEFT if has_left else member.state).value
+
+
 def _machine(call: Call, machine: Machine, sums: Mapping[int, Mapping[str, float]]) -> dict[str, Any]:
     member, tables = machine.member, call.node.replica.machine.tables
     leases = tables.indexes.leases.get(member.node_id.lower(), ())
     return {
         "node_id": member.node_id,
-        "state": member.state.value,
+        "state": shown_state(tables, member),
         "roles": list(member.roles),
         "version": member.version,
         "last_seen_s": member.last_seen_s,

@@ -245,7 +245,7 @@ def routes() -> list[Route]:
               problems=("conflict",), body=POOL, body_example=BODY_EXAMPLE, consistency=Consistency.LEADER,
               doc="Nothing is rented. The answer is `conflict` if the provider cannot be asked."),
         Route("GET", "/pools", pools, (Role.READER,), "List pools", "nodes",
-              answers=[Answer(200, "All pools, by name.", page(VIEW), {"items": [EXAMPLE], "next_cursor": None})],
+              answers=[Answer(200, "Each as in `/pools/{name}`.", page(MAP), {"items": [], "next_cursor": None})],
               consistency=Consistency.LEADER),
         Route("GET", "/pools/{name}", pool, (Role.READER,), "Get a pool", "nodes",
               answers=[Answer(200, "The pool. Money is in dollars.", VIEW, EXAMPLE)], problems=("not_found",),

@@ -24,6 +24,7 @@ Answer = dict[str, Any]
 POLL_S = 0.5
 FIRST_LOOK_S = 5.0
 """How long ``add`` waits for the leader's first look at the provider, to report a lack of offers at once."""
+OBSTACLES = ("provider", "no_offer", "unfit", "budget_spent")
 ENDED_SHOWN = 5
 
 file_argument = click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
@@ -93,7 +94,7 @@ async def offers(target: Target, path: Path) -> int:
         print_json(found)
     elif found["items"]:
         rows = [
-            (one["id"], f"{one['gpu_count']} x {one['gpu'] or 'any'}", _money(one["price_per_hour"]),
+            (one["id"], f"{one['gpu_count']} x {one['gpu'] or 'any'}", f"${one['price_per_hour']:.3f}",
              "yes" if one["is_within_limit"] else "no",
              *(_whole(one[name]) for name in ("vram_gb", "cpus", "memory_gb")), one["host"], one["location"])
             for one in found["items"]
@@ -145,10 +146,11 @@ async def _first_problems(pools: Pools, name: str) -> list[str]:
         if fault is not None:
             by_fault.setdefault(fault, []).append(node_id)
     found = [f"on voter {', '.join(voters)}: {fault}" for fault, voters in by_fault.items()]
-    for _ in range(0 if found else round(FIRST_LOOK_S / POLL_S)):
+    for _ in range(round(FIRST_LOOK_S / POLL_S)):
         why = (await pools.get(name))["not_growing"]
         if why is None or why["code"] != "asking":
-            return [_sentence(why)] if why and why["code"] in ("provider", "no_offer", "unfit", "budget_spent") else []
+            is_new = why is not None and not any(fault in why["detail"] for fault in by_fault)
+            return [*found, _sentence(why)] if is_new and why["code"] in OBSTACLES else found
         await asyncio.sleep(POLL_S)
     return found
 

@@ -1,0 +1,63 @@
+"""The routes of pools, through the Python client and a follower."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringraft.client import ApiError, Client, Pools
+from ringraft.pools.providers.base import Cause, ProviderError
+from tests.api.fake_node import SECRET, ApiClient
+from tests.pools.market import Market
+from tests.pools.world import POOL
+
+
+@pytest.fixture
+async def pools(cluster):
+    async with Client([cluster.nodes["n2"].url], token=SECRET) as client:
+        yield Pools(client)
+
+
+async def test_a_pool_is_added_changed_paused_and_removed(pools):
+    added = await pools.add(POOL | {"start_within_s": 5})
+    assert added["status"] == "added" and "up to $43.20 a day" in added["warnings"][0]
+    assert (await pools.pause("cheap"))["status"] == "paused"
+    changed = await pools.add(POOL | {"budget": 5})
+    assert (changed["status"], changed["warnings"]) == (
+        "changed",
+        ["the pool is still paused; run ringraft pool resume cheap"],
+    )
+    [found] = await pools.all()
+    assert (found["state"], found["budget"], found["not_growing"]["code"]) == ("paused", 5, "paused")
+    await pools.resume("cheap")
+    assert (await pools.get("cheap"))["state"] == "active"
+    assert (await pools.remove("cheap", force=True))["status"] == "removed"
+    with pytest.raises(ApiError, match="there is no pool cheap"):
+        await pools.get("cheap")
+
+
+async def test_offers_name_the_cheapest_price_when_none_is_within_the_limit(pools):
+    assert (await pools.offers(POOL))["within_limit"] == 16
+    found = await pools.offers(POOL | {"price_max_per_hour": 0.1})
+    assert "the cheapest costs $0.30" in found["no_offer"]["detail"]
+    assert not await pools.all()
+
+
+async def test_settings_that_do_not_fit_a_start_command_are_refused(pools):
+    with pytest.raises(ApiError, match="start command"):
+        await pools.add(POOL | {"worker": {"pass_environment": ["X" * 100] * 20}})
+
+
+async def test_a_follower_without_the_key_is_found_before_it_leads(cluster, pools):
+    keyless = Market(cluster.clock, refusing={"list": ProviderError(Cause.KEY, "there is no key")})
+    cluster.nodes["n2"].pools.provider_of = keyless.access
+    await pools.add(POOL)
+    async with Client([cluster.nodes["n1"].url], token=SECRET) as client:
+        found = await Pools(client).access("cheap")
+    assert (found["n1"], found["n2"]) == (None, "there is no key")
+
+
+async def test_a_spent_budget_is_in_the_leaders_list_of_problems(cluster, pools):
+    await pools.add(POOL | {"budget": 0})
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        [problem] = (await api.get("/sync/status"))[1]["problems"]
+    assert (problem["pool"], problem["code"]) == ("cheap", "pool_budget_spent")
