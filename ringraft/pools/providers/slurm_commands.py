@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import signal
+import tempfile
 from collections.abc import Sequence
 from typing import Final
 
@@ -61,15 +62,19 @@ async def run(words: Sequence[str], ssh: str | None, *, script: str = "", secret
     environment = {name: value for name, value in inherited.items() if name in PASSED_VARIABLES}
     pipe = asyncio.subprocess.PIPE
     try:
-        process = await asyncio.create_subprocess_exec(
-            *words, stdin=pipe, stdout=pipe, stderr=pipe, env=environment, cwd="/", start_new_session=True
-        )
+        # Not a pipe, because uvloop raises on a write to one whose reader has already exited.
+        with tempfile.TemporaryFile() as given:
+            given.write(script.encode())
+            given.seek(0)
+            process = await asyncio.create_subprocess_exec(
+                *words, stdin=given, stdout=pipe, stderr=pipe, env=environment, cwd="/", start_new_session=True
+            )
     except OSError as error:
         fix = "install it on every voter" + ("" if ssh else ", or name a login node in slurm.ssh")
         raise NotDone(Cause.REQUEST, f"{words[0]} cannot be run on the leader ({error.strerror}); {fix}") from None
     try:
         async with asyncio.timeout(COMMAND_TIMEOUT_S):
-            raw = await process.communicate(script.encode())
+            raw = await process.communicate()
     except TimeoutError:
         raise _no_answer(program, ssh, f"it did not end within {COMMAND_TIMEOUT_S:g} s") from None
     finally:

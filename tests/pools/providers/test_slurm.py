@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
+import uvloop
 
 from ringraft.pools.providers import slurm, slurm_commands
 from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Phase, ProviderError, Start, Unknown
@@ -181,6 +183,23 @@ async def test_a_command_without_a_clear_answer_is_unknown_and_no_empty_list(com
     assert isinstance(await provider_of().create(PLAIN, "ours-1", start_of(WAITS)), Unknown)
     with pytest.raises(ProviderError):
         await provider_of().machines("ours")
+
+
+def test_a_command_that_ends_while_the_voters_loop_is_busy_is_heard(commands):
+    commands("echo 17")
+
+    async def create():
+        async def stall():
+            while True:
+                time.sleep(0.02)  # noqa: ASYNC251
+                await asyncio.sleep(0)
+
+        stalling = asyncio.create_task(stall())
+        outcome = await provider_of().create(PLAIN, "ours-1", start_of(WAITS))
+        stalling.cancel()
+        return outcome
+
+    assert uvloop.run(create()) == Made("17", 0)
 
 
 async def test_a_leader_without_slurm_names_the_login_node(commands):
