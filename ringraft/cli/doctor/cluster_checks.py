@@ -22,6 +22,7 @@ from ringraft.client import ApiError, Client, ClientError
 from ringraft.client.cluster import UNTRUSTED
 from ringraft.settings.exposure import REPORT_KEY
 
+RELAY = "/relay/to/"
 REQUEST_TIMEOUT_S = 3.0
 SKEW_MAX_S = 1.0
 """The largest tolerated clock difference between nodes.
@@ -96,12 +97,15 @@ async def cluster_findings(client: Client) -> list[Finding]:
     client.trust(voters)
     listed = peers["items"] if isinstance(peers, dict) else peers
     known = {urlsplit(url).netloc for url in client.addresses}
+    relayed = {peer["node_id"]: peer["state"] for peer in listed if peer.get("reachable_via") == "relay"}
     others = [
         client.url(peer["addresses"][0])
         for peer in listed
+        if peer["node_id"] not in relayed
         if peer["addresses"] and peer["state"] != "left" and peer["addresses"][0] not in known
     ]
     asked += await asyncio.gather(*(_health(client, url) for url in others))
+    asked += await asyncio.gather(*(_health(client, RELAY + name) for name in relayed if relayed[name] == "alive"))
     # A node that is known under two addresses answers twice.
     answers = list({one.node_id: one for one in asked if isinstance(one, Health)}.values())
     found += _ports(asked)
@@ -121,10 +125,14 @@ async def cluster_findings(client: Client) -> list[Finding]:
 
 
 async def _health(client: Client, url: str) -> Health | tuple[str, str]:
+    """Ask the node at ``url``, which for a relayed worker is its path on any voter."""
     started_s = time.time()
+    path, address = (url, None) if url.startswith(RELAY) else ("", url)
     try:
-        answer = (await client.request("GET", "/health", address=url, deadline_s=REQUEST_TIMEOUT_S)).body
+        answer = (await client.request("GET", f"{path}/health", address=address, deadline_s=REQUEST_TIMEOUT_S)).body
     except ApiError as error:
+        if address is None and "code" in error.problem:
+            return url, error.detail
         answer = error.body
     except (ClientError, ValueError) as error:
         return url, str(error)
@@ -142,7 +150,10 @@ def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
     for one in asked:
         if isinstance(one, Health):
             took_ms = (one.ended_s - one.started_s) * 1000
-            yield ok("ports", one.url, f"{one.node_id} answers in {took_ms:.0f} ms")
+            how = " through the relay" if one.url.startswith(RELAY) else ""
+            yield ok("ports", one.url, f"{one.node_id} answers{how} in {took_ms:.0f} ms")
+        elif one[0].startswith(RELAY):
+            yield warn("ports", one[0], one[1], "see ringraft relay status, and that worker's log")
         elif refused := re.search(rf"({UNTRUSTED} \(.*?\)); ([^\n]*)", one[1]):
             yield fail("certificate", one[0], refused[1], refused[2])
         else:
