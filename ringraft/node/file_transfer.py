@@ -62,6 +62,36 @@ def _peers(network: Network, names: Iterable[str]) -> list[Peer]:
     return [Peer(route.base, route.node_id) for route in found if route is not None]
 
 
+def _sources(network: Network) -> Sequence[Peer]:
+    """Return the voters, the leader first, and then the addresses that this node was given."""
+    leader_id = network.leader().node_id
+    voters = [name for name, member in network.membership.members().items() if "voter" in member.roles]
+    names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
+    return [*_peers(network, names), *(Peer(network.channel.url(address)) for address in network.given_addresses())]
+
+
+def _targets(network: Network, sha256: str) -> Sequence[Peer]:
+    """Return the nodes to upload a file to, in order."""
+    members = network.membership.members().values()
+    names = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
+    # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
+    names.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
+    voters, auth = _peers(network, names), network.settings.auth
+    if auth.secret is not None or auth.token is None:
+        return voters or ([] if network.consensus is not None else _sources(network))
+    # A token is sent only to trusted addresses, so the others would refuse an upload.
+    trusted, given, learned = network.trusted_addresses(), network.given_addresses(), network.learned_addresses()
+    if learned and set(learned).isdisjoint(given):
+        # This worker was given other addresses than the voters' own, which it may be unable to reach.
+        voters = [*_at(given, _sources(network)), *voters]
+    return _at(trusted, voters) or _at(trusted, _sources(network))
+
+
+def _at(addresses: Sequence[str], peers: Sequence[Peer]) -> list[Peer]:
+    """Return the peers whose ``host:port`` is among ``addresses``."""
+    return [peer for peer in peers if urlsplit(peer.url).netloc in addresses]
+
+
 def _build_transfers(
     network: Network,
     files: Files,
@@ -70,7 +100,6 @@ def _build_transfers(
 ) -> StoreTransfers:
     settings, own_id = network.settings, network.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
-    has_only_token = secret is None and settings.auth.token is not None
     signer = NodeSigner(*settings.auth.keys())
 
     def credential(peer: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
@@ -88,42 +117,15 @@ def _build_transfers(
             return {SIGNATURE_HEADER: signature}
         token = settings.auth.token
         bearer = secret or (token.reveal() if token is not None else None)
-        return {"Authorization": f"Bearer {bearer}"} if bearer is not None and is_trusted(peer) else {}
-
-    def nodes() -> Sequence[Peer]:
-        leader_id = network.leader().node_id
-        voters = [name for name, member in network.membership.members().items() if "voter" in member.roles]
-        names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
-        return [*_peers(network, names), *given()]
-
-    def given() -> Sequence[Peer]:
-        return [Peer(network.channel.url(address)) for address in network.given_addresses()]
-
-    def targets(sha256: str) -> Sequence[Peer]:
-        members = network.membership.members().values()
-        voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
-        # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
-        voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
-        learned = set(network.learned_addresses())
-        if has_only_token and learned and learned.isdisjoint(network.given_addresses()):
-            # This worker was given other addresses than the voters' own, which it may be unable to reach.
-            if found := [peer for peer in nodes() if urlsplit(peer.url).netloc in network.given_addresses()]:
-                return [*found, *accepting(_peers(network, voters))]
-        return accepting(_peers(network, voters)) or ([] if network.consensus is not None else accepting(nodes()))
-
-    def accepting(peers: Sequence[Peer]) -> Sequence[Peer]:
-        """A token is sent only to trusted addresses, so the others would refuse an upload."""
-        return [peer for peer in peers if not has_only_token or is_trusted(peer)]
-
-    def is_trusted(peer: Peer) -> bool:
-        return urlsplit(peer.url).netloc in network.trusted_addresses()
+        is_trusted = _at(network.trusted_addresses(), [peer])
+        return {"Authorization": f"Bearer {bearer}"} if bearer is not None and is_trusted else {}
 
     return StoreTransfers(
         files,
         network.client,
-        nodes=nodes,
+        nodes=lambda: _sources(network),
         holders=lambda sha256: _peers(network, holders(sha256)),
-        targets=targets,
+        targets=lambda sha256: _targets(network, sha256),
         credential=credential,
         channel=network.channel,
         copies=settings.data.copies,

@@ -17,7 +17,7 @@ from ringraft.membership.base import Membership, MemberState, Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.http import HttpTransport
 from ringraft.membership.swim import Swim, SwimEndpoint, SwimRefused, SwimTimers, swim_key
-from ringraft.membership.table import Timers
+from ringraft.membership.table import MEMBERS_MAX, Timers
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.reach.address_book import AddressBook
@@ -191,4 +191,7 @@ async def count_suspicions(membership: Membership, metrics: Metrics) -> None:
         elif change.member.state is MemberState.ALIVE and seen.get(node_id) == incarnation:
             if change.before in (MemberState.SUSPECT, MemberState.DEAD):
                 metrics.reappeared(was_dead=change.before is MemberState.DEAD)
+        seen.pop(node_id, None)
         seen[node_id] = incarnation
+        if len(seen) > MEMBERS_MAX:
+            del seen[next(iter(seen))]  # Rented machines come and go for as long as this node runs.

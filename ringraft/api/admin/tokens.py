@@ -38,7 +38,7 @@ CREATE = Object(
         "role": Field(Choice(ROLES), "The token's role.", required=True),
         "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, "
                                   "optional for `join`, and not allowed otherwise."),
-        "uses": Field(Integer(1, USES_MAX), "For the role `join`: how many workers it may enrol. Default: any number."),
+        "uses": Field(Integer(1, USES_MAX), "The most workers that a join token enrols."),
         "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
                       "The token's purpose. Tokens with the same role and name are one principal, so a new one can "
                       "replace an old one."),
@@ -71,7 +71,7 @@ FORMS = tuple(
 REVOKE = Object(
     {
         "token_id": Field(TOKEN_ID, "The id from the token list.", required=True),
-        "workers": Field(Boolean(), "For a join token: also revoke the tokens of the workers that enrolled with it."),
+        "workers": Field(Boolean(), "For a join token: also revoke its workers."),
     }
 )
 
@@ -196,8 +196,7 @@ def routes() -> list[Route]:
         Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Create a token", "admin", writes=True, body=CREATE,
               body_forms=FORMS,
               answers=[Answer(200, "The token is valid on every node. `token` is returned only once, and is null for "
-                                   "a retry. For the role `join` it is the whole join token, and `join` is its public "
-                                   "part.",
+                                   "a retry. For the role `join` it is the whole join token.",
                               shape(created, optional={"join": target}),
                               {"token_id": "4c1f09ab77", "token": "rrt_4c1f09ab77_…", "sha256": "0" * 64,
                                "role": "worker", "node_id": "w1", "expires_at": None})],

@@ -27,7 +27,7 @@ ENROL = Object(
         "secret": Field(String(CREDENTIAL_CHARS_MAX, 1), "The credential inside the join token.", required=True),
         "node_id": Field(NODE_ID, "The worker's node id, which no other node may have.", required=True),
         "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
-                        "The hash of the token that the worker generated for itself.", required=True),
+                        "The hash of the worker's own token.", required=True),
     }
 )  # fmt: skip
 
