@@ -211,6 +211,40 @@ async def test_a_selection_is_cancelled_and_retried_after_a_confirmation(page, c
         cluster.post("n1", "/work/cancel", {"work_id": f"pick-{number}"}).ok()
 
 
+async def test_a_group_shows_its_best_row_its_curves_and_where_a_row_diverged(page, cluster):
+    def add(size, **config):
+        cluster.add(work_type="sweep", work_id=f"tune-{size}", group="tune", config={"size": size, **config})
+
+    rows, first = "#results tbody a.id", "document.querySelector('#results tbody a.id')?.innerText"
+    series = "document.querySelectorAll('#curves .legend span').length"
+    add(1, ending="ok", nan_from=7)
+    add(2, ending="ok", **{HOSTILE: 1})
+    await sign_in(page, cluster.nodes["n3"].url, "#/work?group=tune&metric=loss")
+    await page.shows("#results", "loss: NaN from step 7")
+    add(3, ending="ok", scale=0.5)
+    await page.shows("#best", "0.05\ntune-3")
+    await page.until(f"{series} === 3 && !document.querySelector('#best').innerText.includes('so far')")
+    assert await page.column(rows) == ["tune-3", "tune-2", "tune-1"]
+    assert await page.column("#results .badge") == ["Completed", "Completed", "Diverged"]
+    assert await page.evaluate("document.querySelector('#results tbody tr').getBoundingClientRect().bottom") < 720
+
+    await page.click("#results th[aria-sort] a")
+    await page.until(f"{first} === 'tune-2'")
+    await page.click("[aria-label='Plot tune-2']")
+    await page.until(f"{series} === 2")
+    await page.click("#curves input[type=checkbox]")
+    await page.until("location.hash.endsWith('sort=-loss&rows=%2Ctune-3%2Ctune-1&log=1')")
+    await page.reload()
+    assert (await page.column(rows), await page.evaluate(series)) == (["tune-2", "tune-3", "tune-1"], 2)
+    assert await page.unlabelled_controls() == []
+    await page.width(360)
+    await page.until(f"({TOO_WIDE}).length === 0")
+    await page.go("#/work?group=tune&sort=gone")
+    await page.shows(".notice", 'no column to sort by "gone"')
+    await page.go("#/item/tune-1")
+    await page.shows("#metrics", "loss diverged: NaN from step 7")
+
+
 async def test_a_machine_is_drained_and_a_campaign_paused(page, cluster):
     await sign_in(page, cluster.nodes["w1"].url, "#/machines")
     await page.shows("#node-w1 tbody tr", "long-run")
@@ -396,37 +430,3 @@ async def test_repeated_games_are_warned_of_on_the_item_and_the_gauntlet(page, c
     await page.shows(".page", "Warning: against random: distinct games: only about 2 of 20")
     await page.go(f"#/item/{item['work_id']}")
     await page.shows(".page", f"Warning: {HOSTILE}")
-
-
-async def test_a_group_shows_its_best_row_its_curves_and_where_a_row_diverged(page, cluster):
-    def add(size, **config):
-        cluster.add(work_type="sweep", work_id=f"tune-{size}", group="tune", config={"size": size, **config})
-
-    rows, first = "#results tbody a.id", "document.querySelector('#results tbody a.id')?.innerText"
-    series = "document.querySelectorAll('#curves .legend span').length"
-    add(1, ending="ok", nan_from=7)
-    add(2, ending="ok", **{HOSTILE: 1})
-    await sign_in(page, cluster.nodes["n3"].url, "#/work?group=tune&metric=loss")
-    await page.shows("#results", "loss: NaN from step 7")
-    add(3, ending="ok", scale=0.5)
-    await page.shows("#best", "0.05\ntune-3")
-    await page.until(f"{series} === 3 && !document.querySelector('#best').innerText.includes('so far')")
-    assert await page.column(rows) == ["tune-3", "tune-2", "tune-1"]
-    assert await page.column("#results .badge") == ["Completed", "Completed", "Diverged"]
-    assert await page.evaluate("document.querySelector('#results tbody tr').getBoundingClientRect().bottom") < 720
-
-    await page.click("#results th[aria-sort] a")
-    await page.until(f"{first} === 'tune-2'")
-    await page.click("[aria-label='Plot tune-2']")
-    await page.until(f"{series} === 2")
-    await page.click("#curves input[type=checkbox]")
-    await page.until("location.hash.endsWith('sort=-loss&rows=%2Ctune-3%2Ctune-1&log=1')")
-    await page.reload()
-    assert (await page.column(rows), await page.evaluate(series)) == (["tune-2", "tune-3", "tune-1"], 2)
-    assert await page.unlabelled_controls() == []
-    await page.width(360)
-    await page.until(f"({TOO_WIDE}).length === 0")
-    await page.go("#/work?group=tune&sort=gone")
-    await page.shows(".notice", 'no column to sort by "gone"')
-    await page.go("#/item/tune-1")
-    await page.shows("#metrics", "loss diverged: NaN from step 7")
