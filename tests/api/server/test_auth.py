@@ -268,7 +268,9 @@ async def test_no_protected_route_runs_if_the_credential_lookup_fails(fault: Exc
         before = node.cluster.index
         for route in routes(node):
             status, _, _ = await admin.request(route.method, path(route), json=route.body_example)
-            assert (status == 500) is not route.is_open, route.path
+            # The release's routes check the credential themselves, because they also take a join token.
+            is_checked = not route.is_open or route.path in ("/release", "/release/archives/{name}")
+            assert (status == 500) is is_checked, route.path
         assert (node.cluster.index, node.shutdowns) == (before, [])
 
 
