@@ -15,6 +15,7 @@ import pytest
 from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import make_token
 from ringraft.fleet.bare.main import places
+from ringraft.fleet.bare.voters import Voters
 from ringraft.release import archives, stub
 from ringraft.release.line import LINE_CHARS_MAX, start_command
 from tests.integration.cluster import meanwhile
@@ -116,3 +117,17 @@ def test_the_line_replaces_a_scripts_shell_but_not_one_that_it_is_pasted_into(sh
             start_new_session=True,
         )  # fmt: skip
         assert done.stdout == printed
+
+
+def test_a_machine_waits_for_a_voter_that_is_packing(tmp_path, monkeypatch, capsys):
+    def answer(status, body):
+        made = io.BytesIO(body)
+        made.status = status
+        return made
+
+    answers = [*(answer(503, b'{"detail": "packing; retry"}') for _ in range(3)), answer(200, b"archive")]
+    monkeypatch.setattr(stub, "get", lambda *_: answers.pop(0))
+    monkeypatch.setattr(stub, "pause", lambda _: None)
+    line = {"first": "a:1", "addresses": ["b:1"], "authorities": None, "memory": "", "token": TOKEN}
+    assert Voters(line, tmp_path).archive("a:1", "dependencies").read() == b"archive"
+    assert capsys.readouterr().err == "ringraft: waiting for a:1: packing\n"

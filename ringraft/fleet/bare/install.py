@@ -142,7 +142,7 @@ class Releases:
 
     def _unpack(self, offer: Offer, part: str, site: Path) -> None:
         with (
-            self._voters.get(offer.address, f"/release/archives/{offer.manifest[part]}") as answer,
+            self._voters.archive(offer.address, offer.manifest[part]) as answer,
             tempfile.TemporaryFile(dir=site) as file,
         ):
             _download(answer, file, part)

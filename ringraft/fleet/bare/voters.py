@@ -9,6 +9,7 @@ import json
 import os
 import random
 import ssl
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,12 +20,16 @@ from ringraft.release import stub
 
 ENROLMENT_FILE = "join.json"
 """The file in a worker's data directory that has its own token."""
-RETRYABLE = (404, 429, 503)
-"""404 is for an archive of the release that the voter ran before it restarted."""
+BUSY_S = 300.0
+"""How long a machine waits for one voter's archive. Asking the next at once would make every voter pack it."""
 
 
 class Unavailable(Exception):
     """A voter cannot answer now, but may later."""
+
+
+class Busy(Unavailable):
+    """A voter is packing its release, or sending it to others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +105,24 @@ class Voters:
                 raise Unavailable(str(error)) from None
             if answer.status != 403:
                 break
-        if answer.status in RETRYABLE:
+        if answer.status in (429, 503):
+            raise Busy(detail)
+        if answer.status == 404:  # The voter has restarted with another release.
             raise Unavailable(detail)
         raise Refused("token" if answer.status == 403 else "not_served", detail)
+
+    def archive(self, address: str, name: str) -> http.client.HTTPResponse:
+        """Request an archive, and wait while the voter is busy. Raises Unavailable, Refused."""
+        end_s, said = time.monotonic() + BUSY_S, ""
+        while True:
+            try:
+                return self.get(address, f"/release/archives/{name}")
+            except Busy as busy:
+                if time.monotonic() > end_s:
+                    raise
+                if said != (said := str(busy)):
+                    stub.say(f"waiting for {address}: {said.partition(';')[0]}")
+                stub.pause(1)
 
     def _own_token(self) -> list[str]:
         try:
