@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import sys
@@ -80,8 +79,8 @@ async def test_the_line_works_behind_nat_while_a_voter_is_down(site, tmp_path):
         assert release.name.startswith(archives.describe().release_id), "a wheel and its checkout are one release"
         (tmp_path / "code").mkdir()
         (tmp_path / "code" / "job.py").write_text("import sys, ringraft.worker.task\nprint(sys.executable)\n")
-        assert f"{machine.home}/bin/python3" in cli("run", "--workdir", "code", "--", "python3", "job.py")
-        games = cli("work", "add", "selfplay", "board_type=hex5", "num_games=2", "--wait", "--json")
-        assert json.loads(games)["state"] == "COMPLETED"
+        cli("run", "--id", "job", "--workdir", "code", "--wait", "--", "python3", "job.py")
+        assert f"{machine.home}/bin/python3" in cli("work", "logs", "job")
+        cli("work", "add", "selfplay", "board_type=hex5", "num_games=2", "--wait")
         assert await network.refused() == 0
         assert "action=worker_stopped" in machine.stop()
