@@ -349,6 +349,7 @@ class Pools:
             watch.offers = [one for one in watch.offers if one.id != offer.id]
         if isinstance(outcome, Made):
             return NoteMachine(node_id, outcome.id, micros(outcome.price_per_hour))
+        log.warning("the request for %s got no clear answer action=pool_unknown fault=%s", node_id, outcome.error)
         term.unknown[node_id] = f"the provider's list will tell whether it was made: {outcome.error}"
         return None
 

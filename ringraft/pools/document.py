@@ -90,6 +90,8 @@ def read(data: bytes) -> dict[str, Any]:
     if not isinstance(content, dict):
         raise InvalidPool("must be lines of FIELD: VALUE, such as name: cheap")
     pool: dict[str, Any] = coerce(POOL, content, is_null=lambda value: value is None)
+    if isinstance(provider := pool.get("provider"), str):
+        pool["provider"] = provider.lower().removesuffix(".ai")
     if found := schema.Checker(POOL).faults(pool) or list(faults(pool)):
         raise InvalidPool(*(f"{fault.path} {fault.message}" for fault in found))
     return pool

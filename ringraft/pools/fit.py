@@ -1,6 +1,6 @@
 """Predicts the worker that an offer would become, and whether it could take some work.
 
-The prediction uses pool.yaml, the offer, and the registration of one of the pool's workers. What none of them tells
+The prediction uses pool.yaml, the offer, and the registration of the pool's first worker. What none of them tells
 is assumed to fit, so that the first machine is rented and tells it.
 """
 

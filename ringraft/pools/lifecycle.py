@@ -34,7 +34,7 @@ from ringraft.state.pools import (
     is_spent,
     machines_of,
 )
-from ringraft.state.records import MachineRecord, PoolRecord, Setback, member_on
+from ringraft.state.records import MachineRecord, NodeRecord, PoolRecord, Setback, member_on
 from ringraft.state.scheduling.suspension import explanation
 from ringraft.state.tables import Tables
 
@@ -179,15 +179,23 @@ class _Round:
             return self._give_back(machine, self._closing)
         if self._is_too_dear(machine):
             return self._too_dear(machine)
-        if node is not None and node.is_worker and (lack := mismatch(machine.purpose, node.capabilities)):
-            why = f"its worker cannot take the items that it was rented for ({lack}); {FIXES[lack]}"
-            return self._failed(machine, why)
+        if node is not None and node.is_worker and (lack := self._lack(machine, node)):
+            return self._failed(machine, lack)
         if machine.state != RUNNING:
             return self._next_of_starting(machine, entry)
         if entry is not None and entry.phase is Phase.ENDING:
             return self._give_back(machine, entry.detail or "the provider is ending it")
         fault = self._fault(machine)
         return self._failed(machine, fault) if fault else None
+
+    def _lack(self, machine: MachineRecord, node: NodeRecord) -> str:
+        """What a worker lacks of that which was counted on; empty if nothing."""
+        if lack := mismatch(machine.purpose, node.capabilities):
+            return f"its worker cannot take the items that it was rented for ({lack}); {FIXES[lack]}"
+        sample = self._record.sample if machine.revision == self._record.revision else None
+        if sample is None or node.work_types is None or not (missing := set(sample[0] or ()) - set(node.work_types)):
+            return ""
+        return f"its worker lacks {', '.join(sorted(missing))}, which the pool's first worker had; check the image"
 
     def _is_absent(self, machine: MachineRecord, since_ms: int) -> bool:
         listings = self._seen.listings

@@ -38,9 +38,10 @@ def test_fields_that_the_provider_does_not_use_are_accepted_with_a_warning():
         EXAMPLE.replace("\n", "\r\n").encode("utf-8-sig"),
         EXAMPLE.encode("utf-16"),
         EXAMPLE.replace("0.45", '"0.450"').replace('"4:00:00"', "4:00:00").replace("20", "020").encode(),
+        EXAMPLE.replace("provider: vast", "provider: Vast.ai").encode(),
         f"---\n{EXAMPLE}machines_min:\n".encode(),
     ],
-    ids=["windows", "utf-16", "numbers", "empty field"],
+    ids=["windows", "utf-16", "numbers", "title", "empty field"],
 )
 def test_other_spellings_give_the_same_pool(data):
     assert read(data) == read(EXAMPLE.encode())

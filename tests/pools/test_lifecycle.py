@@ -104,6 +104,18 @@ async def test_an_image_without_the_work_type_is_rented_once(world):
 
 
 @simulated
+async def test_a_worker_that_lacks_what_the_first_had_is_replaced_and_does_not_stop_the_pool(world):
+    world.work_types = ("plan", "selfplay")
+    await running(world)
+    world.work_types = ("plan",)
+    world.market.end(world.market.live()[0])
+    await world.until(lambda: len(world.tables.pools["cheap"].ended) == 2, 60)
+    assert "lacks selfplay" in world.tables.pools["cheap"].ended[1].why
+    world.work_types = ("plan", "selfplay")
+    await world.until(lambda: world.states() == ["running"], 40)
+
+
+@simulated
 async def test_a_machine_whose_gpu_fails_is_replaced_on_another_host(world):
     world.run_s = 10_000
     await running(world)

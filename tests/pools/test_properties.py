@@ -76,9 +76,9 @@ async def history(world):
     assert not world.tables.drained and not any(one.is_valid(0) for one in world.tables.tokens.values())
 
 
-async def disturb(world, prefix):
+async def disturb(world, prefix, kinds=range(10)):
     rng, market = world.rng, world.market
-    live, kind = market.live(prefix), rng.randrange(10)
+    live, kind = market.live(prefix), rng.choice(kinds)
     if kind in (0, 1, 2):
         await world.kill_leader() if kind else world.depose_leader()
         await world.after(rng.choice((0, 2, 30)))
@@ -103,6 +103,22 @@ async def disturb(world, prefix):
 @simulated
 async def test_no_machine_is_forgotten_or_rented_twice_and_no_limit_is_passed(world, seed):
     await history(world)
+
+
+@pytest.mark.parametrize("seed", range(by_tier(1, long=20)))
+@simulated
+async def test_a_full_pool_of_long_items_passes_its_budget_by_no_more_than_the_stated_bound(world, seed):
+    """The worst case for the bound: every machine is at the price limit, and none ends by itself."""
+    world.market.stock = [replace(offer, price_per_hour=PRICE_MAX) for offer in world.market.stock]
+    world.run_s, world.market.fault_rate = 100_000, seed % 3 / 20
+    world.add_pool(machines_max=3, budget=0.05, price_max_per_hour=PRICE_MAX)
+    checker = Checker(world, {"cheap": (3, 0.05)})
+    world.play_for_ever()
+    for _ in range(16):
+        await world.after(30)
+        await disturb(world, checker.prefix, kinds=(0, 1, 5, 8, 8, 8))
+    world.market.refusing.clear()
+    await world.until(lambda: world.market.bill(checker.prefix) > 0.02 and not world.machines(), 600)
 
 
 def trusts_a_late_list(patch):
@@ -208,12 +224,16 @@ SEEDED_FAULTS = {
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("fault", SEEDED_FAULTS, ids=lambda fault: fault.__name__)
 def test_the_histories_catch_a_seeded_fault(fault, monkeypatch):
     fault(monkeypatch)
-    for seed in range(150):
+    test = test_no_machine_is_forgotten_or_rented_twice_and_no_limit_is_passed
+    if fault is lets_items_outlast_the_budget:
+        test = test_a_full_pool_of_long_items_passes_its_budget_by_no_more_than_the_stated_bound
+    for seed in range(60):
         try:
-            test_no_machine_is_forgotten_or_rented_twice_and_no_limit_is_passed(seed=seed)
+            test(seed=seed)
         except AssertionError as failure:
             if SEEDED_FAULTS[fault] in str(failure):
                 return

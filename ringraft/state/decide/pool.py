@@ -200,7 +200,7 @@ def move(tables: Tables, op: ops.MoveMachine, at: EntryContext) -> Decision | Re
     pool, events = tables.pools[known.pool], list[PendingEvent]()
     records: dict[RecordId, Any] = {("machine", op.node_id): machine}
     node = tables.nodes.get(op.node_id)
-    if node is not None and node.is_worker and known.revision == pool.revision and known.state not in LEAVING:
+    if node is not None and node.is_worker and known.revision == pool.revision and pool.sample is None:
         pool = replace(pool, sample=(node.work_types, node.games, node.capabilities))
     if op.state in LEAVING:
         records |= _drained(tables, machine, at)
