@@ -12,12 +12,13 @@ from ringraft.pools.providers import slurm, slurm_commands
 from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Phase, ProviderError, Start, Unknown
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import spec_of
-from tests.integration.cluster import eventually
+from tests.integration.cluster import ROOT, eventually
 from tests.pools.providers.kit import TOKEN, rent
 from tests.pools.providers.slurm_site import LOGIN, slurm_site
 
 ODD = 'it\'s $(touch ~/ran) `touch ~/ran`; "é" {x} %j'
 WAITS = "while :; do sleep 0.1; done"
+MEASURE = '"from ringraft.worker.machine.container import *; print(cpus(), memory().total)"'
 PLAIN = Offer(slurm.NO_GRES, "", 0, 0.0)
 
 
@@ -61,13 +62,17 @@ async def test_a_job_gets_only_its_own_and_is_told_before_it_ends(site, monkeypa
     monkeypatch.setenv("LEADERS_SECRET", "of the leader")
     monkeypatch.setenv("SLURM_JWT", "of the leader")
     (site.home / ".bashrc").write_text("echo Welcome; echo 42; export SQUEUE_NAMES=other SBATCH_ARRAY_INX=1-3\n")
-    options = {"time": "10:00", "options": ["--cpus-per-task=3", f"--wckey={ODD}"], "setup": ["export SET='up here'"]}
+    options = {
+        "time": "10:00",
+        "options": ["--cpus-per-task=1", "--mem=1G", f"--wckey={ODD}"],
+        "setup": ["export SET='up here'"],
+    }
     provider = provider_of(options | login, gpu="RTX 4090")
     [offer] = await provider.offers()
-    assert (offer.id, offer.cpus, offer.price_per_hour) == ("gpu:rtx_4090:1", 3, 0)
+    assert (offer.id, offer.cpus, offer.price_per_hour) == ("gpu:rtx_4090:1", 1, 0)
     start = start_of(
         f'out={tmp_path}/$SLURM_JOB_ID; trap "echo stopped >> $out; exit" TERM; '
-        f"DATA=$2 env > $out.new; mv $out.new $out; {WAITS}"
+        f"OFFERS=$(cd {ROOT}; python -c {MEASURE}) DATA=$2 env > $out.new; mv $out.new $out; {WAITS}"
     )
     made = [await provider.create(offer, f"{tmp_path.name}-{number}", start) for number in range(2)]
     assert [type(one) for one in made] == [Made, Made], made
@@ -82,7 +87,7 @@ async def test_a_job_gets_only_its_own_and_is_told_before_it_ends(site, monkeypa
     texts = [(tmp_path / one.id).read_text() for one in made]
     first, second = (dict(line.partition("=")[::2] for line in text.splitlines()) for text in texts)
     assert "of the leader" not in texts[0]
-    assert (first["SET"], first["SLURM_CPUS_ON_NODE"]) == ("up here", "3")
+    assert (first["SET"], first["OFFERS"]) == ("up here", f"1 {1 << 30}")
     assert {first["CUDA_VISIBLE_DEVICES"], second["CUDA_VISIBLE_DEVICES"]} == {"0", "1"}
     assert first["DATA"] != second["DATA"]
     assert not (site.home / "ran").exists()
