@@ -1,0 +1,40 @@
+"""``ringraft pool`` against a real voter and a stand-in for Vast.ai whose machines run nothing."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+from chaos.providers.server import stand_in
+from tests.integration.cluster import eventually
+from tests.node.enrolment.kit import JoinCluster
+
+POOL = "name: cheap\nprovider: vast\ngpu: RTX 4090\nmachines_max: 2\nprice_max_per_hour: {}\nbudget: 5\nimage: python\n"
+
+
+def test_an_item_brings_a_machine_and_removing_the_pool_gives_it_back(tmp_path):
+    path = tmp_path / "pool.yaml"
+    (tmp_path / "cluster").mkdir()
+    with (
+        stand_in("vast", tmp_path / "provider", boots=False) as provider,
+        closing(JoinCluster(tmp_path / "cluster", *provider.flags)) as cluster,
+    ):
+        cluster.start()
+        path.write_text(POOL.format("cheap"))
+        assert "write dollars as a plain number" in cluster.cli("pool", "add", path, code=2).stderr
+        path.write_text(POOL.format(0.01))
+        assert "the cheapest costs $0.3" in cluster.cli("pool", "offers", path, code=1).stderr
+        path.write_text(POOL.format(0.45))
+        assert json.loads(cluster.cli("pool", "add", path, "--json").stdout)["warnings"] == []
+
+        cluster.add("n1", work_type="sync")
+        eventually(lambda: [one["state"] for one in cluster.get("n1", "/pools/cheap").ok()["machines"]] == ["booting"])
+        [rental] = provider.market.history
+        shown = cluster.cli("pool", "show", "cheap").stdout
+        assert "it waits for 1 starting machine" in shown and str(rental.id) in shown
+        assert "1 of 2" in cluster.cli("pool", "list").stdout
+
+        cluster.cli("pool", "remove", "cheap", "--wait")
+        assert not provider.market.rentals and len(provider.market.history) == 1
+        key = provider.market.key.encode()
+        assert not [one for one in (tmp_path / "cluster").rglob("*") if one.is_file() and key in one.read_bytes()]
