@@ -138,6 +138,7 @@ def test_a_machine_that_never_reaches_its_cluster_ends_itself(cluster, machines)
     assert (machine.home / "ended").read_text() == "its own\n"
 
 
+@pytest.mark.long
 def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_cluster, machines):
     cluster = own_cluster
     settings = ("--set", "worker.executors=" + json.dumps(EXECUTORS), "--set", "node.cost_per_hour=0.4")
