@@ -33,6 +33,9 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         f"--seed={SEED}",
         # This route would stop the node under test.
         "--exclude-path=/admin/shutdown",
+        # With a generated slurm.ssh, the node would connect to that host.
+        "--exclude-name=POST /pools",
+        "--exclude-name=POST /pools/offers",
         "--generation-database=none",
         "--no-color",
         *more,

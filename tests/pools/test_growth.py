@@ -84,6 +84,19 @@ async def test_a_machine_is_rented_for_items_that_it_could_take(world, worker, i
 
 
 @simulated
+async def test_a_registered_games_stage_needs_allow_code_and_the_stages_requirements(world):
+    stage = ("selfplay", msgpack.packb({"gpu": {"count": 2}}), None, 3)
+    world.done(ops.AddGame("nim", bytes(32), ("random",), (stage,), b"\x80"))
+    world.done(ops.CreateCampaign(CampaignOrder("selfplay", b"\x80", "nim_2p"), "k"))
+    for worker, why in (({}, "(allow_code)"), ({"allow_code": True}, "(gpu)")):
+        world.add_pool(worker=worker)
+        await world.after(4)
+        assert why in world.verdict().detail and not world.market.requests
+    world.market.stock = [Offer("two", "RTX 4090", 2, 0.4)]
+    await world.until(world.market.live, 12)
+
+
+@simulated
 async def test_the_cheapest_offer_that_fits_the_item_is_rented(world):
     world.market.stock.append(Offer("big", "RTX 4090", 1, 0.44, "big", 16, 128, 24))
     world.market.stock.sort(key=lambda offer: offer.price_per_hour)
