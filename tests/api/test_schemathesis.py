@@ -33,7 +33,8 @@ def command(url: str, examples: int, phases: str, *more: str) -> list[str]:
         f"--seed={SEED}",
         # This route would stop the node under test.
         "--exclude-path=/admin/shutdown",
-        # With a generated slurm.ssh, the node would connect to that host.
+        # The node would connect to the host in a generated slurm.ssh or notification URL.
+        "--exclude-name=POST /notify/add",
         "--exclude-name=POST /pools",
         "--exclude-name=POST /pools/offers",
         "--generation-database=none",
