@@ -75,7 +75,7 @@ umask 077
 [ -n "$SLURM_JOB_GPUS" ] || export CUDA_VISIBLE_DEVICES=
 export CUDA_DEVICE_ORDER=PCI_BUS_ID
 # Jobs may share a host and a home directory.
-data=$(mktemp -d "${{SLURM_TMPDIR:-${{TMPDIR:-/tmp}}}}/ringraft-$SLURM_JOB_ID-XXXXXX") && cd "$data" || exit
+data=$(mktemp -d -p "${{SLURM_TMPDIR:-${{TMPDIR:-/tmp}}}}" --suffix="-ringraft-$SLURM_JOB_ID") && cd "$data" || exit
 trap 'cd /; chmod -R u+w "$data"; rm -rf "$data"' EXIT
 (
 {command} --data-dir "$data/worker"
