@@ -171,3 +171,22 @@ def test_a_workers_unit_prepares_the_driver_as_root_and_runs_ordinary_programs(b
     added = booted.as_operator(*work, "add", "build", "--id", "first", "--wait", *cluster)
     output = booted.as_operator(*work, "logs", "first", *cluster).stdout
     assert (added.returncode, output.splitlines()) == (0, ["built", "home /var/cache/ringraft"]), added
+
+
+def test_under_the_unit_worker_user_runs_shipped_code_that_cannot_read_the_secret(booted: Booted) -> None:
+    booted.shell("n1", "useradd", "--system", "jobs")
+    booted.write_hosts(["n1"], {"node": {"roles": ["voter", "worker"]}, "worker": {"allow_code": True, "user": "jobs"}})
+    completed = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted))
+    assert completed.returncode == 0, completed
+    (code := booted.directory / "code").mkdir()
+    secrets = f"{booted.prefix}/etc/secret {booted.prefix}/etc/node.pem /run/credentials/ringraft-node.service/*"
+    (code / "job.sh").write_text(
+        f'set -e; touch "$HOME/cache" "$RINGRAFT_OUTPUT_DIR/made"; read=$(cat {secrets} 2>/dev/null | wc -c)\n'
+        "rights=$(grep -c 'CapEff:.0*$' /proc/self/status)\n"
+        """printf '{"user": "%s", "read": %d, "has_no_rights": %d}' "$(id -un)" "$read" "$rights"\n"""
+    )
+    cluster = ["--addr", f"{booted.address('n1')}:8770", "--ca-file", "tls/ca.pem", "--token-file", "secret"]
+    run = [sys.executable, "-m", "ringraft", "run", *cluster, "--workdir", str(code), "--wait"]
+    done = booted.as_operator(*run, "--", "sh", "job.sh")
+    assert done.returncode == 0, done
+    assert '{"has_no_rights": 1, "read": 0, "user": "jobs"}' in done.stdout, done
