@@ -8,8 +8,9 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
 from ringraft.api.server.responses import FLAG, TEXT, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.service import REFUSED_ENROLMENTS_PER_S
 from ringraft.api.server.voters import voter_addresses
-from ringraft.auth.principals import Role
+from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.base.schema import NODE_ID, Field, Object, String
@@ -22,6 +23,8 @@ from ringraft.tls.trust import authorities_of
 log = logging.getLogger(__name__)
 
 PEM_TYPE = "application/x-pem-file"
+REFUSED = Principal("refused enrolments", Role.WORKER)
+"""All callers share one limit, because none of them is known."""
 ENROL = Object(
     {
         "secret": Field(String(CREDENTIAL_CHARS_MAX, 1), "The credential inside the join token.", required=True),
@@ -44,6 +47,7 @@ async def enrol(call: Call) -> Reply:
         raise Problem("conflict", f"{call.service.node_id} is not a voter; send the request directly to a voter")
     op = Enrol(id_of(body["secret"]), digest_of(body["secret"]), body["node_id"], bytes.fromhex(body["sha256"]))
     forwarded = Forwarded("POST", "/join/enrol", {}, body)
+    _limit_refusals(call, op)
     # This replica may not have a new join token yet, or the revocation of a worker's token.
     if (reply := await ensure_fresh(call, Consistency.LINEARIZABLE, forwarded)) is not None:
         return reply
@@ -68,6 +72,21 @@ async def enrol(call: Call) -> Reply:
     )
 
 
+def _limit_refusals(call: Call, op: Enrol) -> None:
+    """A refusal costs a round to the other voters, and anyone can ask for one. Raises Problem.
+
+    A request that this replica would accept is not counted, so wrong tokens cannot keep a machine from joining.
+    """
+    tables, wall_ms = call.node.replica.machine.tables, call.service.wall_ms()
+    if enrolment.is_enrolled(tables, op, wall_ms) or enrolment.refusal(tables, op, wall_ms) is None:
+        return
+    try:
+        call.service.refused_enrolments.take(REFUSED)
+    except Problem as problem:
+        detail = f"this voter refuses more than {REFUSED_ENROLMENTS_PER_S} enrolments a second; retry later"
+        raise Problem("rate_limited", detail, headers=problem.headers) from None
+
+
 def routes() -> list[Route]:
     enrolled = shape({"status": enum("enrolled"), "node_id": TEXT, "token_id": TEXT, "needs_token": FLAG,
                       "voters": array(TEXT), "authorities": array(TEXT)})  # fmt: skip
@@ -79,7 +98,7 @@ def routes() -> list[Route]:
                                    "join token.", TEXT, "-----BEGIN CERTIFICATE-----\n…", PEM_TYPE)],
               is_local=True),
         Route("POST", "/join/enrol", enrol, (Role.OPEN,), "Enrol a worker with a join token", "nodes", writes=True,
-              body=ENROL, is_local=True, problems=("forbidden", "conflict", "queue_full"),
+              body=ENROL, is_local=True, problems=("forbidden", "conflict", "queue_full", "rate_limited"),
               answers=[Answer(200, "The worker's token `rrt_ID_…`, with `token_id` as its id, is valid.", enrolled,
                               example)],
               body_example={"secret": "rrt_4c1f09ab77_…", "node_id": "gpu-5f2a9c", "sha256": "0" * 64},

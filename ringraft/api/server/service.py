@@ -25,6 +25,8 @@ from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
 from ringraft.state.tables import Tables
 
+REFUSED_ENROLMENTS_PER_S = 10
+
 
 class Service:
     """The state that all requests to one node share."""
@@ -44,6 +46,7 @@ class Service:
         self.replay_guard = ReplayGuard()
         self.acknowledged = AcknowledgedIndex(node)
         self.rate_limiter = RateLimiter(settings.http.requests_per_s)
+        self.refused_enrolments = RateLimiter(REFUSED_ENROLMENTS_PER_S)
         self.fair_queue = FairQueue()
         approved_dir = settings.auth.approved_bundles_dir if self.credentials.is_open else None
         self.submission = Submission(self.limits(), self.tables, approved_dir)
