@@ -14,6 +14,7 @@ import pytest
 
 from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import make_token
+from ringraft.fleet.bare import main
 from ringraft.fleet.bare.main import places
 from ringraft.fleet.bare.voters import Voters
 from ringraft.release import archives, stub
@@ -131,3 +132,15 @@ def test_a_machine_waits_for_a_voter_that_is_packing(tmp_path, monkeypatch, caps
     line = {"first": "a:1", "addresses": ["b:1"], "authorities": None, "memory": "", "token": TOKEN}
     assert Voters(line, tmp_path).archive("a:1", "dependencies").read() == b"archive"
     assert capsys.readouterr().err == "ringraft: waiting for a:1: packing\n"
+
+
+def test_a_rented_machine_that_cannot_run_a_worker_ends_itself_within_minutes(tmp_path, monkeypatch):
+    pauses, ended = [], tmp_path / "ended"
+    monkeypatch.setattr(main, "pause", pauses.append)
+    monkeypatch.setattr("sys.argv", ["installer", "--data-dir", "/dev/null/data"])
+    line = {
+        "first": "127.0.0.1:1", "addresses": [], "authorities": None, "memory": str(tmp_path / "memory"),
+        "token": TOKEN, "cluster": "c", "node_id": "", "lost_after_s": 3600, "lost_command": f"touch {ended}",
+    }  # fmt: skip
+    assert main._run(line, tmp_path / "installer") == stub.EXIT_REFUSED
+    assert pauses == [180] and ended.exists()

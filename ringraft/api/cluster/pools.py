@@ -64,6 +64,9 @@ def _order(call: Call) -> PoolOrder:
         raise problem_from_faults(faults)
     order, duty = order_of(call.body), _duty(call)
     pool = pool_of(order)
+    if pool.setting("allow_code") and call.service.credentials.is_open:
+        fault = "is true, and a worker refuses that in a cluster without a secret; set auth.secret_file on the voters"
+        raise problem_from_faults([Fault("/worker/allow_code", fault)])
     if fault := start.length_fault(pool, duty.join_target(), duty.provider_of(pool.spec).end_command):
         raise problem_from_faults([Fault("/worker", fault)])
     return order

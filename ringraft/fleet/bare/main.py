@@ -10,7 +10,6 @@ import shutil
 import signal
 import socket
 import sys
-import time
 import zipfile
 from pathlib import Path
 from typing import IO, Any, NoReturn
@@ -25,6 +24,8 @@ SHARED_DIRECTORY = Path("/var/lib/ringraft-worker")
 """Takes the place of root's home, which ``worker.user`` cannot enter."""
 SHOW_PLATFORM = "import ssl, sysconfig, zlib; print(sysconfig.get_config_var('SOABI'))"
 SHOW_PLATFORM_S = 60
+REFUSED_S = 180
+"""A rented machine that cannot run a worker is kept this long, so that its log can be read at the provider."""
 
 
 class Stopped(BaseException):
@@ -53,7 +54,6 @@ def _raise_stopped(*_: object) -> NoReturn:
 
 
 def _run(line: dict[str, Any], program: Path) -> int:
-    begun_s = time.monotonic()
     directory, data_dir, arguments = places(line, sys.argv[1:])
     voters = Voters(line, data_dir)
     environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
@@ -71,7 +71,7 @@ def _run(line: dict[str, Any], program: Path) -> int:
         except Refused as refusal:
             say(refusal.detail)
             if line["lost_command"]:
-                left_s = max(0.0, begun_s + line["lost_after_s"] - time.monotonic())
+                left_s = min(REFUSED_S, line["lost_after_s"])
                 say(f"this machine ends itself in {left_s:.0f} s")
                 pause(left_s)
                 end_machine(line["lost_command"])

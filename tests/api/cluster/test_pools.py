@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.client import ApiError, Client, Pools
 from ringraft.pools.providers.base import Cause, ProviderError
-from tests.api.fake_node import SECRET, ApiClient
+from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.pools.market import Market
 from tests.pools.world import POOL
 
@@ -61,3 +61,10 @@ async def test_a_spent_budget_is_in_the_leaders_list_of_problems(cluster, pools)
     async with ApiClient(cluster.nodes["n2"]) as api:
         [problem] = (await api.get("/sync/status"))[1]["problems"]
     assert (problem["pool"], problem["code"]) == ("cheap", "pool_budget_spent")
+
+
+async def test_a_pool_whose_workers_would_refuse_to_start_for_lack_of_a_secret_is_refused():
+    async with one_node(secret=None) as node, Client([node.url]) as client:
+        with pytest.raises(ApiError, match=r"allow_code.*set auth\.secret_file"):
+            await Pools(client).add(POOL | {"worker": {"allow_code": True}})
+        assert (await Pools(client).add(POOL))["status"] == "added"
