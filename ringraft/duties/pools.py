@@ -26,7 +26,7 @@ from ringraft.pools import growth, lifecycle, status
 from ringraft.pools.demand import Peak, RunTimes
 from ringraft.pools.document import micros, pool_of
 from ringraft.pools.growth import Growth, Market, Rental, Verdict
-from ringraft.pools.lifecycle import SEND_MS, Listing, Observed
+from ringraft.pools.lifecycle import SEND_MS, Eviction, Listing, Observed
 from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Provider, ProviderError
 from ringraft.pools.providers.spec import Spec
 from ringraft.pools.start import start_of, unreachable
@@ -51,6 +51,8 @@ DELETES_MAX: Final = 4
 """Deletions under way at one site."""
 LASTING_MS: Final = 60_000
 """A provider's outage, or a lack of offers, becomes a problem after this time."""
+SET_BACK_MS: Final = 10_000
+"""When the clock is set back by more than this, the leader forgets the times that it has noted."""
 
 
 @dataclass(slots=True)
@@ -106,6 +108,7 @@ class _Term:
     campaigns: dict[ShapeKey, tuple[float, int]] = field(default_factory=dict)
     unwell: dict[str, tuple[str, int]] = field(default_factory=dict)
     deletions: dict[str, _Poll] = field(default_factory=dict)
+    released_ms: dict[str, int] = field(default_factory=dict)
     creating: dict[str, str] = field(default_factory=dict)
     """The site of each request that is under way, by node id."""
     unknown: dict[str, str] = field(default_factory=dict)
@@ -167,7 +170,11 @@ class Pools:
         if not self._leads() or not self._tables.pools:
             self._term = None
             return
-        term = self._term = self._term or _Term(self._clock.wall_ms())
+        now_ms = self._clock.wall_ms()
+        term = self._term or _Term(now_ms)
+        if now_ms < max(term.since_ms, term.round_ms) - SET_BACK_MS:
+            term = _Term(now_ms, creating=term.creating, unknown=term.unknown, outcomes=term.outcomes)
+        self._term = term
         try:
             while term.outcomes:
                 await self._propose(term.outcomes[0])
@@ -184,7 +191,11 @@ class Pools:
         for name, watch in list(term.pools.items()):
             if (record := self._tables.pools.get(name)) is not None and record.revision == watch.revision:
                 for step in lifecycle.steps(self._tables, record, self._observed(term, record, waiting)):
-                    await self._propose(step)
+                    if isinstance(step, Eviction):
+                        await self._propose(step.release)
+                        term.released_ms.setdefault(step.node_id, self._clock.wall_ms())
+                    else:
+                        await self._propose(step)
         if term.pools.keys() == self._tables.pools.keys():
             self._delete(term)
             self._grow(term, waiting if self._tables.index == index else self._survey(term))
@@ -202,6 +213,7 @@ class Pools:
         faults = health_faults(self._members())
         term.unwell = {name: (text, term.unwell.get(name, ("", now_ms))[1]) for name, text in faults.items()}
         term.deletions = {name: one for name, one in term.deletions.items() if name in tables.machines}
+        term.released_ms = {name: at_ms for name, at_ms in term.released_ms.items() if name in tables.machines}
         term.unknown = {name: why for name, why in term.unknown.items() if name in tables.machines}
         for name, site in term.sites.items():
             pools = [one for one in tables.pools.values() if one.order.site == name]
@@ -234,6 +246,7 @@ class Pools:
             watch.wanted_ms, watch.peak.highest(now_ms / 1000, idle_s),
             ignored={one.requirements for one in waiting if one.is_ignored},
             gathering={one.requirements for one in waiting if one.gang_size}, creating=term.creating,
+            released_ms=term.released_ms,
         )  # fmt: skip
 
     async def _list(self, site: _Site, provider: Provider, prefix: str) -> None:
@@ -251,7 +264,8 @@ class Pools:
         running = Counter(
             tables.pools[one.pool].order.site for one in self._deleting() if self._is_under_way(term, one)
         )
-        for machine in self._deleting():
+        # Those that have waited longest go first, so that deletions which hang cannot take every turn.
+        for machine in sorted(self._deleting(), key=lambda one: term.deletions.get(one.node_id, _Poll()).ended_ms or 0):
             record = tables.pools[machine.pool]
             site, poll = term.sites.get(record.order.site), term.deletions.setdefault(machine.node_id, _Poll())
             if site is None or not (site.listings or site.poll.error) or running[record.order.site] >= DELETES_MAX:
@@ -448,8 +462,11 @@ class Pools:
                 yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show)
         elif verdict is not None and verdict.code == "provider":
             yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {verdict.detail}", show)
-        elif verdict is not None and verdict.code == "no_offer" and now_ms - watch.verdict_since_ms >= LASTING_MS:
-            yield PoolProblem(name, "pool_no_offer", False, f"pool {name} is needed, but {verdict.detail}", verdict.fix)
+        elif verdict is not None and verdict.code == "no_offer":
+            # A refused offer is tried again before the lack has lasted.
+            if record.error or now_ms - watch.verdict_since_ms >= LASTING_MS:
+                detail = f"pool {name} is needed, but {verdict.detail}"
+                yield PoolProblem(name, "pool_no_offer", False, detail, verdict.fix)
         entries = (site.listings[-1].entry_of(one) for one in machines) if site.listings else ()
         if stuck := next((one for one in entries if one is not None and one.is_stuck), None):
             yield PoolProblem(

@@ -22,6 +22,7 @@ from ringraft.state.records import PoolOrder
 NAME_CHARS_MAX: Final = 32
 """A machine's node id is the pool's name and 9 more characters."""
 MACHINES_MAX: Final = 500
+DOLLARS_MAX: Final = 1e9
 FILE_BYTES_MAX: Final = 64 * 1024
 IDLE_S, START_WITHIN_S, BOOT_TIMEOUT_S = 300, 60, 1800
 WEEK_S: Final = 7 * 86_400
@@ -41,7 +42,8 @@ POOL: Final = schema.Object({
     ),
     "machines_min": Field(schema.Integer(0, MACHINES_MAX), "Machines that are kept without work. Default: 0."),
     "budget": Field(
-        schema.Number(0, 1e9), "Dollars in all. When they are spent, the machines are given back. Default: no limit.",
+        schema.Number(0, DOLLARS_MAX),
+        "Dollars in all. When they are spent, the machines are given back. Default: no limit.",
         fix="write dollars as a plain number, such as budget: 500",
     ),
     "idle_s": _seconds(0, "How long a machine that is not needed is kept.", IDLE_S),
@@ -159,7 +161,8 @@ def pool_of(order: PoolOrder) -> Pool:
 
 
 def micros(amount: float) -> int:
-    return round(amount * MICROS)
+    """A provider may name any number as a price, so the result is kept within what the log can encode."""
+    return round(min(max(0, amount), DOLLARS_MAX) * MICROS)
 
 
 def dollars(amount: float) -> str:

@@ -230,7 +230,10 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Ver
     if plan.offers and work is not None:
         return _unfit(work, hardware_refusal(purpose, plan.offers[0][1]) or "gpu")
     if plan.market.offers:
-        return Verdict("no_offer", f"all that {spec.provider} offers has just been taken, or has failed before", "wait")
+        detail = f"all that {spec.provider} offers has just been taken, or has failed before"
+        if plan.record.error:
+            return Verdict("no_offer", f"{detail}; the last try: {plan.record.error}", "wait, or check pool.yaml")
+        return Verdict("no_offer", detail, "wait")
     return no_offer(plan.pool)
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
@@ -62,7 +62,15 @@ REFUSALS_MAX: Final = 3
 AVOID_HOST_MS: Final = 86_400_000
 AVOID_OFFER_MS: Final = 60_000
 
-Step = AdoptMachine | MoveMachine | NoteMachine | Release
+
+class Eviction(NamedTuple):
+    """The release of one item of a machine that must go."""
+
+    node_id: str
+    release: Release
+
+
+Step = AdoptMachine | MoveMachine | NoteMachine | Eviction
 
 
 class Listing:
@@ -104,6 +112,8 @@ class Observed:
     """The requirements of the waiting gangs."""
     creating: Collection[str] = ()
     """The machines whose request is under way."""
+    released_ms: Mapping[str, int] = field(default_factory=dict)
+    """By node id: when this leader first released an item of the machine."""
 
 
 def strays(tables: Tables, site: str, listing: Listing) -> Iterator[AdoptMachine]:
@@ -153,6 +163,8 @@ class _Round:
 
     def _notes(self, machine: MachineRecord, entry: Machine | None) -> Iterator[NoteMachine]:
         name, seen = machine.node_id, self._seen
+        if machine.changed_wall_ms > seen.now_ms:
+            yield NoteMachine(name)  # Any note moves its times back from the future.
         if entry is not None:
             price = micros(entry.price_per_hour or 0)
             if not machine.is_listed or price > machine.price_micros or (entry.host and not machine.host):
@@ -263,21 +275,24 @@ class _Round:
     def _is_drained(self, machine: MachineRecord) -> bool:
         drained_ms = self._seen.now_ms - machine.changed_wall_ms
         if self._is_urgent(machine) and drained_ms >= DRAIN_MS:
-            return drained_ms >= DRAIN_MS + SAVE_MS
+            # Its items are released late if it was draining before it had to go, or if there was no leader.
+            if (released_ms := self._seen.released_ms.get(machine.node_id)) is not None:
+                return self._seen.now_ms - released_ms >= SAVE_MS
+            return drained_ms >= DRAIN_MS + SAVE_MS and not any(self._releases(machine))
         return machine.node_id not in self._tables.indexes.leases
 
     def _is_urgent(self, machine: MachineRecord) -> bool:
         """Whether a draining machine goes even if its items have not ended."""
         return bool(self._closing) or self._is_too_dear(machine) or "GPU" in self._lasting_fault(machine.node_id)
 
-    def _releases(self, machine: MachineRecord) -> Iterator[Release]:
+    def _releases(self, machine: MachineRecord) -> Iterator[Eviction]:
         """Put a leaving machine's items back in the queue, without using an attempt."""
         name, tables = machine.node_id, self._tables
         if machine.state == DRAINING and self._is_urgent(machine):
             if self._seen.now_ms - machine.changed_wall_ms >= DRAIN_MS:
                 for item in (tables.items[work_id] for work_id in sorted(tables.indexes.leases.get(name, ()))):
                     if (lease := member_on(item, name) or item.grant) is not None and not item.has_exited:
-                        yield Release(item.spec.work_id, lease.token)
+                        yield Eviction(name, Release(item.spec.work_id, lease.token))
 
     def _give_back(self, machine: MachineRecord, why: str, setback: Setback | None = None) -> MoveMachine:
         return MoveMachine(
@@ -346,7 +361,8 @@ class _Round:
 def refusal(record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:
     """The command after a request that certainly made no machine."""
     if error.cause is Cause.OFFER_GONE:
-        setback = Setback(avoid=offer_key(offer.id), avoid_ms=AVOID_OFFER_MS)
+        # A wait, however short, makes the pool keep the reason. RunPod answers a wrong request in the same way.
+        setback = Setback(retry_ms=1, avoid=offer_key(offer.id), avoid_ms=AVOID_OFFER_MS)
     else:
         most = REFUSALS_MAX if error.cause in (Cause.KEY, Cause.CREDIT, Cause.REQUEST) else FAILED_REQUESTS_MAX
         setback = _failed_request(record, str(error), most, round(1000 * error.retry_after_s))

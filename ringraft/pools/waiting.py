@@ -102,7 +102,7 @@ class Activity:
     def update(self, tables: Tables, wall_ms: int) -> None:
         """Note the leases that are held now, and drop the workers that the cluster has forgotten."""
         self.busy_ms |= dict.fromkeys(tables.indexes.leases, wall_ms)
-        self.busy_ms = {name: at_ms for name, at_ms in self.busy_ms.items() if name in tables.nodes}
+        self.busy_ms = {name: min(at_ms, wall_ms) for name, at_ms in self.busy_ms.items() if name in tables.nodes}
         self.completed &= tables.nodes.keys()
         self.gangs = {name for name in self.gangs if (item := tables.items.get(name)) and item.state is PENDING}
 

@@ -49,6 +49,8 @@ class Market:
     """The kinds of call that fail until further notice."""
     failing: set[str] = field(default_factory=set)
     """The lists and deletions whose last call has failed, or is failing."""
+    hanging: set[str] = field(default_factory=set)
+    """The machines whose deletion never gets an answer."""
     has_skipped: bool = False
     first_phase: Phase = Phase.STARTING
     stock: list[Offer] = field(
@@ -137,6 +139,9 @@ class Access:
     async def delete(self, machine_id):
         [one] = [one for one in self.market.rented if one.id == machine_id]
         one.deletions += 1
+        if machine_id in self.market.hanging:
+            await asyncio.sleep(CALL_TIMEOUT_S / 2)
+            raise ProviderError(Cause.UNAVAILABLE, "no answer in time")
         await self.market.call("delete", machine_id)
         if self.market.rng.random() < self.market.fault_rate:
             self.market.failing.add(f"delete{machine_id}")  # It says yes, and does nothing.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import copy as copy_of
+
 import pytest
 
 from ringraft.pools.providers.base import Cause, ProviderError
@@ -233,3 +235,68 @@ async def test_a_recovered_cluster_keeps_its_machines_and_gives_back_those_that_
     recovered.done(ops.ControlPool("cheap", "remove"))
     await recovered.until(lambda: not world.market.live(), 120)
     await recovered.close()
+
+
+@pytest.mark.parametrize("delay", ["it was draining already", "there was no leader"])
+@simulated
+async def test_items_get_their_time_to_save_however_late_they_are_released(world, delay):
+    world.run_s = 10_000
+    await running(world)
+    [rented] = world.market.live()
+    if delay == "it was draining already":
+        world.add_pool(machines_max=0)
+        await world.after(200)
+    world.done(ops.ControlPool("cheap", "remove"))
+    if delay == "there was no leader":
+        await world.after(5)
+        await world.kill_leader()
+        await world.after(90)
+        world.clock.ahead_s -= 90  # The log's time stands still without a leader, so the lease holds.
+        world.elect()
+    await world.until(lambda: "WORK_RELEASED" in dict(world.events), 5)
+    assert 28 <= await world.until(lambda: rented.ended_ms, 40)
+
+
+@simulated
+async def test_deletions_that_hang_do_not_keep_the_others_from_their_turn(world):
+    world.run_s = 2
+    await running(world, 16, price_max_per_hour=1)
+    world.market.hanging = {one.machine_id for one in world.machines()[:12]}
+    world.done(ops.ControlPool("cheap", "remove"))
+    await world.until(lambda: len(world.market.live()) == 12, 110)
+
+
+@pytest.mark.parametrize("is_new_leader", [False, True])
+@simulated
+async def test_a_clock_that_is_set_back_keeps_no_idle_machine(world, is_new_leader):
+    right_ms = world.clock.wall_ms
+    world.market.clock, world.clock.wall_ms = copy_of(world.clock), lambda: right_ms() + 86_400_000
+    world.boot_s = 86_410
+    world.add_pool()
+    world.add()
+    await world.until(world.completed, 60)
+    world.clock.wall_ms = right_ms
+    if is_new_leader:
+        await world.kill_leader()
+        world.elect()
+    await world.until(lambda: not world.machines(), 50)
+    assert not world.market.live() and world.tables.pools["cheap"].spent_micros > 0
+
+
+@simulated
+async def test_an_absurd_price_in_the_list_does_not_stop_the_pools(world):
+    await running(world)
+    [rented] = world.market.live()
+    rented.price = 1e308
+    await world.until(lambda: rented.ended_ms, 60)
+
+
+@simulated
+async def test_the_providers_reason_is_shown_when_it_refuses_every_offer(world):
+    world.market.stock = world.market.stock[:1]
+    world.market.refusing["create"] = ProviderError(Cause.OFFER_GONE, "the disk is too large")
+    world.add_pool()
+    world.add()
+    await world.after(90)
+    assert "the disk is too large" in world.verdict().detail
+    assert "the disk is too large" in world.problems()["pool_no_offer"].detail

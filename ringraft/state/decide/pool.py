@@ -178,6 +178,9 @@ def note(tables: Tables, op: ops.NoteMachine, at: EntryContext) -> Decision | Re
         price_micros=max(known.price_micros, _price(op.price_micros)),
         is_listed=known.is_listed or op.is_listed,
         has_worked=known.has_worked or op.has_worked,
+        # After a clock was set back, times in the future would stop the machine's spend and all its time-outs.
+        requested_wall_ms=min(known.requested_wall_ms, at.wall_ms),
+        changed_wall_ms=min(known.changed_wall_ms, at.wall_ms),
     )
     pool = tables.pools[known.pool]
     if machine.machine_id and not known.machine_id:
