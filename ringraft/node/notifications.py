@@ -29,7 +29,7 @@ def start_notifications(
         yield from conditions.of_work(tables, settings.notify)
         yield from conditions.of_nodes(tables, found, settings.notify)
         yield from conditions.of_gpus(found, settings.notify)
-        yield from conditions.of_pools(tables, clock.wall_ms())
+        yield from conditions.of_pools(tables, voter.pools.problems(), settings.notify)
         yield from conditions.of_disks(tables, voter.replicator.status())
 
     replica, consensus = voter.replica, voter.consensus

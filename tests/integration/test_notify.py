@@ -185,3 +185,13 @@ def test_the_webhook_of_a_failed_item_has_its_error_and_a_link(started, hook, tm
         poster.stdout.close()
     assert event["data"]["error"] == "no engine"
     assert event["link"] == f"{cluster.nodes['n1'].url}/#/item/{event['data']['work_id']}"
+
+
+def test_a_pool_without_a_key_is_told(started, hook):
+    cluster = started("--set", f"scaling.endpoints={{vast: 'http://{hook.address}'}}", voters=1)
+    name = add(cluster, f"json://{hook.address}/")
+    pool = {"name": "cheap", "provider": "vast", "gpu": "RTX 4090", "price_max_per_hour": 0.45, "image": "any"}
+    cluster.post(cluster.leader(), "/pools", pool | {"machines_max": 1}).ok()
+    delivered(cluster, name)
+    [message] = hook.messages
+    assert message["title"] == "Pool cheap cannot use its provider" and "there is no API key" in message["message"]

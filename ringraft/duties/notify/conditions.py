@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.base.topics import page_of
 from ringraft.membership.machines import Machine
-from ringraft.pools.status import conditions as pool_conditions
+from ringraft.pools.status import PoolProblem
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.commands import AddNotice
 from ringraft.state.decide.item import shortened
@@ -29,7 +29,12 @@ POOL_TITLES: Final = {
     "pool_budget_spent": "has spent its budget",
     "pool_paused": "has paused itself",
     "pool_not_deleted": "cannot give a machine back",
+    "pool_provider": "cannot use its provider",
+    "pool_no_offer": "finds no machine to rent",
+    "pool_queue_stuck": "has a machine that is stuck",
 }
+POOL_PASSING_CODES: Final = ("pool_provider", "pool_no_offer")
+"""Unless they are urgent, these often pass by themselves, and are told only after ``notify.stuck_s``."""
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
 FORECAST_CLEAR_S: Final = 21_600.0
 """A forecast wavers, and a new leader has none at first. It counts as gone only after this long."""
@@ -136,14 +141,15 @@ def of_gpus(machines: Sequence[Machine], settings: NotifySettings) -> Iterator[C
         )
 
 
-def of_pools(tables: Tables, wall_ms: int) -> Iterator[Condition]:
-    """Budgets that run out, and pools that have paused themselves or go on paying. A raised budget is a new one."""
-    for one in pool_conditions(tables, wall_ms):
+def of_pools(tables: Tables, problems: Iterable[PoolProblem], settings: NotifySettings) -> Iterator[Condition]:
+    """Budgets that run out, and pools that cannot rent or go on paying. A raised budget is a new one."""
+    for one in problems:
         budget = tables.pools[one.pool].order.budget_micros if "budget" in one.code else ""
         codes = ("pool_budget_low", one.code) if one.code == "pool_budget_spent" else (one.code,)
         title = f"Pool {one.pool} {POOL_TITLES.get(one.code, 'needs attention')}"
         keys = tuple(f"{code}:{one.pool}:{budget}" for code in codes)
-        yield Condition("budget", keys, title, f"{one.detail}; {one.fix}", "machines")
+        after_s = settings.stuck_s if one.code in POOL_PASSING_CODES and not one.is_urgent else 0.0
+        yield Condition("budget", keys, title, f"{one.detail}; {one.fix}", "machines", after_s)
 
 
 def of_disks(tables: Tables, files: Mapping[str, Any]) -> Iterator[Condition]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -24,6 +25,8 @@ KEPT_MS: Final = 21_600_000
 APART_MAX: Final = 3
 """More groups than this that are due together share a notice."""
 NAMES_SHOWN: Final = 10
+PLAN_ID: Final = re.compile(r"(gauntlet|match|tournament|cmaes)-[0-9a-f]{12}")
+"""The group of a plan. Its outcome is on the plan's page, where a match is a gauntlet."""
 
 
 def due(tables: Tables, now_log_ms: int) -> Iterator[AddNotice]:
@@ -79,6 +82,8 @@ def _notice(tables: Tables, topic: str, tallies: Sequence[GroupTallyRecord]) -> 
             lines.append(f"Groups: {', '.join(names[:NAMES_SHOWN])}{', …' if len(names) > NAMES_SHOWN else ''}")
     elif counts["unfinished"]:
         title = f"Group {first.name} has failed items"
+    elif not first.failed and (plan := PLAN_ID.fullmatch(first.name)):
+        title, to_page = f"{first.name} finished", page_of("plan", plan[1].replace("match", "gauntlet"), first.name)
     # The tally of a group that goes on is kept, so that the notice of its end has the totals.
     taken = tuple(
         (one.name, one.notices, *((0, 0, 0) if _unfinished(tables, one.name) else _counts(one))) for one in tallies

@@ -11,6 +11,7 @@ from ringraft.duties.notify.conditions import Condition
 from ringraft.duties.notify.notices import Watch
 from ringraft.membership.base import MemberState
 from ringraft.membership.machines import GpuUse, Machine
+from ringraft.pools import status as pool_status
 from ringraft.settings.tree import NotifySettings
 from ringraft.state import commands as ops
 from ringraft.state.decide import notice
@@ -230,8 +231,27 @@ def test_a_budget_is_told_when_it_is_nearly_spent_when_it_is_spent_and_again_aft
     for spent, budget in ((79, 100), (80, 100), (90, 100), (100, 100), (100, 100), (100, 110)):
         pool = PoolRecord("cheap", PoolOrder("vast", 1, b"", budget_micros=budget * 10**6), "", 0, "", 1)
         tables = SimpleNamespace(pools={"cheap": replace(pool, spent_micros=spent * 10**6)}, machines={})
-        told += queue.after(1000, conditions.of_pools(tables, 0))
+        told += queue.after(1000, conditions.of_pools(tables, pool_status.conditions(tables, 0), SETTINGS))
     assert [one.title.split()[3] for one in told] == ["nearly", "spent", "nearly"] and "$80" in told[0].text
+
+
+def test_a_refused_key_is_told_at_once_and_a_lack_of_offers_when_it_has_lasted():
+    queue = Told()
+    problems = [
+        pool_status.PoolProblem("a", "pool_provider", True, "the key is refused", "replace it"),
+        pool_status.PoolProblem("b", "pool_no_offer", False, "no offer", "raise the price"),
+    ]
+    present = list(conditions.of_pools(queue.tables, problems, SETTINGS))
+    told = [[one.title for one in queue.after(minutes * MINUTE_MS, present)] for minutes in (0, 14, 1, 60)]
+    assert told == [["Pool a cannot use its provider"], [], ["Pool b finds no machine to rent"], []]
+
+
+def test_a_finished_match_links_to_its_result():
+    queue = Told()
+    queue.add(1, "match-0123456789ab")
+    queue.end(None)
+    [one] = queue.after(5000)
+    assert (one.title, one.page) == ("match-0123456789ab finished", "plan/gauntlet/match-0123456789ab")
 
 
 def test_the_outbox_is_bounded_and_a_receiver_learns_what_it_missed():
