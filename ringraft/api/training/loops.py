@@ -25,6 +25,7 @@ from ringraft.api.training.progress import newest_generation
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Anything, Checker, Fault, Field, Object
+from ringraft.games.arguments import GAMES_MAX
 from ringraft.state.commands import ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.datasets import joined, size_of, span_of
 from ringraft.state.decide.loop import STAGES
@@ -77,7 +78,9 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         if why := why_no_windows(tables):
             if config.get("endless") or loop.needs_dataset(config):
-                wanted = f"name, endless, window_games and a window above {loop.WINDOW_MAX}"
+                wanted = (
+                    f"name, endless, window_games, num_games above {GAMES_MAX} and a window above {loop.WINDOW_MAX}"
+                )
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await super()._first_op(call, name, config)
         key = joined(Game.of(config).description.variant(config), config.get("name", ""))

@@ -30,6 +30,10 @@ from ringraft.training.ratings.statistics import Decision, Tally, elo, wilson
 from ringraft.training.seeds import derived_seed
 
 GENERATIONS_MAX: Final = 1_000_000
+GENERATION_GAMES_MAX: Final = 1_000_000
+GAMES_PER_ITEM: Final = 20
+PLAY_ITEMS: Final = STEPS_MAX // 2
+"""By default a generation has at most so many self-play items, which leaves room in its step for the rating games."""
 THRESHOLD: Final = 0.55
 GENERATIONS_SHOWN: Final = 100
 """Maximum generations in the history, which is stored in the plan's config and so must stay small."""
@@ -58,8 +62,12 @@ BODY: Final = Object(
             refers=True,
         ),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of self-play, training and testing; 3 if left out."),
-        "num_games": Field(Integer(1, GAMES_MAX), "Self-play games per generation; 200 when left out."),
-        "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+        "num_games": Field(Integer(1, GENERATION_GAMES_MAX), "Self-play games per generation; 200 when left out."),
+        "games_per_item": Field(
+            Integer(1, GAMES_MAX),
+            "Games per work item. When left out 20, or in a loop with an end a 500th of `num_games` if that is more.",
+            refers=True,
+        ),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
         "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
         "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
@@ -112,13 +120,15 @@ class Loop:
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
         """Parse a validated request body. The default seed is derived from ``name``. Raises ArgumentError."""
         game, judge_games = Game.of(config), config.get("judge_games", 40)
-        games_per_item = config.get("games_per_item", 20)
+        games = config.get("num_games", 200)
+        least = 0 if config.get("endless") else -(-games // PLAY_ITEMS)
+        games_per_item = config.get("games_per_item", max(GAMES_PER_ITEM, least))
         simulations = game.description.option(config, "simulations", stage="selfplay")
         gate = Gate.of(config, game, MinScore(config.get("threshold", THRESHOLD), game.players), judge_games)
         loop = cls(
             game,
             config.get("generations", 3),
-            config.get("num_games", 200),
+            games,
             games_per_item,
             simulations,
             game.description.option(config, "first_simulations", stage="selfplay"),
@@ -310,7 +320,8 @@ def _updated_window(config: Mapping[str, Any], played: Mapping[str, FinishedItem
 
 def needs_dataset(config: Mapping[str, Any]) -> bool:
     """Whether a loop has a name, or asks for a window that it could not list itself."""
-    return "name" in config or "window_games" in config or config.get("window", 0) > WINDOW_MAX
+    is_large = config.get("window", 0) > WINDOW_MAX or config.get("num_games", 0) > GAMES_MAX
+    return "name" in config or "window_games" in config or is_large
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:

@@ -118,6 +118,16 @@ def test_more_items_than_one_step_may_add_are_refused_at_the_start(games: str) -
         loop.Loop.of({**body, games: most + 1})
 
 
+@pytest.mark.parametrize(("games", "per_item"), [(5000, 20), (20_000, 40), (1_000_000, 2000)])
+def test_a_large_generation_gets_larger_items(games: int, per_item: int) -> None:
+    body = {"board_type": "hex5", "num_games": games}
+    assert Checker(loop.BODY).faults(body) == []
+    sizes = [item["config"]["num_games"] for item in loop.plan("loop-1", body, {}).spawn]
+    assert (sum(sizes), set(sizes)) == (games, {per_item})
+    assert loop.Loop.of(body | {"endless": True}).games_per_item == 20
+    assert loop.needs_dataset(body) == (games > 5000), "release 0.2 refuses more"
+
+
 def test_selfplay_runs_in_parallel_with_training() -> None:
     queue, _ = run(Players(), generations=4)
     for generation in (1, 2):
