@@ -165,7 +165,7 @@ class DataChart extends HTMLElement {
     const titled = { label: xLabel, labelFont: font, labelSize: 14 };
     return {
       legend: { show: false },
-      padding: [10, xLabel ? 12 : 24, 0, 0],
+      padding: [10, xLabel && !this.#spec.xFormat ? 12 : 24, 0, 0],
       cursor: { y: false },
       scales: {
         x: { time: !xLabel, range: (_, min, max) => this.#xRange(min, max) },

@@ -74,7 +74,9 @@ function picker(comparison) {
   );
 }
 
-function axisChart(experiments, [axis, xLabel, xFormat]) {
+function axisChart(experiments, [axis, unit, xFormat]) {
+  const longest = Math.max(0, ...experiments.map((one) => one.hours));
+  const [xLabel, factor] = axis === "hours" && longest > 0 && longest < 1 ? ["Minutes", 60] : [unit, 1];
   const curves = experiments
     .map((one) => ({ ...one, points: one.curve.filter((point) => point[axis] !== null) }))
     .filter(({ points }) => points.length > 0)
@@ -83,7 +85,7 @@ function axisChart(experiments, [axis, xLabel, xFormat]) {
       color,
       isDashed,
       style: experiments.length > FEW_MAX ? "line" : "band",
-      x: points.map((point) => point[axis]),
+      x: points.map((point) => factor * point[axis]),
       values: points.map((point) => point.elo),
       errors: experiments.length > FEW_MAX ? undefined : points.map((point) => point.error_to_top ?? point.error),
     }));
@@ -113,10 +115,10 @@ function matchButton({ config, matches }, one, other, text) {
     session.refresh();
   };
   const isReady = one.best !== null && other.best !== null;
-  const title = isReady
-    ? `The best models of ${names.map(label).join(" and ")} play 200 games`
-    : "Both need a best model";
-  const props = { title, disabled: isPlaying || !isReady, "data-match": names.join(","), key: isPlaying };
+  const isSame = one.best === other.best && one.simulations === other.simulations;
+  const obstacle = isReady ? isSame && "Both have the same best model" : "Both need a best model";
+  const title = obstacle || `The best models of ${names.map(label).join(" and ")} play 200 games`;
+  const props = { title, disabled: isPlaying || Boolean(obstacle), "data-match": names.join(","), key: isPlaying };
   return roleButton("submitter", isPlaying ? "Playing…" : text, start, props);
 }
 

@@ -143,6 +143,9 @@ def _verdict(rated: Sequence[tuple[Body, Rating]], ratings: Ratings) -> Body:
         return {"state": "unlinked", "answer": "Not comparable", "detail": detail}
     # The closest rival is the one whose interval reaches highest, which need not be the second.
     rival, rating = max(rated[1:], key=lambda pair: pair[0]["difference"]["high"])
+    if rating.model == top.model:
+        detail = f"{setups.label(leader['name'])} and {setups.label(rival['name'])} arrived at the same model file."
+        return {"state": "same", "answer": "Same model", "detail": detail}
     lead = ratings.difference(top.model, rating.model)
     assert lead is not None
     return between(setups.label(leader["name"]), setups.label(rival["name"]), lead)
@@ -185,7 +188,8 @@ COMPARISON: Final = shape(
     {
         "config": TEXT, "anchor": TEXT_OR_NULL, "experiments": array(EXPERIMENT), "others": array(TEXT),
         "ratings_age_s": COUNT,
-        "verdict": shape({"state": enum("too_early", "unlinked", "unclear", "clear"), "answer": TEXT, "detail": TEXT,
+        "verdict": shape({"state": enum("too_early", "unlinked", "same", "unclear", "clear"),
+                          "answer": TEXT, "detail": TEXT,
                           "top": TEXT_OR_NULL}),
         "differences": shape({"params": array(TEXT), "settings": array(TEXT)}), "matches": array(matches.MATCH),
     }

@@ -112,6 +112,14 @@ async def test_a_small_lead_is_not_clear(api):
     assert (verdict["state"], verdict["top"]) == ("unclear", "deep") and "deep over wide" in verdict["detail"]
 
 
+async def test_experiments_with_the_same_model_are_not_told_to_play_more_games(api):
+    for name in ("deep", "wide"):
+        await generation(api, name, A)
+    await games(api, A, "random", 30, 10)
+    verdict = (await compared(api))[0]["verdict"]
+    assert verdict["state"] == "same" and "the same model" in verdict["detail"]
+
+
 async def test_a_setting_that_repeats_its_default_is_no_difference(api):
     for name, fields in (("a", {"num_games": 200}), ("b", {"simulations": 8, "window_games": 900}), ("c", {})):
         await ok(api.post("/loop/start", HEX | {"name": name, "endless": True, **fields}))
