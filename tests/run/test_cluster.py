@@ -170,6 +170,16 @@ def test_the_best_row_of_a_sweep_with_a_failure_and_a_divergence_comes_first(clu
 
     lines, _ = on_terminal(["-m", "ringraft", "work", "compare", best, second], columns=44, env=cluster.environment())
     assert lines[1].startswith(best) and "-0.25" in lines[1] and max(map(len, lines)) <= 44
+    assert f"write --group {job.group}x" in cluster.cli("work", "compare", f"{job.group}x", code=4).stderr
+
+
+def test_a_narrow_terminal_hides_the_results_that_are_the_same_in_all_rows(cluster, queue):
+    result = '{"epochs": 10, "time": 100{index}, "loss": {index}}'
+    job = queue.run(["echo", result], array="1-2", work_id="narrow")
+    queue.wait_all(job)
+    command = ["-m", "ringraft", "work", "compare", "--group", job.group]
+    lines, _ = on_terminal(command, columns=42, env=cluster.environment())
+    assert lines[0].split() == ["WORK", "ID", "STATE", "index", "loss", "time"]
 
 
 def test_a_changed_setup_runs_again_and_a_failed_one_shows_its_output(queue):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -70,7 +71,7 @@ async def compare(
         limit = TERMINAL_ROWS
     filters = {"state": state and state.upper(), "work_type": work_type, "diverged": "true" if diverged else None}
     async with target.client() as client:
-        full_ids = [(await items.read(client, work_id))["work_id"] for work_id in work_ids]
+        full_ids = [await full_id(client, work_id) for work_id in work_ids]
         table = await read(client, group, full_ids, {"sort": sort, **filters}, limit)
     if target.as_json:
         print_json(table)
@@ -83,9 +84,22 @@ async def compare(
         _print(table)
         if _is_fitted():
             echo_err(_summary(table, "--limit shows more"))
+            if any(column["name"] == "work_type" and column["kind"] == "param" for column in table["columns"]):
+                echo_err("the items are of several types; --type chooses one, such as --type training")
     for note in table["notes"]:
         echo_err(f"warning: {note}")
     return ExitCode.OK
+
+
+async def full_id(client: Client, word: str) -> str:
+    """The id of the item that ``word`` names. Raises CommandFailed, with a hint for those who meant a group."""
+    try:
+        return str((await items.read(client, word))["work_id"])
+    except ApiError as error:
+        if error.code != "not_found":
+            raise
+        detail = f"{error.detail.rstrip('.')}; for a group, write --group {shlex.quote(word)}"
+        raise CommandFailed(ExitCode.NOT_FOUND, detail) from None
 
 
 async def read(
@@ -138,7 +152,10 @@ def _print(table: Mapping[str, Any]) -> None:
     sorted_by = _sorted_by(table)
     names = [column["name"] for column in table["columns"]]
     numeric = {name for name in names if any(type(row.get(name)) in (int, float) for row in table["items"])}
-    headings = [Heading(name, "!" * (name == sorted_by) + "#" * (name in numeric)) for name in names]
+    same = {name for name in names if len({row.get(name) for row in table["items"]} - {None}) <= 1}
+    headings = [
+        Heading(name, "!" * (name == sorted_by) + "?" * (name in same) + "#" * (name in numeric)) for name in names
+    ]
     show = _rounded if _is_fitted() else lambda value: value
     rows = (
         (row["work_id"], row["state"], *(show(row.get(name)) for name in names), row["error"] or _note(row))

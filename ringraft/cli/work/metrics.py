@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.dotted import flat
-from ringraft.cli.support import completion, items
+from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
@@ -28,7 +28,6 @@ from ringraft.cli.support.output import (
 from ringraft.cli.support.text_plot import CURVES_MAX, Curve, marker, text_plot
 from ringraft.cli.work import compare
 from ringraft.cli.work.output import RANK
-from ringraft.client import ApiError
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -112,9 +111,9 @@ async def _named(client: Client, words: Sequence[str], params: Mapping[str, Any]
             names.append(word)
             continue
         try:
-            work_id = (await items.read(client, word))["work_id"]
-        except ApiError as error:
-            if not answers or error.code != "not_found":
+            work_id = await compare.full_id(client, word)
+        except CommandFailed as error:
+            if not answers or error.code != ExitCode.NOT_FOUND:
                 raise
             names.append(word)
         else:

@@ -72,13 +72,14 @@ def unsigned(sort: str) -> str:
 
 
 def default_order(table: Table) -> Order | None:
-    """Best first by the column that most likely is the objective. Without one, lowest first by the first result."""
+    """Best first by the column that most likely is the objective. Else lowest first by a result that varies."""
     reported = [one for one in table.columns if one.kind is not Kind.PARAMETER and one.field not in X_FIELDS]
     objectives = [one for one in reported if one.better]
     if objectives:
         column = min(objectives, key=lambda one: (one.kind is Kind.METRIC, objective.preference(one.field)))
         return Order(column, column.better == "higher")
-    return Order(reported[0], False) if reported else None
+    varying = (one for one in reported if one.field != "seed" and len(set(one.cells) - {None}) > 1)
+    return Order(next(varying, reported[0]), False) if reported else None
 
 
 def rank(table: Table, order: Order, rows: list[int]) -> Iterator[None]:

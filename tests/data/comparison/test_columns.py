@@ -54,6 +54,10 @@ def test_the_default_order_follows_the_names(results, sort):
     assert str(default_order(built([({}, dict.fromkeys(results.split(), 1))]))) == sort
 
 
+def test_without_an_objective_the_default_order_skips_constants_and_the_seed():
+    assert str(default_order(built([({}, {"players": 2, "seed": n, "time": n}) for n in (1, 2)]))) == "time"
+
+
 def test_a_metric_has_diverged_from_the_first_of_its_last_values_that_are_not_finite():
     losses = [1, "NaN", 2, "Infinity", "NaN"]
     points = [{"step": 10 * n, "loss": loss, "norm": losses[n - 2]} for n, loss in enumerate(losses)]
