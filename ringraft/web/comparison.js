@@ -6,6 +6,7 @@ import { curveLook, CURVES_MAX, swatch } from "./chart.js";
 import { h } from "./dom.js";
 import { capitalize, cause, count, NONE, plural, shortHash } from "./format.js";
 import { curveOf, curvesChart, describeDivergence, scaleControls } from "./metrics.js";
+import { isLoopId } from "./plans.js";
 import { badge, card, empty, isFinal, itemLink, muted, notice, pager, stateBadge } from "./widgets.js";
 
 const PAGE_SIZE = 50;
@@ -28,6 +29,8 @@ export async function loadComparison(params) {
   const isChartChange = asked === last.asked && address !== last.address && Date.now() - last.atMs < 30_000;
   const table = isChartChange ? last.table : await loadTable(query);
   if (table === null) return null;
+  // A loop's trainings differ only in hashes and seeds.
+  if (isLoopId(group)) table.columns = table.columns.filter(({ kind }) => kind !== "param");
   const metric = [params.metric, sortedBy(table)?.name, "loss", ...table.metrics].find((name) =>
     table.metrics.includes(name),
   );
@@ -89,6 +92,7 @@ const settingsOf = (row, columns) =>
 /** The first row in a line, if the table is sorted by something that the items reported. */
 export function bestLine({ table }, params) {
   const [column, row] = [sortedBy(table), table.items[0]];
+  if (isLoopId(params.group)) return null;
   if (!column || column.kind === "param" || pageNumber(params) > 1 || params.diverged) return null;
   if (typeof row?.[column.name] !== "number" || ["FAILED", "CANCELLED"].includes(row.state)) return null;
   const settings = settingsOf(row, parametersOf(table));
@@ -117,14 +121,19 @@ export function comparisonView(data, params) {
       table.items.length ? resultsTable(data, params) : noRows,
       pager(params, PAGE_SIZE, table.total),
     ),
-    h("p.muted", '"ringraft work compare -o csv" prints this table with all its rows and digits.'),
+    h("p.muted", h("code", csvCommand(params)), " prints this table with all its rows and digits."),
   ];
+}
+
+function csvCommand({ group, work_type: type = isLoopId(group) && "training" }) {
+  return `ringraft work compare --group ${group}${type ? ` --type ${type}` : ""} -o csv`;
 }
 
 function curvesCard({ table, metric, ids, curves }, params) {
   const parameters = parametersOf(table);
   const label = (id) => {
     const row = table.items.find((one) => one.work_id === id);
+    if (isLoopId(params.group)) return id.replace(`${params.group}.`, "");
     if (!row || parameters.length === 0 || parameters.length > LABEL_PARAMETERS_MAX) return id;
     return settingsOf(row, parameters).join(" ").slice(0, 60) || id;
   };

@@ -139,6 +139,9 @@ async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, c
         assert await page.unlabelled_controls() == [], path
         assert not {"undefined", "NaN", "[object"} & set((await page.text("main")).split()), path
     assert len(backgrounds) == 2
+    for width in (761, 780, 1001):
+        await page.width(width)
+        await page.until(f"({TOO_WIDE}).length === 0")
 
 
 async def test_filters_are_in_the_url_and_survive_a_reload(page, cluster):
@@ -268,6 +271,15 @@ async def test_a_loop_shows_its_settings_and_why_it_waits_and_is_steered(page, c
     await page.shows("#settings", "4096")
     await page.shows(".notice", "items wait")
     assert "hex8: wide" in await page.text(".crumbs")
+    await page.go(f"#/work?group={loop}&view=results")
+    await page.shows("main", "No training has started yet")
+    for kind in ("training", "other"):
+        cluster.add(work_type=kind, work_id=f"wide-{kind}", group=loop, requirements={"cpus": 4096})
+    await page.shows("#results", "wide-training")
+    assert await page.column("#results tbody a.id") == ["wide-training"]
+    await page.shows("main", f"--group {loop} --type training")
+    await page.go(f"#/plan/loop/{loop}")
+    await page.shows("#settings", "4096")
     await confirm(page, f"[aria-label='Pause {loop}']", "is paused")
     await confirm(page, f"[aria-label='Resume {loop}']", "is running")
     await confirm(page, f"[aria-label='Cancel {loop}']", "is cancelled")
@@ -333,6 +345,7 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
         await page.shows("#comparison", "Not clear")
         assert "node.cost_per_hour" in await page.text("#experiments") and "$" not in await page.text(".page")
         assert await page.evaluate("document.querySelectorAll('#experiments canvas').length") == 3
+        assert await page.evaluate("document.querySelector('#experiments').innerHTML.includes('Elo by minutes')")
         assert [HOSTILE[:4] in text for text in await page.column("#side-by-side mark")] == [False, True]
         await page.click("[data-match]")
         await page.shows("[data-match]", "Playing")

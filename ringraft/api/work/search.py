@@ -36,6 +36,7 @@ from ringraft.state import view
 from ringraft.state.model import WorkState
 from ringraft.state.records import Item
 from ringraft.state.training import unpacked_map
+from ringraft.training.plan_item import WORK_TYPE as PLAN_TYPE
 
 PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 SLICE_MS = 4
@@ -120,6 +121,8 @@ def _summary(item: Item) -> str:
     """The item's command with its array values filled in, or else the plain values of its config."""
     config = unpacked_map(item.spec.new.config)
     command, row = config.get("command"), config.get("values")
+    if item.spec.new.work_type == PLAN_TYPE and config.get("planner") == "loop":
+        return "Plans the loop's next step"
     if not isinstance(command, list):
         plain = (f"{name}={value}" for name, value in config.items() if isinstance(value, str | int | float))
         return " ".join(plain)[:TEXT_CHARS_MAX]

@@ -65,7 +65,9 @@ function wantsResults(params) {
 }
 
 export async function load({ params }) {
-  const comparison = wantsResults(params) && (await loadComparison(params));
+  // Of a loop's items, only the trainings can be compared with each other.
+  const compared = isLoopId(params.group) ? { work_type: "training", ...params } : params;
+  const comparison = wantsResults(params) && (await loadComparison(compared));
   if (comparison && (params.view || comparison.table.columns.length > 0)) return { comparison };
   const filters = Object.fromEntries(FILTERS.map((name) => [name, params[name]]));
   const search = {
@@ -82,6 +84,8 @@ export async function load({ params }) {
 
 export function view({ comparison, found, types, plans }, { params }) {
   if (comparison) return resultsView(comparison, params);
+  if (isLoopId(params.group) && params.view === "results")
+    return [groupHeading(params, found.by_state, "results"), card(null, {}, empty("No training has started yet"))];
   const search = href("work", { ...params, page: null });
   if (search !== selectedIn) selection.clear();
   selectedIn = search;
@@ -120,7 +124,8 @@ function resultsView(comparison, params) {
 function groupHeading({ group }, byState, current) {
   const rows = [{ kind: "group", group, by_state: byState }];
   const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
-  const tab = (view) => [words(view), href("work", { group, view }), view === current];
+  const name = (view) => (view === "results" && isLoopId(group) ? "Trainings" : words(view));
+  const tab = (view) => [name(view), href("work", { group, view }), view === current];
   return [
     h(
       "div",

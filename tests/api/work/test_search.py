@@ -84,6 +84,9 @@ async def test_a_row_shows_the_items_command_or_config(api):
         await ok(api.post("/work/add", {"work_type": "shown", "config": config}))
     rows = (await ok(api.get("/work/search?work_type=shown")))["items"]
     assert [row["summary"] for row in rows] == ["lr=0.1 net=small", "train --lr 0.1 3 {out}"]
+    await ok(api.post("/loop/start", {"board_type": "hex5"}))
+    [step] = (await ok(api.get("/work/search?work_type=plan")))["items"]
+    assert step["summary"] == "Plans the loop's next step"
 
 
 async def test_old_items_beyond_the_bound_are_found_by_id_or_group(api, monkeypatch):
