@@ -1,6 +1,7 @@
 """Pools from end to end: real voters, real Slurm or a stand-in, and workers that the start command installs."""
 
 import contextlib
+import shutil
 import time
 
 import pytest
@@ -174,6 +175,35 @@ def test_a_pool_serves_an_endless_loop_through_a_lost_machine_and_a_killed_leade
         if name != "slurm":
             assert provider.market.peak == 1 + 2
             assert files_containing(tmp_path, provider.market.key) == [tmp_path / "provider" / f"{name}.key"]
+
+
+def test_a_recovered_cluster_keeps_its_machine_and_a_restored_one_lets_it_end_itself(tmp_path, releases):
+    with (
+        provider_of("vast", tmp_path, releases) as provider,
+        cluster_of(tmp_path, *provider.flags, voters=1) as cluster,
+    ):
+        voter, backup = cluster.nodes["n1"], str(tmp_path / "queue.backup")
+        place = ("--data-dir", str(voter.data_dir), "--bind", f"127.0.0.1:{cluster.ports[0]}")
+        cluster.add_pool(**provider.fields, machines_min=1, machines_max=1, worker=WORKER)
+        first, prefix = wait_for(cluster.running), cluster.pool()["label_prefix"]
+        cluster.cli("backup", "create", backup)
+        cluster_id = cluster.get("n1", "/status").ok()["cluster_id"]
+
+        voter.kill()
+        cluster.cli("recover", *place, "--confirm", cluster_id)
+        cluster.start()
+        wait_for(cluster.gpus)
+        assert (cluster.running(), cluster.pool()["label_prefix"]) == (first, prefix)
+
+        voter.kill()
+        shutil.rmtree(voter.data_dir)
+        cluster.cli("backup", "restore", backup, *place, "--node-id", "n1")
+        cluster.start()
+        pool = cluster.pool()
+        assert (pool["state"], pool["machines"]) == ("paused", []) and prefix in pool["not_growing"]["detail"]
+        wait_for(lambda: not provider.labels())
+        assert len(provider.ever()) == 1
+        assert "ending this machine" in "".join(path.read_text() for path in tmp_path.rglob("output.log"))
 
 
 def test_a_pod_that_is_billed_above_the_limit_is_deleted_and_the_pool_pauses(tmp_path):
