@@ -11,6 +11,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
 import pytest
 
 from ringraft.base.join_token import JoinToken
@@ -28,6 +29,7 @@ PROGRAM = (
     "with open(os.environ['RINGRAFT_RESULT_FILE'], 'w') as file:\n"
     "    json.dump({'result': {'python': sys.executable, 'token': os.getenv('RINGRAFT_JOIN_TOKEN')}}, file)"
 )
+SYSTEM_PYTHON = Path(f"/usr/bin/python3.{sys.version_info.minor}")
 EXECUTORS = {"echo": {"command": ["python3", "-c", PROGRAM]}}
 
 
@@ -161,6 +163,35 @@ def test_the_line_makes_a_worker_that_comes_back_and_keeps_its_identity(own_clus
     assert "installing" not in machine.errors()
     again = subprocess.run(["sh", "-c", made["command"]], env=machine.environment, capture_output=True, timeout=SLOW_S)
     assert again.returncode == 2 and b"already runs a worker" in again.stderr
+
+
+@pytest.mark.long
+@pytest.mark.skipif(os.geteuid() or not SYSTEM_PYTHON.exists(), reason="needs root, and a Python that all may run")
+def test_the_line_is_a_containers_first_process_and_runs_programs_as_another_user(own_cluster, machines):
+    cluster, mount = own_cluster, f'{shutil.which("mount")} -t tmpfs -o mode=755 none /var/lib && exec "$@"'
+    container = ("unshare", "--pid", "--mount-proc", "--kill-child", shutil.which("sh"), "-c", mount, "sh")
+    program = (
+        "import glob, json, os, ringraft.worker.task\n"
+        "secrets = ['/proc/1/environ', *glob.glob('/var/lib/ringraft-worker/*/data-*/join.json')]\n"
+        "result = {'user': os.getuid(), 'readable': [one for one in secrets if os.access(one, os.R_OK)]}\n"
+        "json.dump({'result': result}, open(os.environ['RINGRAFT_RESULT_FILE'], 'w'))"
+    )
+    executors = {"who": {"command": [str(SYSTEM_PYTHON), "-c", program]}}
+    line = start_command(cluster.join_token(), {"worker.user": "nobody", "worker.executors": executors})
+    machine = machines(python=str(SYSTEM_PYTHON), within=container).start(line)
+    machine.ready()
+    [first] = psutil.Process(machine.process.pid).children()
+    [worker] = first.children()
+    work_id = cluster.add(work_type="who", max_attempts=1)
+    item = eventually(lambda: (item := cluster.item(work_id))["finished_at"] and item, SLOW_S)
+    assert item["result"] == {"user": 65534, "readable": []}, item["error"]
+
+    subprocess.run(["nsenter", "--pid", f"--target={first.pid}", "sh", "-c", "sleep 0.2 &"], check=True)
+    eventually(lambda: first.children() == [worker])
+    worker.kill()
+    machine.ready(2)
+    first.terminate()
+    assert "action=worker_stopped" in machine.ends_with(0)
 
 
 @pytest.mark.long
