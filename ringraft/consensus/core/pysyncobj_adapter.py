@@ -7,7 +7,9 @@ messages, and it polls no sockets.
 
 from __future__ import annotations
 
+import _socket
 import hashlib
+import socket
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,6 +31,9 @@ from ringraft.consensus.storage.vote_floor import Position
 REVIEWED_SOURCE = "3c86047abda78b85a81e976ce6f23fd233d89c24c5372b8c65077eb79b5fc04f"
 """The hash of PySyncObj 0.3.17's source. ``log.py`` overrides private methods, so another version needs a review."""
 LEADER_STATE: int = library._RAFT_STATE.LEADER
+
+# Importing the library replaces this function with one that works only on Windows.
+socket.inet_ntop = _socket.inet_ntop
 
 
 class LogStore(Protocol):

@@ -1,6 +1,7 @@
 """The installed PySyncObj is the reviewed version, and it never uses pickle."""
 
 import pickle
+import socket
 from pathlib import Path
 
 import pysyncobj.journal
@@ -56,3 +57,7 @@ def test_a_whole_failover_with_snapshots_runs_without_pickle(monkeypatch: pytest
 def test_pysyncobj_pickle_module_is_replaced() -> None:
     assert pysyncobj.syncobj.pickle is pysyncobj.serializer.pickle
     assert pysyncobj.syncobj.pickle is not pysyncobj.pickle
+
+
+def test_the_library_leaves_the_socket_module_working() -> None:
+    assert socket.inet_ntop(socket.AF_INET, bytes((127, 0, 0, 1))) == "127.0.0.1"
