@@ -5,14 +5,18 @@ The secret grants full control, and workers run on rented machines.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
+from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.config import aws_variables
 from ringraft.data.objects.access import BadAccess, access_of
 from ringraft.fleet.drift import SECRET
 from ringraft.fleet.fanout import HostPool
-from ringraft.fleet.hosts import Cluster, Host
+from ringraft.fleet.hosts import KEY_FILES, Cluster, Host
+from ringraft.fleet.onhost.prefix import PROVIDER_KEYS
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, ask
 from ringraft.fleet.unit import STORE_KEYS
@@ -62,6 +66,27 @@ def store_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> di
             return {}
         raise HostFailed(Kind.FAILED, str(fault)) from None
     return {STORE_KEYS: access.as_file()}
+
+
+def provider_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> dict[str, str]:
+    """Return the files that give a voter the providers' API keys. It keeps one that this machine lacks.
+
+    Raises HostFailed.
+    """
+    files = {}
+    for provider, file in cluster.sent_keys(host).items():
+        path = Path(os.path.expanduser(file)).absolute()
+        if provider in probed["provider_keys"] and not os.path.exists(path):
+            continue
+        try:
+            files[PROVIDER_KEYS[provider]] = read_credentials(path)[0] + "\n"
+        except CredentialError as error:
+            raise HostFailed(
+                Kind.FAILED,
+                f"{path} ({KEY_FILES}.{provider}) {error}; the API key is copied to the voters from this file on your "
+                "machine. For a file that is on the voters, give an absolute path",
+            ) from None
+    return files
 
 
 async def _is_refused(pool: HostPool, host: Host, voters: Sequence[Host]) -> bool:

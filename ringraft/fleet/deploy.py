@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ringraft.fleet.certificates import CA_FILE, Certificates, is_shared, serves_expired
-from ringraft.fleet.credentials import credential_of, store_keys_of
+from ringraft.fleet.credentials import credential_of, provider_keys_of, store_keys_of
 from ringraft.fleet.drift import SECRET, Equipment, restart_notice, settings_files, unapplied
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
@@ -146,6 +146,8 @@ async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
     """Install the release on a host without touching its node. Return the probe result from before the installation."""
     probed = await probe(pool, host)
     remote = await pool.remote(host)
+    if plan.configures:
+        provider_keys_of(host, plan.cluster, probed)  # A missing key is found before any node is stopped.
     release = plan.release
     # An installed release is sent again if the host does not have the release key yet.
     if release is not None and (release.release_id not in probed["releases"] or _adds_release_key(release, probed)):
@@ -220,7 +222,7 @@ async def configure(
             "this host trusts a different certificate authority than the one on this machine; pass the directory of "
             "certificates that the cluster was deployed with (--tls DIR)",
         )
-    files |= store_keys_of(host, plan.cluster, probed)
+    files |= store_keys_of(host, plan.cluster, probed) | provider_keys_of(host, plan.cluster, probed)
     return await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=unit, dry=dry)
 
 
@@ -228,6 +230,7 @@ def _unit(cluster: Cluster, host: Host, prefix: str, has: Equipment) -> str:
     return unit_text(
         prefix, only_votes=not cluster.works(host), has_secret=has.has_credential, has_token=has.is_token,
         has_tls=has.has_tls, has_store=cluster.sends_store_keys(host), switches_user=cluster.job_user(host) is not None,
+        providers=cluster.sent_keys(host),
     )  # fmt: skip
 
 

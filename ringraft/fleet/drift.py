@@ -9,10 +9,10 @@ from typing import Any
 
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE
 from ringraft.fleet.fanout import HostPool
-from ringraft.fleet.hosts import Cluster, Host, cluster_file, has_worker, node_file
-from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
+from ringraft.fleet.hosts import KEY_FILES, Cluster, Host, cluster_file, has_worker, node_file
+from ringraft.fleet.onhost.prefix import PROVIDER_KEYS, STATE_DIRECTORY
 from ringraft.fleet.onhost.settings import SETTINGS_FILES
-from ringraft.fleet.unit import STORE_KEYS
+from ringraft.fleet.unit import CREDENTIALS_DIRECTORY, STORE_KEYS
 from ringraft.settings.document import settings_document
 from ringraft.settings.limits import LIMIT_OF
 from ringraft.settings.strict_yaml import parse_yaml
@@ -52,6 +52,8 @@ def settings_files(
     etc, is_plain = f"{prefix}/etc", not has.has_unit
     file = f"{prefix}/{SECRET}" if has.has_credential and is_plain else None
     tls = {"cert_file": f"{etc}/{NODE_FILE}", "key_file": f"{etc}/{NODE_FILE}", "ca_file": f"{etc}/{CA_FILE}"}
+    keys = etc if is_plain else CREDENTIALS_DIRECTORY
+    copies = {provider: f"{keys}/{PROVIDER_KEYS[provider]}" for provider in cluster.sent_keys(host)}
     node = node_file(
         host,
         data_dir=data_dir(prefix, has_unit=has.has_unit),
@@ -59,6 +61,7 @@ def settings_files(
         secret_file=None if has.is_token else file,
         token_file=file if has.is_token else None,
         store_keys_file=f"{etc}/{STORE_KEYS}" if cluster.sends_store_keys(host) and is_plain else None,
+        key_files={**cluster.setting(host, KEY_FILES), **copies} if copies else None,
         tls=None if not has.has_tls else tls if is_plain else {},
         given=cluster.settings,
         join=join,

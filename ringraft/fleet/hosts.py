@@ -27,6 +27,7 @@ SET_BY_DEPLOYMENT = {
     **dict.fromkeys(("node.node_id", "node.data_dir", "node.log_dir"), "a deployment chooses it; see --prefix"),
     **dict.fromkeys(("tls.cert_file", "tls.key_file", "tls.ca_file"), "a deployment chooses it; see --tls"),
 }
+KEY_FILES = "scaling.credentials"
 NOT_FOR_ONE_HOST = {
     **SET_BY_DEPLOYMENT,
     **dict.fromkeys(("node.bind", "node.port"), "use the entry's api_port"),
@@ -97,6 +98,11 @@ class Cluster:
             and not self.setting(host, "data.store_credentials_file")
         )
 
+    def sent_keys(self, host: Host) -> dict[str, str]:
+        """The files on the operator's machine with the API keys that a host gets, by provider. Only voters get any."""
+        is_valid = host.is_voter and self.setting(host, KEY_FILES)
+        return _local_keys(host.settings.get(KEY_FILES, self.settings.get(KEY_FILES))) if is_valid else {}
+
     def setting(self, host: Host, key: str) -> Any:
         """The value that the host list gives a host, converted to its type. None if it gives no valid one."""
         raw = host.settings.get(key, self.settings.get(key))
@@ -131,6 +137,12 @@ class Cluster:
         if faults:
             raise ConfigError(faults)
         return tuple(host for host in self.hosts if not wanted or host.name in wanted)
+
+
+def _local_keys(files: object) -> dict[str, str]:
+    """The entries of ``scaling.credentials`` that are on the operator's machine. An absolute path is on the voter."""
+    listed = files.items() if isinstance(files, Mapping) else ()
+    return {provider: file for provider, file in listed if isinstance(file, str) and not file.startswith("/")}
 
 
 def read_cluster(path: Path) -> Cluster:
@@ -221,9 +233,11 @@ def has_worker(settings: Mapping[str, Any]) -> bool:
 
 
 def cluster_file(cluster: Cluster) -> str:
-    """Return the ``cluster.yaml`` that all nodes get. It leaves out the operator's SSH details."""
+    """Return the ``cluster.yaml`` that all nodes get. It leaves out the operator's SSH details and key files."""
     sections: dict[str, dict[str, Any]] = {}
     for key, value in cluster.settings.items():
+        if key == KEY_FILES and _local_keys(value):
+            continue  # Each voter's ``node.yaml`` names its copies.
         section, _, name = key.partition(".")
         sections.setdefault(section, {})[name] = _for_any_release(key, value)
     listed = {
@@ -257,6 +271,7 @@ def node_file(
     secret_file: str | None,
     token_file: str | None = None,
     store_keys_file: str | None = None,
+    key_files: Mapping[str, str] | None = None,
     tls: Mapping[str, str] | None = None,
     given: Mapping[str, Any],
     join: Sequence[str] = (),
@@ -264,7 +279,8 @@ def node_file(
     """Return one node's ``node.yaml``. Only the host's own settings override ``given``, those of the host list.
 
     ``tls`` has the certificate settings. It is empty if the systemd unit sets them, and None for plain HTTP. ``join``
-    lists the voters of a running cluster that this node will be added to.
+    lists the voters of a running cluster that this node will be added to. ``key_files`` replaces
+    ``scaling.credentials``.
     """
     node: dict[str, Any] = {"node_id": host.name, "data_dir": data_dir}
     if log_dir is not None:
@@ -289,6 +305,8 @@ def node_file(
         content["cluster"] = {"voters": {}, "join": list(join)}
     if store_keys_file is not None:
         content.setdefault("data", {})["store_credentials_file"] = store_keys_file
+    if key_files:
+        content.setdefault("scaling", {})["credentials"] = dict(key_files)
     held = {"secret_file": secret_file, "token_file": token_file}
     held = {name: file for name, file in held.items() if file is not None}
     if held:

@@ -158,7 +158,10 @@ async def _download(pip: list[str], lock: Path, target: Path) -> None:
     """Download the packages of a lock file for this Python, verifying their hashes."""
     command = [*pip, "download", *QUIETLY, "--require-hashes", "--no-deps", "--no-build-isolation"]
     command += ["--no-binary", "pysyncobj", "--dest", str(target), "--requirement", str(lock)]
-    await _run(command, DOWNLOAD_S)
+    try:
+        await _run(command, DOWNLOAD_S)
+    except CannotBuild as error:
+        raise CannotBuild(f"{error}\nIf this machine has no package index, name the wheels with --wheels DIR") from None
 
 
 async def _locked_pip(bundled: Path, workspace: Path) -> list[str]:
@@ -221,5 +224,7 @@ async def _run(command: list[str], timeout_s: float, cwd: Path | None = None) ->
             process.kill()
             await process.wait()
     if process.returncode:
-        text = output.decode("utf-8", "replace").strip()[-OUTPUT_CHARS:]
+        # pip repeats its warning for each retry. The last one has the reason.
+        text = re.sub(r"(?:WARNING: Retrying .*\n)+(?=WARNING: Retrying )", "", output.decode("utf-8", "replace"))
+        text = text.strip()[-OUTPUT_CHARS:]
         raise CannotBuild(f"{' '.join(command[:4])} exited with {process.returncode}: {text}")

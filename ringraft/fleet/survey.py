@@ -18,6 +18,7 @@ from ringraft.tls.contexts import WARN_DAYS
 
 PROBE_S = 20.0
 ASK_S = 10.0
+TOKENS_PAGE = 1000
 DISK_FULL_PERCENT = 90.0
 DISK_HIGH_PERCENT = 80.0
 ADVICE_BY_KIND: Mapping[str, str] = {
@@ -169,8 +170,25 @@ async def running_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
     return min(("https" if one["authority"] else "http" for one in found if one["pid"] is not None), default=None)
 
 
-def differences(hosts: Sequence[Host], reported: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """Return a message for each difference between the host list and what the nodes report."""
+async def joined_workers(pool: HostPool, voters: Sequence[Host]) -> set[str]:
+    """Return the node ids of the workers that a join token has enrolled, a pool's machines among them."""
+    found: set[str] = set()
+    query = ""
+    while page := await ask_any(pool, voters, f"/admin/tokens?limit={TOKENS_PAGE}{query}"):
+        found |= {row["node_id"] for row in page["items"] if row["role"] == "worker" and row["by"].startswith("join:")}
+        if page["next_cursor"] is None:
+            break
+        query = f"&cursor={page['next_cursor']}"
+    return found
+
+
+def differences(
+    hosts: Sequence[Host], reported: Mapping[str, Mapping[str, Any]], joined: Iterable[str] = ()
+) -> list[str]:
+    """Return a message for each difference between the host list and what the nodes report.
+
+    The workers in ``joined`` need no entry in the list.
+    """
     found: list[str] = []
     listed = {host.name for host in hosts}
     voters = {host.name for host in hosts if host.is_voter}
@@ -200,7 +218,8 @@ def differences(hosts: Sequence[Host], reported: Mapping[str, Mapping[str, Any]]
         for name, peer in status.get("peers", {}).items()
         if peer["state"] == "alive"
     }
-    found += [f"{name} is in the cluster, but not in the host list" for name in sorted(known - listed - voting)]
+    unlisted = known.difference(listed, voting, joined)
+    found += [f"{name} is in the cluster, but not in the host list" for name in sorted(unlisted)]
     silent = listed - known - set(reported)
     found += [f"{name} is in the host list, but sends the cluster no heartbeats" for name in sorted(silent) if reported]
     return found

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
+from collections.abc import Iterable
+
+from ringraft.fleet.onhost.prefix import PROVIDER_KEYS, STATE_DIRECTORY, UNIT
 
 STOP_S = 90
 """The time that a node without a worker gets to stop. It covers a leadership transfer."""
@@ -40,6 +42,8 @@ SystemCallFilter=@system-service
 SystemCallErrorNumber=EPERM
 UMask=0077
 """
+CREDENTIALS_DIRECTORY = f"/run/credentials/{UNIT}.service"
+"""Where systemd puts the unit's credentials, for settings files, which cannot use the variable of that name."""
 STORE_KEYS = "store-keys"
 """The file in ``etc`` with a voter's credentials for the object store."""
 VOTER_ONLY = """\
@@ -89,11 +93,13 @@ def unit_text(
     has_token: bool = False,
     has_tls: bool = False,
     has_store: bool = False,
+    providers: Iterable[str] = (),
     switches_user: bool = False,
 ) -> str:
     """Return ``ringraft-node.service`` for a prefix. The secret and certificate are passed as systemd credentials.
 
     ``has_token`` means that the secret file holds the node's own token. ``switches_user`` is for ``worker.user``.
+    The API keys of ``providers`` are credentials too.
     """
     python = f"{prefix}/current/venv/bin/python"
     files = f"--config {prefix}/etc/cluster.yaml --config {prefix}/etc/node.yaml"
@@ -101,7 +107,8 @@ def unit_text(
     held |= {"tls.cert_file": "node.pem", "tls.key_file": "node.pem", "tls.ca_file": "ca.pem"} if has_tls else {}
     held |= {"data.store_credentials_file": STORE_KEYS} if has_store else {}
     secret = "".join(f" --set {key}=${{CREDENTIALS_DIRECTORY}}/{name}" for key, name in held.items())
-    credential = "".join(f"LoadCredential={name}:{prefix}/etc/{name}\n" for name in dict.fromkeys(held.values()))
+    loaded = [*dict.fromkeys(held.values()), *(PROVIDER_KEYS[provider] for provider in providers)]
+    credential = "".join(f"LoadCredential={name}:{prefix}/etc/{name}\n" for name in loaded)
     return f"""\
 [Unit]
 Description=ringraft node

@@ -5,10 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import yaml
 
 from ringraft.config import ConfigError, load_settings
+from ringraft.fleet.credentials import provider_keys_of
 from ringraft.fleet.drift import Equipment, changed_settings, settings_files
 from ringraft.fleet.hosts import cluster_file, node_file, read_cluster
+from ringraft.fleet.onhost.prefix import PROVIDER_KEYS
+from ringraft.fleet.remote import HostFailed
+from ringraft.settings.convert import KEYED_PROVIDERS
 
 ROOT = Path(__file__).parents[2]
 TEMPLATE = ROOT / "config" / "distributed_hosts.template.yaml"
@@ -221,3 +226,39 @@ def test_only_what_a_node_reads_at_its_start_calls_for_a_restart(tmp_path, after
         return settings_files(cluster, cluster.hosts[0], "/opt", Equipment(False, True, True, False), join)
 
     assert changed_settings("a", files(listed("port: 22"), join), files(after, [])) == changes
+
+
+WITH_KEYS = """
+voters: [n1]
+nodes: {n1: {host: 198.51.100.1}, w1: {host: 198.51.100.2}}
+scaling: {credentials: {vast: FILE, runpod: /srv/runpod.key}}
+"""
+
+
+@pytest.mark.parametrize("file", ["my.key", "~/my.key"])
+def test_only_voters_get_a_providers_key_from_the_operators_machine(tmp_path, monkeypatch, file):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    cluster = read_cluster(write(tmp_path, WITH_KEYS.replace("FILE", file)))
+    (voter, worker), has_none, has_one = cluster.hosts, {"provider_keys": []}, {"provider_keys": ["vast"]}
+    with pytest.raises(HostFailed, match=r"my.key \(scaling.credentials.vast\) is missing.*on your machine"):
+        provider_keys_of(voter, cluster, has_none)
+    assert provider_keys_of(voter, cluster, has_one) == {}, "a colleague without the key can deploy"
+    (tmp_path / "my.key").write_text("")
+    with pytest.raises(HostFailed, match="it is empty"):
+        provider_keys_of(voter, cluster, has_one)
+    (tmp_path / "my.key").write_text("# from the console\r\nabc \r\n", "utf-16")
+    assert provider_keys_of(voter, cluster, has_one) == {"vast.key": "abc\n"}
+    assert provider_keys_of(worker, cluster, has_none) == {}
+    assert tuple(PROVIDER_KEYS) == KEYED_PROVIDERS
+
+
+@pytest.mark.parametrize(("has_unit", "folder"), [(False, "/p/etc"), (True, "/run/credentials/ringraft-node.service")])
+def test_a_voters_settings_name_its_copy_of_a_providers_key(tmp_path, has_unit, folder):
+    cluster = read_cluster(write(tmp_path, WITH_KEYS.replace("FILE", "my.key")))
+    voter, worker = (
+        settings_files(cluster, host, "/p", Equipment(has_unit, True, True, False)) for host in cluster.hosts
+    )
+    named = yaml.safe_load(voter["node.yaml"])["scaling"]["credentials"]
+    assert named == {"vast": f"{folder}/vast.key", "runpod": "/srv/runpod.key"}
+    assert not any("scaling" in text for text in worker.values()), "no worker is restarted for it"

@@ -113,7 +113,13 @@ def test_a_host_list_and_one_command_make_a_cluster_whose_secret_is_guarded_and_
     for name in VOTERS:
         where = ["--addr", f"{machines.address(name)}:8770", "--ca-file", "tls/ca.pem", "--token-file", "old"]
         assert machines.ringraft("api", "/whoami", *where).returncode == 7
-    succeeds(machines.fleet("check"))
+    token = succeeds(machines.ringraft("token", "create", "join")).stdout.strip()
+    with machines.operator_starts(sys.executable, "-m", "ringraft", "node", "--join-token", token) as joined:
+        try:
+            eventually(lambda: machines.ringraft("node", "list").stdout.count("alive") == 5)
+            succeeds(machines.fleet("check"))
+        finally:
+            joined.kill()
 
 
 def test_changed_settings_and_expired_certificates_are_named_and_put_right(start):

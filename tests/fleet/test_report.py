@@ -83,6 +83,8 @@ def test_no_differences_if_host_list_and_cluster_agree() -> None:
     listed = [host("n1"), host("n2"), host("w1")]
     statuses = {"n1": status("n1", ("n1", "n2"), ("n1", "n2", "w1"))}
     assert differences(listed, statuses) == []
+    statuses = {"n1": status("n1", ("n1", "n2"), ("n1", "n2", "w1", "cheap-1"))}
+    assert differences(listed, statuses, joined=["cheap-1"]) == []
 
 
 def test_each_difference_has_a_message() -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.fleet.machines import Machines, make_locks, make_wheel, missing, run
-from tests.fleet.releases import BROKEN, outcome, release_options
+from tests.fleet.releases import BROKEN, outcome, release_options, succeeds
 
 PYTHON = "/usr/bin/python3"
 SITE = "/srv/packages"
@@ -141,6 +141,41 @@ def test_the_unit_runs_under_systemd(booted: Booted) -> None:
     assert outcome(completed)["n1"]["detail"].startswith("rolled back to 7.0.1-")
     (seen,) = json.loads(booted.fleet("status", "--json").stdout)["hosts"]
     assert (seen["advice"], seen["health"]["body"]["version"]) == ("OK", "7.0.1")
+
+
+STAND_IN = """
+import http.server
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(self.headers["Authorization"], flush=True)
+        self.send_error(401)
+    do_GET = do_PUT = do_POST
+server = http.server.HTTPServer(("10.77.0.254", 8000), Handler)
+print("listening", flush=True)
+server.serve_forever()
+"""
+
+
+def test_the_units_user_can_read_a_providers_key_that_an_update_brings(booted: Booted) -> None:
+    booted.write_hosts(["n1"])
+    release = ["--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted)]
+    succeeds(booted.fleet("deploy", *release))
+    scaling = {"credentials": {"vast": "my.key"}, "endpoints": {"vast": "http://10.77.0.254:8000"}}
+    booted.write_hosts(["n1"], {"scaling": scaling})
+    pool = "{name: a, provider: vast, gpu: RTX 4090, image: a, machines_max: 1, price_max_per_hour: 1}"
+    (booted.directory / "pool.yaml").write_text(pool)
+    assert "my.key (scaling.credentials.vast) is missing" in booted.fleet("update", *release).stdout
+    for key in ("first", "second"):
+        (booted.directory / "my.key").write_text(key)
+        succeeds(booted.fleet("update", *release))
+        with booted.operator_starts(sys.executable, "-c", STAND_IN) as server:
+            try:
+                server.stdout.readline()
+                assert "refuses the key" in booted.ringraft("pool", "offers", "pool.yaml").stderr
+                assert server.stdout.readline() == f"Bearer {key}\n"
+            finally:
+                server.kill()
+    assert booted.shell("n1", "stat", "-c", "%a", f"{booted.prefix}/etc/vast.key") == "600"
 
 
 NVIDIA_TOOL = (

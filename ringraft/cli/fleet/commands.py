@@ -88,12 +88,14 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
     Examples:
       ringraft fleet check --hosts hosts.yaml --issues-only
     """
-    from ringraft.fleet.survey import differences, statuses, survey, unapplied_limits
+    from ringraft.fleet.survey import differences, joined_workers, statuses, survey, unapplied_limits
 
     async with shared.pool() as pool:
         found = await survey(pool, shared.cluster, shared.hosts)
-        reports = await statuses(pool, [host for host, seen in zip(shared.hosts, found, strict=True) if seen.is_ok])
-        wrong = [*differences(shared.cluster.hosts, reports), *await unapplied_limits(pool, shared.cluster)]
+        lost = {result.name for result in found if not result.is_ok}
+        reports = await statuses(pool, [host for host in shared.hosts if host.name not in lost])
+        joined = await joined_workers(pool, [host for host in shared.cluster.voters if host.name not in lost])
+        wrong = [*differences(shared.cluster.hosts, reports, joined), *await unapplied_limits(pool, shared.cluster)]
     if stale := [result.name for result in found if result.facts.get("needs_restart_for")]:
         wrong.append(f"settings have changed since the start of {', '.join(stale)}")
     leaders = {report["leader_id"] for report in reports.values()} - {None}

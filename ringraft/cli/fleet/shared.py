@@ -84,7 +84,11 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
 
         if hint := missing_extra("fleet", "asyncssh"):
             raise CommandFailed(ExitCode.ERROR, f"SSH to the machines needs {hint}")
-        require_path(hosts, option="--hosts")
+        try:
+            require_path(hosts, option="--hosts")
+        except CommandFailed as missing:
+            fix = "list your machines there, as in config/distributed_hosts.template.yaml"
+            raise CommandFailed(ExitCode.USAGE, f"{missing}; {fix}") from None
         cluster = read_cluster(hosts)
         if not re.fullmatch(r"/[A-Za-z0-9_./-]+", prefix) or ".." in prefix:
             raise click.UsageError(f"--prefix {prefix}: expected an absolute path of letters, digits and _ . - /")

@@ -18,7 +18,9 @@ SYSTEMCTL_S = 120
 SYSTEMCTL_STOP_S = 7200
 """Longer than any unit's ``TimeoutStopSec``, after which systemd kills the node."""
 TOKEN_START = "rrt_"
-SECRETS = ("secret", "node.pem", "store-keys")
+PROVIDER_KEYS = {"vast": "vast.key", "runpod": "runpod.key"}
+"""The file in ``etc`` with a voter's API key for each provider."""
+SECRETS = ("secret", "node.pem", "store-keys", *PROVIDER_KEYS.values())
 """The files in ``etc`` that only their owner may read."""
 UNIT = "ringraft-node"
 UNIT_FILE = Path("/etc/systemd/system") / (UNIT + ".service")

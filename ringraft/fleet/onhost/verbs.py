@@ -23,6 +23,7 @@ from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.fleet.onhost.access import open_prefix
 from ringraft.fleet.onhost.install import install, restore, stage_files
 from ringraft.fleet.onhost.prefix import (
+    PROVIDER_KEYS,
     SECRETS,
     UNIT,
     UNIT_FILE,
@@ -58,6 +59,7 @@ def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
         "has_unit": here.has_unit(),
         "has_data": here.has_data(),
         "has_store_keys": (here.etc / "store-keys").is_file(),
+        "provider_keys": [provider for provider, name in PROVIDER_KEYS.items() if (here.etc / name).is_file()],
         "has_secret": (here.etc / "secret").is_file(),
         "has_token": here.has_token(),
         "authority": here.authority.read_text("ascii") if here.authority.is_file() else None,

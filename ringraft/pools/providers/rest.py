@@ -121,13 +121,21 @@ class Api:
 
     def _key(self) -> str:
         if self.key_file is None:
-            fix = f"save it in a file on every voter, and set scaling.credentials: {{{self.name}: FILE}} there"
+            fix = (
+                f"save it as {self.name}.key, add scaling: {{credentials: {{{self.name}: {self.name}.key}}}} to the "
+                "host list, and run ringraft fleet update; without a host list, set "
+                f"scaling.credentials: {{{self.name}: FILE}} on every voter"
+            )
             raise NotSent(Cause.KEY, f"there is no API key for {self.title}; {fix}")
         place = f"{self.key_file} (scaling.credentials.{self.name})"
         try:
             key = read_credentials(Path(self.key_file))[0]
         except CredentialError as error:
-            raise NotSent(Cause.KEY, f"{place} {error}; every voter needs the {self.title} API key there") from None
+            fix = (
+                f"every voter needs the {self.title} API key there (ringraft fleet update copies it from your machine "
+                "if the host list gives a relative path)"
+            )
+            raise NotSent(Cause.KEY, f"{place} {error}; {fix}") from None
         if not re.fullmatch(r"[!-~]+", key) or re.search(r"""["':]|=[^=]""", key):
             raise NotSent(Cause.KEY, f"{place} has more than a key in its line; leave only the key, without quotes")
         if self.is_real and key.startswith(STAND_IN_KEY_PREFIX):
