@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fleet.machines import Machines, make_locks, make_wheel, missing, run
+from tests.fleet.machines import ROOT, Machines, make_locks, make_wheel, missing, run
 from tests.fleet.releases import BROKEN, outcome, release_options, succeeds
 
 PYTHON = "/usr/bin/python3"
@@ -176,6 +176,25 @@ def test_the_units_user_can_read_a_providers_key_that_an_update_brings(booted: B
             finally:
                 server.kill()
     assert booted.shell("n1", "stat", "-c", "%a", f"{booted.prefix}/etc/vast.key") == "600"
+
+
+def test_the_units_user_logs_in_to_slurm_as_the_docs_say(booted: Booted) -> None:
+    """The machine is its own login node, with a stub for ``sinfo``."""
+    booted.write_hosts(["n1"])
+    succeeds(booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted)))
+    pool = "{name: a, provider: slurm, gpu: A100, machines_max: 1, slurm: {ssh: root@127.0.0.1}}"
+    (booted.directory / "pool.yaml").write_text(pool)
+    booted.shell(
+        "n1",
+        "rm -f /root/.ssh/id_ed25519*; ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519;"
+        "cat /root/.ssh/id_ed25519.pub >>/root/.ssh/authorized_keys; ssh-keyscan 127.0.0.1 >/root/.ssh/known_hosts;"
+        "printf '#!/bin/sh\\necho gpu:stub:1' >/usr/local/bin/sinfo; chmod +x /usr/local/bin/sinfo",
+    )
+    assert "cannot log in" in booted.ringraft("pool", "offers", "pool.yaml").stderr
+    page = (ROOT / "docs" / "fleet.md").read_text().partition("### Slurm under systemd")[2]
+    booted.shell("n1", page.split("```")[1].removeprefix("bash").replace("login.example", "127.0.0.1"))
+    succeeds(booted.fleet("start", "--restart"))
+    assert "only stub" in booted.ringraft("pool", "offers", "pool.yaml").stderr
 
 
 NVIDIA_TOOL = (
