@@ -18,8 +18,12 @@ export const hundredths = formatter({ minimumFractionDigits: 2, maximumFractionD
 export const thousandths = formatter({ minimumFractionDigits: 3, maximumFractionDigits: 3 });
 export const money = formatter({ style: "currency", currency: "USD" });
 const cents = formatter({ style: "currency", currency: "USD", maximumSignificantDigits: 2 });
+const COST_MIN = 0.0001;
 /** Like `money`, but a small cost does not look like none. */
-export const cost = (dollars) => (dollars > 0 && dollars < 0.1 ? cents(dollars) : money(dollars));
+export function cost(dollars) {
+  if (dollars > 0 && dollars < COST_MIN) return `<${cents(COST_MIN)}`;
+  return dollars > 0 && dollars < 0.1 ? cents(dollars) : money(dollars);
+}
 const significant = formatter({ maximumSignificantDigits: 4 });
 
 /** Formats a measured value of any magnitude, such as a loss. */

@@ -1,9 +1,21 @@
 // Summarises and charts GPU utilisation, from /machines.
 
+import { get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { count, duration, number, percent, plural, sum } from "./format.js";
 
 const WELL_USED = 0.75;
+const STARTING = ["requested", "queued", "booting"];
+/** Only the leader knows the pools' providers, and a page must load without one. */
+const LEADER_S = 2;
+/** The page's own address may be that of `ringraft dashboard`, which no worker can join. */
+export const JOIN_COMMAND = "ringraft token create join --command";
+
+/** The answer of /machines, with the `pools`. */
+export async function loadMachines(span) {
+  const [machines, pools] = await Promise.all([get("machines", span), optional(get("pools", { timeout_s: LEADER_S }))]);
+  return { ...machines, pools: pools?.items ?? [] };
+}
 
 export const isUp = (machine) => ["alive", "suspect"].includes(machine.state);
 export const gpuName = (gpu) => gpu.name.replace(/^NVIDIA (GeForce )?/, "");
@@ -16,7 +28,9 @@ export const runningGpus = ({ items }) =>
 /** Summarises whether the GPUs are busy, as { color, answer, headline, detail }. */
 export function gpuVerdict(machines) {
   const { gpus, busy_gpus: busy } = machines.totals;
-  if (gpus === 0) return workerVerdict(machines.items.filter((one) => isUp(one) && one.roles.includes("worker")));
+  const workers = machines.items.filter((one) => isUp(one) && one.roles.includes("worker"));
+  if (workers.length === 0 && machines.pools.length > 0) return poolVerdict(machines.pools);
+  if (gpus === 0) return workerVerdict(workers);
   const headline = `${count(busy)} of ${count(gpus)} busy`;
   if (busy === gpus) {
     const loads = runningGpus(machines)
@@ -34,6 +48,16 @@ export function gpuVerdict(machines) {
   const detail = `GPU ${gpu.index} of ${machine.node_id} ${time}${gpu.work_ids.length ? ", although an item holds it" : ""}.`;
   if (busy === 0) return { color: "red", answer: "No", headline, detail };
   return { color: "amber", answer: busy / gpus >= WELL_USED ? "Mostly" : "Partly", headline, detail };
+}
+
+function poolVerdict(pools) {
+  const starting = pools.flatMap((pool) => pool.machines).filter((one) => STARTING.includes(one.state)).length;
+  if (starting > 0) {
+    const headline = `${plural(starting, "machine")} starting`;
+    return { color: "gray", answer: "Starting", headline, detail: "Work starts when the first one has joined." };
+  }
+  const detail = "Pools rent machines while work waits for them.";
+  return { color: "gray", answer: "No workers", headline: "No machine is running", detail };
 }
 
 function workerVerdict(workers) {

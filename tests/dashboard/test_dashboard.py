@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
 
+from chaos.providers.server import stand_in
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
@@ -19,7 +21,7 @@ from tests.breadth import by_tier
 from tests.dashboard import sample_cluster
 from tests.dashboard.browser import browser, needs_chromium
 from tests.dashboard.sample_cluster import HOSTILE, MODELS, SECRET, WEIGHTS
-from tests.integration.cluster import eventually
+from tests.integration.cluster import Cluster, eventually
 
 pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
 
@@ -320,7 +322,7 @@ async def test_dashboard_transfers_leadership_and_survives_losing_its_node(page,
 async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
     advice = {
         "overview": "ringraft loop start", "work": "ringraft run", "failures": "No item failed",
-        "campaigns": "ringraft campaign", "training": "ringraft game add", "machines": "ringraft-worker --join",
+        "campaigns": "ringraft campaign", "training": "ringraft game add", "machines": "token create join",
         "files": "ringraft data put",
     }  # fmt: skip
     async with one_node(secret=None) as node:
@@ -328,6 +330,30 @@ async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
         for path, text in advice.items():
             await page.go(f"#/{path}")
             await page.shows("main", text)
+
+
+async def test_with_a_pool_the_overview_says_what_it_does_and_asks_for_no_worker(page, tmp_path):
+    pool = {
+        "name": "cheap",
+        "provider": "vast",
+        "gpu": "4090",
+        "machines_max": 1,
+        "price_max_per_hour": 1,
+        "image": "a",
+    }
+    with (
+        stand_in("vast", tmp_path / "provider", boots=False) as provider,
+        closing(Cluster(tmp_path, *provider.flags, voters=1)) as own,
+    ):
+        own.start()
+        await page.open(own.nodes["n1"].url + "/")
+        await page.shows("#gpus", "Add a worker")
+        own.post("n1", "/pools", pool).ok()
+        await page.reload()
+        await page.shows("#gpus", "No machine is running")
+        assert "cheap" in (text := await page.text("#gpus")) and "Add a worker" not in text
+        own.add("n1", work_type="sync")
+        await page.shows("#gpus", "1 machine starting")
 
 
 async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):

@@ -2,11 +2,10 @@
 
 import { actionButton } from "../actions.js";
 import { href, hrefWith } from "../address.js";
-import { get, optional } from "../api.js";
 import { serviceText } from "../attention.js";
 import { h } from "../dom.js";
 import { count, duration, money, NONE, percent, plural, secondsSince, tenths } from "../format.js";
-import { busyChart, busyPercent, gpuName, isUp } from "../gpus.js";
+import { busyChart, busyPercent, gpuName, isUp, JOIN_COMMAND, loadMachines } from "../gpus.js";
 import { poolCard } from "../pools.js";
 import {
   badge,
@@ -30,8 +29,6 @@ import {
 } from "../widgets.js";
 
 const PAGE_SIZE = 20;
-/** Only the leader knows the pools' providers, and the page must load without one. */
-const LEADER_S = 2;
 const ITEMS_SHOWN = 3;
 const STATES = {
   alive: ["Up", "green"],
@@ -48,13 +45,7 @@ const VIEWS = { "": ["All", () => true], idle: ["Idle", hasIdle], down: ["Down",
 
 export const title = () => "Machines";
 
-export async function load({ params }) {
-  const [machines, pools] = await Promise.all([
-    get("machines", { span_s: SPANS_S[spanOf(params)] }),
-    optional(get("pools", { timeout_s: LEADER_S })),
-  ]);
-  return { ...machines, pools: pools?.items ?? [] };
-}
+export const load = ({ params }) => loadMachines({ span_s: SPANS_S[spanOf(params)] });
 
 export function view(machines, { params }) {
   const show = Object.hasOwn(VIEWS, params.show) ? params.show : "";
@@ -71,12 +62,7 @@ export function view(machines, { params }) {
     heading("Machines", spanChoices(params)),
     machines.pools.length === 0 &&
       !machines.items.some((machine) => isUp(machine) && isWorker(machine)) &&
-      notice(
-        "amber",
-        "No worker is running. Start one on each machine with ",
-        h("code", `ringraft-worker --join ${location.host}`),
-        ".",
-      ),
+      notice("amber", "No worker is running. ", h("code", JOIN_COMMAND), " prints the line that starts one."),
     !params.node && card(null, { id: "totals" }, totals(machines), chart),
     !params.node && machines.pools.map((pool) => poolCard(pool, known)),
     h(

@@ -18,7 +18,7 @@ import {
   someOf,
   words,
 } from "../format.js";
-import { busyChart, busyPercent, gpuName, gpuVerdict, runningGpus } from "../gpus.js";
+import { busyChart, busyPercent, gpuName, gpuVerdict, JOIN_COMMAND, loadMachines, runningGpus } from "../gpus.js";
 import { generationsOf, isRunning, listPlans, PLAN_KINDS, planLink } from "../plans.js";
 import { session } from "../session.js";
 import { eloChart, strengthVerdict } from "../strength.js";
@@ -41,6 +41,7 @@ import { campaignProgress } from "./campaigns.js";
 
 const ERRORS_SHOWN = 3;
 const PROBLEMS_SHOWN = 2;
+const POOLS_SHOWN = 4;
 const RUNNING_SHOWN = 5;
 /** More GPUs than this are drawn as small squares. */
 const GPU_ROWS_MAX = 8;
@@ -57,7 +58,7 @@ export async function load({ params }) {
   };
   const [training, machines, failures, work, history, quarantine, campaigns, plans, files, notify] = await Promise.all([
     loadTraining(),
-    get("machines", span),
+    loadMachines(span),
     get("work/failures", { ...span, limit: ERRORS_SHOWN }),
     get("work/status"),
     get("metrics/history", { span_s: Math.min(span.span_s, SPANS_S["6h"]) }),
@@ -162,7 +163,7 @@ function gpuAnswer(machines, span) {
   );
   const workers = machines.items.filter((one) => one.state === "alive" && one.roles.includes("worker"));
   const chartFits = gpus.length <= 4 || (gpus.length > GPU_ROWS_MAX && gpus.length <= 60);
-  const join = empty("Add a worker", command(`ringraft-worker --join ${location.host}`));
+  const none = machines.pools.length ? poolLines(machines.pools) : empty("Add a worker", command(JOIN_COMMAND));
   return {
     id: "gpus",
     question: "Are my GPUs busy?",
@@ -170,11 +171,16 @@ function gpuAnswer(machines, span) {
     more: "Machines",
     target: href("machines", { span: span !== "24h" && span }),
     content: [
-      gpus.length ? gpuLoads(gpus) : workers.length ? workerLoads(workers) : join,
+      gpus.length ? gpuLoads(gpus) : workers.length ? workerLoads(workers) : none,
       chartFits && busyChart(machines, "fill low"),
       sums,
     ],
   };
+}
+
+function poolLines(pools) {
+  const line = (pool) => h("p", h("b", pool.name), " ", muted(pool.not_growing?.detail ?? "it is renting a machine"));
+  return h("div", pools.slice(0, POOLS_SHOWN).map(line));
 }
 
 function loadRow(nodeId, name, load, color, text) {
