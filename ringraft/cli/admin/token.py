@@ -102,7 +102,8 @@ async def create(
             raise CommandFailed(ExitCode.USAGE, str(error)) from None
     text = printed.get("command", new_token)
     if out is not None:
-        _write_token(out, text, answer["token_id"])
+        # As a script, the line passes its arguments on.
+        _write_token(out, f'{text} "$@"' if as_command else text, answer["token_id"])
     if target.as_json:
         print_json(answer | (printed if out is None else dict.fromkeys(printed)))
     elif out is None:

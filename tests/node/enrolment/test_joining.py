@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -286,3 +288,12 @@ def test_a_worker_that_names_one_voter_goes_on_while_that_voter_is_down(tmp_path
         assert len(list((tmp_path / "got").rglob("made"))) == 1
     finally:
         cluster.close()
+
+
+def test_the_saved_line_passes_its_arguments_on(cluster, tmp_path):
+    cluster.cli("token", "create", "join", "--command", "--set", "worker.slots=1", "--out", tmp_path / "join.sh")
+    (python := tmp_path / "python3").write_text('#!/bin/sh\nfor word; do echo "$word"; done\n')
+    python.chmod(0o755)
+    words, path = ["sh", "join.sh", "--dir", "my disk"], f"{tmp_path}:{os.defpath}"
+    done = subprocess.run(words, cwd=tmp_path, env={"PATH": path}, capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines()[-4:] == ["--set", "worker.slots=1", "--dir", "my disk"]
