@@ -86,7 +86,11 @@ def escape(name: str) -> str:
 
 def nearest(name: str, known: Iterable[str], *, likeness: float = 0.6) -> str | None:
     """The known name closest to ``name``, if its similarity (0 to 1) is at least ``likeness``."""
-    found = difflib.get_close_matches(name[:ID_CHARS_MAX], list(known), n=1, cutoff=likeness)
+    name, known = name[:ID_CHARS_MAX], list(known)
+    words = sorted(name.split("_"))
+    # The same words in another order are closer than any typo: ``max_machines``.
+    found = [one for one in known if sorted(one.split("_")) == words and name not in known]
+    found = found or difflib.get_close_matches(name, known, n=1, cutoff=likeness)
     return found[0] if found else None
 
 

@@ -436,7 +436,10 @@ class Pools:
             if machine.state == DELETING and (error := (deletion and deletion.error) or site.poll.error):
                 found[name] = self.text_of(error)
             elif entry is None:
-                found[name] = term.unknown.get(name, "it is not in the provider's list" if site.listings else "")
+                missing = (
+                    "it is not in the provider's list" if machine.is_listed else "the provider has not listed it yet"
+                )
+                found[name] = term.unknown.get(name, missing if site.listings else "")
             else:
                 found[name] = term.unwell.get(name, ("", 0))[0] or ("" if entry.detail in machine.why else entry.detail)
         return found

@@ -95,8 +95,14 @@ def read(data: bytes) -> dict[str, Any]:
     if isinstance(provider := pool.get("provider"), str):
         pool["provider"] = provider.lower().removesuffix(".ai")
     if found := schema.Checker(POOL).faults(pool) or list(faults(pool)):
-        raise InvalidPool(*(f"{fault.path} {fault.message}" for fault in found))
+        raise InvalidPool(*map(_text, found))
     return pool
+
+
+def _text(fault: Fault) -> str:
+    # The message for an unknown field starts with its name.
+    where = fault.path.rpartition(".")[0] if fault.code == "unknown_field" else fault.path
+    return f"{where} {fault.message}".lstrip()
 
 
 def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:

@@ -52,6 +52,7 @@ def test_other_spellings_give_the_same_pool(data):
     [
         ("machines_max: 20\n", "", "such as machines_max: 4"),
         ("machines_max", "machine_max", "did you mean 'machines_max'"),
+        ("machines_max", "max_machines", "'max_machines' is not a known field; did you mean 'machines_max'"),
         ("idle_s: 300", "machines_min: 21", "machines_min is 21, above machines_max (20)"),
         ("0.45", "$0.45", "('$0.45'); write dollars as a plain number"),
         ("0.45", "0,45", "('0,45'); write dollars as a plain number"),

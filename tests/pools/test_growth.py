@@ -10,6 +10,7 @@ from ringraft.state import commands as ops
 from ringraft.state.model import RUN_TYPE
 from ringraft.state.records import CampaignOrder
 from ringraft.state.scheduling.run_items import run_requirements
+from ringraft.state.scheduling.stuck import why_waits
 from tests.pools.world import simulated
 from tests.state.support import new_item
 
@@ -31,6 +32,17 @@ async def test_one_item_brings_one_machine_which_goes_when_it_is_idle(world):
     await world.until(lambda: not world.machines(), 10)
     assert len(world.market.requests) == 1
     assert world.tables.pools["cheap"].spent_micros / 1e6 == pytest.approx(world.market.bill(), rel=0.15)
+
+
+@simulated
+async def test_work_is_not_stuck_while_a_pool_starts_its_first_machine(world):
+    world.add_pool()
+    world.add()
+    [item] = world.tables.items.values()
+    assert why_waits(world.tables, item.spec.shape) == "no worker is registered yet; see ringraft pool list"
+    await world.until(world.market.live, 10)
+    assert not any(node.is_worker for node in world.tables.nodes.values())
+    assert why_waits(world.tables, item.spec.shape) is None
 
 
 @simulated

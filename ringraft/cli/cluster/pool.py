@@ -34,8 +34,8 @@ file_argument = click.argument("path", metavar="FILE", type=click.Path(path_type
 def pool() -> None:
     """Rent machines while work waits for them.
 
-    A pool.yaml names a provider (vast, runpod or slurm), a GPU and the limits. The provider's key is in a file on
-    each voter: see the setting scaling.credentials.
+    A pool.yaml names a provider (vast, runpod or slurm), a GPU and the limits. The setting scaling.credentials
+    names the file with the provider's key, and "fleet update" copies it to the voters.
 
     \b
     Examples:
@@ -89,7 +89,12 @@ async def offers(target: Target, path: Path) -> int:
     """
     settings = _read(path)
     async with target.client() as client:
-        found = await _pools(client).offers(settings)
+        try:
+            found = await _pools(client).offers(settings)
+        except ApiError as error:
+            if error.code != "conflict":
+                raise
+            raise CommandFailed(ExitCode.ERROR, error.detail) from None
     if target.as_json:
         print_json(found)
     elif found["items"]:

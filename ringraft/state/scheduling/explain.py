@@ -274,7 +274,8 @@ def _worker_reasons(
         return
     new, codes = one.spec.new, set(rejections.values())
     if not workers:
-        yield "NoMatchingWorker", "no worker is registered yet: start one"
+        advice = "ringraft pool list shows whether a pool rents one" if tables.pools else "start one"
+        yield "NoMatchingWorker", f"no worker is registered yet: {advice}"
     elif (why := why_no_worker(one.spec.shape, len(workers), codes)) is not None:
         yield "NoMatchingWorker", why
     elif codes == {"work_type"}:

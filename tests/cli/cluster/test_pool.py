@@ -24,6 +24,10 @@ def test_an_item_brings_a_machine_and_removing_the_pool_gives_it_back(tmp_path):
         assert "write dollars as a plain number" in cluster.cli("pool", "add", path, code=2).stderr
         path.write_text(POOL.format(0.01))
         assert "the cheapest costs $0.3" in cluster.cli("pool", "offers", path, code=1).stderr
+        path.write_text(POOL.format(0.45).replace("4090", "4900"))
+        assert cluster.cli("pool", "offers", path, code=1).stderr.startswith(
+            "ringraft: on voter n1: Vast.ai has no GPU"
+        )
         path.write_text(POOL.format(0.45))
         assert json.loads(cluster.cli("pool", "add", path, "--json").stdout)["warnings"] == []
 
