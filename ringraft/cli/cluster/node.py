@@ -11,7 +11,6 @@ from typing import Any
 
 import click
 
-from ringraft.base.join_token import PREFIX as JOIN_TOKEN_PREFIX
 from ringraft.cli.admin.recover import empty_log_command
 from ringraft.cli.cluster.members import members
 from ringraft.cli.cluster.nodes import drain, list_nodes, loglevel, mode, node_config, reset_node, shutdown, undrain
@@ -128,6 +127,8 @@ node.add_command(shutdown)
 
 
 def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = False) -> int:
+    from ringraft.base.join_token import PREFIX as JOIN_TOKEN_PREFIX
+
     hide_from_process_list(JOIN_TOKEN_PREFIX)
     from ringraft.config import default_files, load_settings
 
