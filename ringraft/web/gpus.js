@@ -57,7 +57,7 @@ function poolVerdict(pools) {
     return { color: "gray", answer: "Starting", headline, detail: "Work starts when the first one has joined." };
   }
   const detail = "Pools rent machines while work waits for them.";
-  return { color: "gray", answer: "No workers", headline: "No machine is running", detail };
+  return { color: "gray", answer: "No workers", headline: "No machines", detail };
 }
 
 function workerVerdict(workers) {

@@ -350,7 +350,7 @@ async def test_with_a_pool_the_overview_says_what_it_does_and_asks_for_no_worker
         await page.shows("#gpus", "Add a worker")
         own.post("n1", "/pools", pool).ok()
         await page.reload()
-        await page.shows("#gpus", "No machine is running")
+        await page.shows("#gpus", "No machines")
         assert "cheap" in (text := await page.text("#gpus")) and "Add a worker" not in text
         own.add("n1", work_type="sync")
         await page.shows("#gpus", "1 machine starting")
