@@ -19,8 +19,9 @@ export function poolCard(pool, known) {
   const gpus = pool.gpu_count > 0 && `${pool.gpu_count} × ${pool.gpu ?? "any GPU"}`;
   const why = pool.not_growing;
   const isTold = why && pool.problems.some((one) => one.code === `pool_${why.code}`);
+  const isSpent = pool.state === "active" && pool.problems.some((one) => one.code === "pool_budget_spent");
   return card(
-    [`Pool ${pool.name}`, badge(words(pool.state), POOL_COLORS[pool.state])],
+    [`Pool ${pool.name}`, isSpent ? badge("Budget spent", "red") : badge(words(pool.state), POOL_COLORS[pool.state])],
     { id: `pool-${pool.name}`, flush: true, class: "machine", aside: pauseButton(pool) },
     h(
       "div.stats",

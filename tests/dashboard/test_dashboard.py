@@ -354,6 +354,9 @@ async def test_with_a_pool_the_overview_says_what_it_does_and_asks_for_no_worker
         assert "cheap" in (text := await page.text("#gpus")) and "Add a worker" not in text
         own.add("n1", work_type="sync")
         await page.shows("#gpus", "1 machine starting")
+        own.post("n1", "/pools", pool | {"budget": 0.0001}).ok()
+        await page.open(own.nodes["n1"].url + "/#/machines")
+        await page.shows("#pool-cheap h2", "Budget spent")
 
 
 async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):

@@ -41,7 +41,13 @@ const isWorker = (machine) => machine.roles.includes("worker");
 const hasIdle = (machine) =>
   isUp(machine) &&
   (machine.gpus.length ? machine.gpus.some((gpu) => gpu.is_idle) : isWorker(machine) && machine.leases === 0);
-const VIEWS = { "": ["All", () => true], idle: ["Idle", hasIdle], down: ["Down", (machine) => !isUp(machine)] };
+const hasLeft = (machine) => machine.state === "left";
+const VIEWS = {
+  "": ["All", () => true],
+  idle: ["Idle", hasIdle],
+  down: ["Down", (machine) => !isUp(machine) && !hasLeft(machine)],
+  left: ["Left", hasLeft],
+};
 
 export const title = () => "Machines";
 
@@ -159,7 +165,7 @@ function machineCard(machine) {
     h("a", { href: href("work", { node_id: id, flat: 1 }) }, `${plural(machine.leases, "item")} running`);
   return card(
     name,
-    { id: `node-${id}`, flush: true, class: "machine", aside: drainButton(machine) },
+    { id: `node-${id}`, flush: true, class: "machine", aside: (!hasLeft(machine) || machine.drained) && drainButton(machine) },
     h(
       "div.stats",
       muted([machine.roles.join(" and "), machine.version].filter(Boolean).join(" · ")),
