@@ -294,22 +294,11 @@ class _Round:
                     if (lease := member_on(item, name) or item.grant) is not None and not item.has_exited:
                         yield Eviction(name, Release(item.spec.work_id, lease.token))
 
-    def _give_back(self, machine: MachineRecord, why: str, setback: Setback | None = None) -> MoveMachine:
-        return MoveMachine(
-            machine.node_id, DRAINING if machine.node_id in self._tables.nodes else DELETING, why, setback
-        )
+    def _give_back(self, machine: MachineRecord, why: str) -> MoveMachine:
+        return MoveMachine(machine.node_id, _leaving_state(self._tables, machine), why)
 
     def _failed(self, machine: MachineRecord, why: str, state: str = "") -> MoveMachine:
-        """Give a machine back and avoid its host. It counts against the pool, unless another has worked since."""
-        record, setback = self._record, Setback(avoid=machine.host, avoid_ms=AVOID_HOST_MS)
-        is_current = machine.revision == record.revision and record.worked_wall_ms <= machine.requested_wall_ms
-        if machine.state in LEAVING:
-            setback = Setback()
-        elif is_current and not machine.has_worked:
-            count = record.failed_starts + 1
-            pause = f"{count} machines in a row failed; the last: {why}" if count >= FAILED_STARTS_MAX else ""
-            setback = Setback(False, True, _back_off_ms(count), machine.host, AVOID_HOST_MS, pause)
-        return MoveMachine(machine.node_id, state, why, setback) if state else self._give_back(machine, why, setback)
+        return failure(self._tables, machine, why, state)
 
     def _surplus(self, staying: list[MachineRecord]) -> Iterator[MoveMachine]:
         """Give back what exceeds ``machines_max`` or is not needed, the least useful first."""
@@ -356,6 +345,23 @@ class _Round:
         if is_spare or seen.now_ms - self._used_ms(machine) >= idle_ms:
             return self._give_back(machine, "it was idle")
         return None
+
+
+def _leaving_state(tables: Tables, machine: MachineRecord) -> str:
+    return DRAINING if machine.node_id in tables.nodes else DELETING
+
+
+def failure(tables: Tables, machine: MachineRecord, why: str, state: str = "") -> MoveMachine:
+    """Give a machine back and avoid its host. It counts against the pool, unless another has worked since."""
+    record, setback = tables.pools[machine.pool], Setback(avoid=machine.host, avoid_ms=AVOID_HOST_MS)
+    is_current = machine.revision == record.revision and record.worked_wall_ms <= machine.requested_wall_ms
+    if machine.state in LEAVING:
+        setback = Setback()
+    elif is_current and not machine.has_worked:
+        count = record.failed_starts + 1
+        pause = f"{count} machines in a row failed; the last: {why}" if count >= FAILED_STARTS_MAX else ""
+        setback = Setback(False, True, _back_off_ms(count), machine.host, AVOID_HOST_MS, pause)
+    return MoveMachine(machine.node_id, state or _leaving_state(tables, machine), why, setback)
 
 
 def refusal(record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:

@@ -40,7 +40,16 @@ CARRIED: Final = {
 INSTALLER_FILES: Final = (
     "base/credentials.py", "release/stub.py", "fleet/onhost/prefix.py", "fleet/onhost/packages.py", "fleet/bare/*.py",
 )  # fmt: skip
-INSTALLER_MAIN: Final = "from ringraft.fleet.bare.main import main\n\nmain()\n"
+INSTALLER_MAIN: Final = """\
+import sys
+
+if sys.version_info < (3, 11):
+    from ringraft.fleet.bare.failure import refuse_python as main
+else:
+    from ringraft.fleet.bare.main import main
+
+main()
+"""
 WORKER_EXTRAS: Final = ("selfplay", "s3", "otel")
 """The extras that are served if they are installed. PyTorch is the image's own: it must fit the GPU's driver."""
 REQUIREMENT: Final = re.compile(r"([\w.-]+)\s*(?:\[([^\]]*)\])?")

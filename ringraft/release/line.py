@@ -23,8 +23,9 @@ PYTHONS: Final = "python3 python python3.14 python3.13 python3.12 python3.11 /op
 EXEC_UNLESS_TYPED: Final = "case $- in *i*) rr=;; *) rr=exec;; esac; $rr"
 """Signals to a script's shell must reach the worker, and a shell into which the line is pasted must outlive it."""
 SCRIPT: Final = (
-    f'for p in {PYTHONS}; do $p -c "import ssl,sys,zlib;sys.exit(sys.version_info<(3,11))" 2>/dev/null && '
-    'exec $p -I -c "import base64,zlib;exec(zlib.decompress(base64.b64decode(b\\"{stub}\\")))" "$@"; done; '
+    f"for v in {{minors}}; do for p in {PYTHONS}; do "
+    '$p -c "import ssl,sys,zlib;sys.exit(sys.version_info<(3,$v))" 2>/dev/null && '
+    'exec $p -I -c "import base64,zlib;exec(zlib.decompress(base64.b64decode(b\\"{stub}\\")))" "$@"; done; done; '
     'echo "ringraft: needs Python 3.11 or newer, with ssl, on PATH; found: $(python3 -V 2>&1)" >&2; exit 2'
 )
 
@@ -57,7 +58,9 @@ def start_command(
     }
     stub = base64.b64encode(zlib.compress(f"{_stub_source()}\nmain({line!r})".encode(), 9)).decode()
     assignments = [word for key, value in (settings or {}).items() for word in ("--set", f"{key}={_as_flag(value)}")]
-    words = ["env", f"RINGRAFT_JOIN_TOKEN={parsed.encode()}", "sh", "-c", SCRIPT.format(stub=stub), "ringraft"]
+    # A pool's machine falls back on an old Python, in which it can tell the cluster what it lacks.
+    script = SCRIPT.format(stub=stub, minors="11 7" if parsed.node_id and lost_after_s else "11")
+    words = ["env", f"RINGRAFT_JOIN_TOKEN={parsed.encode()}", "sh", "-c", script, "ringraft"]
     text = f"{EXEC_UNLESS_TYPED} {shlex.join([*words, *assignments, *arguments])}"
     if len(text) > LINE_CHARS_MAX:
         raise ValueError(
@@ -79,6 +82,8 @@ def _as_flag(value: object) -> str:
 def _stub_source() -> str:
     """Return ``stub.py`` without comments, docstrings and the annotations of functions."""
     tree = ast.parse(files("ringraft.release").joinpath("stub.py").read_text("utf-8"))
+    # These imports serve only the annotations.
+    tree.body = [one for one in tree.body if not isinstance(one, ast.ImportFrom)]
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.FunctionDef | ast.ClassDef):
             code = [one for one in node.body if not (isinstance(one, ast.Expr) and isinstance(one.value, ast.Constant))]

@@ -2,7 +2,10 @@
 
 It is compressed into the line, so it is short and uses only the standard library. Lines stay in providers' start
 commands for months: the two routes, and the way in which the installer is started, must not change.
+It must run in Python 3.7, in which the installer only reports that it needs a newer one.
 """
+
+from __future__ import annotations
 
 import contextlib
 import hashlib
@@ -45,8 +48,8 @@ def pause(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def get(address: str, path: str, authorities: str | None, token: str = "") -> http.client.HTTPResponse:
-    """Send a request to a voter of the PEM ``authorities``. With "" nothing is verified, and None means no TLS."""
+def connect(address: str, authorities: str | None) -> http.client.HTTPConnection:
+    """Connect to a voter of the PEM ``authorities``. With "" nothing is verified, and None means no TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Workers' certificates have host names too, so the role is checked instead.
     context.check_hostname = False
@@ -61,7 +64,13 @@ def get(address: str, path: str, authorities: str | None, token: str = "") -> ht
         if authorities and (("organizationalUnitName", "voter"),) not in (link.sock.getpeercert() or {})["subject"]:
             link.close()
             raise Unverified("its certificate is not a voter's")
-    link.request("GET", path, headers={"Connection": "close"} | ({"Authorization": "Bearer " + token} if token else {}))
+    return link
+
+
+def get(address: str, path: str, authorities: str | None, token: str = "") -> http.client.HTTPResponse:
+    """Send a request to a voter that ``connect`` accepts."""
+    link = connect(address, authorities)
+    link.request("GET", path, None, {"Connection": "close", **({"Authorization": "Bearer " + token} if token else {})})
     return link.getresponse()
 
 
@@ -117,8 +126,8 @@ def main(line: dict[str, Any]) -> None:
                 file.write(installer)
             with zipfile.ZipFile(path, "a") as archive:
                 # Programs of the worker's user could read the token in the installer's environment.
-                more = {"first": address, "token": os.environ.pop("RINGRAFT_JOIN_TOKEN")}
-                archive.writestr("line.json", json.dumps(line | more))
+                line.update(first=address, token=os.environ.pop("RINGRAFT_JOIN_TOKEN"))
+                archive.writestr("line.json", json.dumps(line))
             os.execv(sys.executable, [sys.executable, "-I", path, *sys.argv[1:]])
         if unverified == len(addresses) and not line["lost_command"]:
             say("no server could be verified, and nothing was sent; make a new line: ringraft token create join")

@@ -206,6 +206,17 @@ def test_a_recovered_cluster_keeps_its_machine_and_a_restored_one_lets_it_end_it
         assert "ending this machine" in "".join(path.read_text() for path in tmp_path.rglob("output.log"))
 
 
+def test_a_machine_whose_worker_refuses_its_settings_is_given_back_with_the_reason(tmp_path, releases):
+    with (
+        provider_of("vast", tmp_path, releases) as provider,
+        cluster_of(tmp_path, *provider.flags, voters=1) as cluster,
+    ):
+        cluster.add_pool(**provider.fields, machines_min=1, machines_max=1, worker={"user": "no-such-user"})
+        detail = wait_for(lambda: cluster.pool()["ended"])[0]["detail"]
+        assert detail.startswith("it reports: the worker refuses to run: ") and "no-such-user" in detail
+        assert "no-such-user" in cluster.cli("pool", "show", "cheap").stdout
+
+
 def test_a_pod_that_is_billed_above_the_limit_is_deleted_and_the_pool_pauses(tmp_path):
     with stand_in("runpod", tmp_path, boots=False) as server, cluster_of(tmp_path, *server.flags, voters=1) as cluster:
         provider, server.market.surcharge = Rented(server), 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import io
 import shlex
 import socket
@@ -12,9 +13,11 @@ import threading
 
 import pytest
 
+from ringraft.api.cluster import joining
 from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import make_token
-from ringraft.fleet.bare import main
+from ringraft.fleet.bare import failure, main
+from ringraft.fleet.bare.last_words import LastWords
 from ringraft.fleet.bare.main import places
 from ringraft.fleet.bare.voters import Voters
 from ringraft.release import archives, stub
@@ -136,7 +139,7 @@ def test_a_machine_waits_for_a_voter_that_is_packing(tmp_path, monkeypatch, caps
 
 def test_a_rented_machine_that_cannot_run_a_worker_ends_itself_within_minutes(tmp_path, monkeypatch):
     pauses, ended = [], tmp_path / "ended"
-    monkeypatch.setattr(main, "pause", pauses.append)
+    monkeypatch.setattr(failure, "pause", pauses.append)
     monkeypatch.setattr("sys.argv", ["installer", "--data-dir", "/dev/null/data"])
     line = {
         "first": "127.0.0.1:1", "addresses": [], "authorities": None, "memory": str(tmp_path / "memory"),
@@ -144,3 +147,25 @@ def test_a_rented_machine_that_cannot_run_a_worker_ends_itself_within_minutes(tm
     }  # fmt: skip
     assert main._run(line, tmp_path / "installer") == stub.EXIT_REFUSED
     assert pauses == [180] and ended.exists()
+
+
+def test_a_reported_reason_is_short_and_has_no_secret():
+    environment = {"CONTAINER_API_KEY": "a-providers-key", "HOST": "index.example"}
+    reason = f"pip: https://me:pw@index.example/a?sig=abc\n{TOKEN} {make_token('3b7f')} a-providers-key \udcff"
+    assert failure.public(reason, environment) == "pip: https://***@index.example/a?*** *** *** *** ?"
+    long = failure.public(f"cause {'word ' * 500} remedy", {})
+    assert long.startswith("cause") and long.endswith("remedy") and len(long) <= joining.REASON_CHARS_MAX
+
+
+def test_the_last_message_of_a_worker_is_kept_and_all_its_output_passed_on(capfd):
+    script = "echo 'ringraft: earlier'; seq 9999; printf 'ringraft-worker: 2 are wrong:\\n  a\\n  b\\n'"
+    with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE) as process:
+        words = LastWords(process.stdout)
+        process.wait()
+        assert words.read() == "2 are wrong:\n  a\n  b"
+    assert len(capfd.readouterr().err.splitlines()) == 1 + 9999 + 3
+
+
+@pytest.mark.parametrize("name", ["release/stub.py", "fleet/bare/failure.py"])
+def test_what_reports_an_old_python_has_its_syntax(name):
+    assert ast.parse((ROOT / "ringraft" / name).read_text(), feature_version=(3, 7)).body

@@ -1,8 +1,9 @@
-"""Routes through which a machine with a join token verifies the cluster and enrols as a worker."""
+"""Routes through which a machine with a join token verifies the cluster, and enrols or says why it cannot."""
 
 from __future__ import annotations
 
 import logging
+import re
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
@@ -13,11 +14,15 @@ from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
+from ringraft.base.join_token import JoinToken, JoinTokenError
 from ringraft.base.schema import NODE_ID, Field, Object, String
 from ringraft.client.tokens import digest_of, id_of
+from ringraft.pools import lifecycle
 from ringraft.state.commands import Enrol
 from ringraft.state.decide import enrolment
 from ringraft.state.model import Command, Rejected
+from ringraft.state.pools import LEAVING
+from ringraft.state.records import MachineRecord
 from ringraft.tls.trust import authorities_of
 
 log = logging.getLogger(__name__)
@@ -33,6 +38,14 @@ ENROL = Object(
                         "The hash of the worker's own token.", required=True),
     }
 )  # fmt: skip
+REASON_CHARS_MAX = 400
+FAILURE = Object(
+    {
+        "token": Field(String(CREDENTIAL_CHARS_MAX, 1), "The join token that its pool gave it.", required=True),
+        "reason": Field(String(REASON_CHARS_MAX, 1), "Why it cannot run a worker.", required=True),
+    }
+)
+TOKENS = re.compile(r"rr(?:t|j\d+)_[\w-]+")
 
 
 async def authority(call: Call) -> Reply:
@@ -72,14 +85,52 @@ async def enrol(call: Call) -> Reply:
     )
 
 
+async def failure(call: Call) -> Reply:
+    """Give back the pool's machine whose join token this is. Only its first report is written to the log."""
+    if not call.service.has_log:
+        raise Problem("conflict", f"{call.service.node_id} is not a voter; send the request directly to a voter")
+    forwarded = Forwarded("POST", "/join/failure", {}, call.body)
+    machine = _machine_of(call)
+    if machine is None or machine.state in LEAVING:
+        _count_refusal(call)
+    if (reply := await ensure_fresh(call, Consistency.LINEARIZABLE, forwarded)) is not None:
+        return reply
+    if (machine := _machine_of(call)) is None:
+        raise Problem("forbidden", "the token is not the join token of a pool's machine", members={"reason": "wrong"})
+    if machine.state not in LEAVING:
+        text = "".join(one if one.isprintable() else " " for one in TOKENS.sub("***", call.body["reason"]))
+        op = lifecycle.failure(call.node.replica.machine.tables, machine, f"it reports: {' '.join(text.split())}")
+        if isinstance(outcome := await submit(call, Command(op), forwarded), Reply):
+            return outcome
+        log.warning("machine %s is %s action=pool_machine why=%s", op.node_id, op.state, op.why)
+    return Reply({"status": "leaving", "node_id": machine.node_id})
+
+
+def _machine_of(call: Call) -> MachineRecord | None:
+    """The machine that the request's token was made for. The log says which, whatever the token itself claims."""
+    tables = call.node.replica.machine.tables
+    try:
+        credential = JoinToken.parse(call.body["token"]).credential
+    except JoinTokenError:
+        return None
+    if enrolment.join_refusal(tables, id_of(credential), digest_of(credential), call.service.wall_ms()) is not None:
+        return None
+    token = tables.tokens[id_of(credential)]
+    machine = tables.machines.get(token.node_id)
+    return machine if machine is not None and token.by == f"pool:{machine.pool}" else None
+
+
 def _limit_refusals(call: Call, op: Enrol) -> None:
     """A refusal costs a round to the other voters, and anyone can ask for one. Raises Problem.
 
     A request that this replica would accept is not counted, so wrong tokens cannot keep a machine from joining.
     """
     tables, wall_ms = call.node.replica.machine.tables, call.service.wall_ms()
-    if enrolment.is_enrolled(tables, op, wall_ms) or enrolment.refusal(tables, op, wall_ms) is None:
-        return
+    if not enrolment.is_enrolled(tables, op, wall_ms) and enrolment.refusal(tables, op, wall_ms) is not None:
+        _count_refusal(call)
+
+
+def _count_refusal(call: Call) -> None:
     try:
         call.service.refused_enrolments.take(REFUSED)
     except Problem as problem:
@@ -105,4 +156,12 @@ def routes() -> list[Route]:
               doc="A repeat with the same `node_id` and `sha256` changes nothing and uses no join token. A refusal has "
                   "the member `reason`: `wrong`, `expired`, `revoked`, `used_up`, `other_node`, `node_id_taken`, "
                   "`worker_revoked` or `full`."),
+        Route("POST", "/join/failure", failure, (Role.OPEN,), "Report why a pool's machine has no worker", "nodes",
+              writes=True, body=FAILURE, is_local=True, problems=("forbidden", "conflict", "rate_limited"),
+              answers=[Answer(200, "The pool gives the machine back.",
+                              shape({"status": enum("leaving"), "node_id": TEXT}),
+                              {"status": "leaving", "node_id": "cheap-5f2a9c01"})],
+              body_example={"token": "rrj1_…", "reason": "needs Python 3.11 or newer"},
+              doc="The reason becomes the machine's `detail`, as one line. A machine that is already leaving keeps "
+                  "its earlier reason."),
     ]  # fmt: skip

@@ -14,18 +14,17 @@ import zipfile
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
+from ringraft.fleet.bare.failure import give_up, is_of_pool
 from ringraft.fleet.bare.install import PLATFORM, Releases, torch_directory
 from ringraft.fleet.bare.supervisor import LOST_STOP_S, Lost, Supervisor
 from ringraft.fleet.bare.voters import Offer, Voters
 from ringraft.fleet.onhost.prefix import Refused, run
-from ringraft.release.stub import EXIT_LOST, EXIT_REFUSED, end_machine, pause, say
+from ringraft.release.stub import EXIT_LOST, EXIT_REFUSED, end_machine, say
 
 SHARED_DIRECTORY = Path("/var/lib/ringraft-worker")
 """Takes the place of root's home, which ``worker.user`` cannot enter."""
 SHOW_PLATFORM = "import ssl, sysconfig, zlib; print(sysconfig.get_config_var('SOABI'))"
 SHOW_PLATFORM_S = 60
-REFUSED_S = 180
-"""A rented machine that cannot run a worker is kept this long, so that its log can be read at the provider."""
 
 
 class Stopped(BaseException):
@@ -57,7 +56,9 @@ def _run(line: dict[str, Any], program: Path) -> int:
     directory, data_dir, arguments = places(line, sys.argv[1:])
     voters = Voters(line, data_dir)
     environment = {**os.environ, "RINGRAFT_JOIN_TOKEN": line["token"]}
-    supervisor = Supervisor(voters, Releases(directory, voters), arguments, environment, line["lost_after_s"])
+    supervisor = Supervisor(
+        voters, Releases(directory, voters), arguments, environment, line["lost_after_s"], keeps_reason=is_of_pool(line)
+    )
     try:
         try:
             if (lock := _claim(data_dir)) is None:
@@ -69,13 +70,8 @@ def _run(line: dict[str, Any], program: Path) -> int:
                 supervisor.run(current)
             return 0
         except Refused as refusal:
-            say(refusal.detail)
-            if line["lost_command"]:
-                left_s = min(REFUSED_S, line["lost_after_s"])
-                say(f"this machine ends itself in {left_s:.0f} s")
-                pause(left_s)
-                end_machine(line["lost_command"])
-            return EXIT_REFUSED
+            addresses = [] if refusal.code == "token" else voters.addresses
+            return give_up(line, refusal.detail, addresses, voters.authorities, environment)
         except Lost:
             say(f"the cluster is lost: no voter with a leader has accepted this machine for {line['lost_after_s']:g} s")
             supervisor.stop(LOST_STOP_S)

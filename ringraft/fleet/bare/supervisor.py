@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 
 from ringraft.fleet.bare.install import Installed, Releases
+from ringraft.fleet.bare.last_words import LastWords
 from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
 from ringraft.fleet.onhost.prefix import Refused
 from ringraft.release.stub import EXIT_REFUSED, PAUSE_MAX_S, pause, say
@@ -44,7 +45,12 @@ class Supervisor:
         arguments: list[str],
         environment: dict[str, str],
         lost_after_s: float | None,
+        *,
+        keeps_reason: bool,
     ) -> None:
+        """With ``keeps_reason``, the worker's standard error passes through this process."""
+        self._keeps_reason = keeps_reason
+        self._last_words: LastWords | None = None
         self._voters = voters
         self._releases = releases
         self._arguments = arguments
@@ -102,10 +108,11 @@ class Supervisor:
                 self._releases.remove_unused()
             begun_s = time.monotonic()
             code = self._run_once(current)
+            reason = self._reason()
             if code == 0:
                 return
             if code == EXIT_REFUSED:
-                raise Refused("worker", "the worker refuses to run; its reason is above")
+                raise Refused("worker", "the worker refuses to run" + (f": {reason}" if reason else "; see its log"))
             if code is not None:
                 restart_s = 1.0 if time.monotonic() - begun_s > RESTART_MAX_S else min(2 * restart_s + 1, RESTART_MAX_S)
                 how = f"was killed by signal {-code}" if code < 0 else f"exited with {code}"
@@ -113,15 +120,23 @@ class Supervisor:
                 pause(restart_s)
                 self._poll(current)
 
+    def _reason(self) -> str:
+        """Wait until the output of the worker that has exited is passed on, and return its last message."""
+        return "" if self._last_words is None else self._last_words.read()
+
     def _run_once(self, current: Installed) -> int | None:
         """Return the worker's exit code, or None if it was stopped for a new release."""
         say(f"starting the worker of {current.release}")
         command = [str(current.python), "-I", "-m", "ringraft.cli.worker", "--end-with-parent", str(os.getpid())]
         try:
             # In a session of its own, Ctrl-C reaches the worker once: a second signal would end it abruptly.
-            self._worker = subprocess.Popen([*command, *self._arguments], env=self._environment, start_new_session=True)
+            self._worker = subprocess.Popen(
+                [*command, *self._arguments], env=self._environment, start_new_session=True,
+                stderr=subprocess.PIPE if self._keeps_reason else None,
+            )  # fmt: skip
         except OSError as error:
             raise Refused("worker", f"{current.python} cannot be started: {error.strerror}") from None
+        self._last_words = None if self._worker.stderr is None else LastWords(self._worker.stderr)
         interval_s = min(POLL_S, (self._lost_after_s or POLL_S * 4) / 4)
         poll_s = time.monotonic() + interval_s
         while (code := self._exit_code()) is None:
@@ -186,5 +201,6 @@ class Supervisor:
         except subprocess.TimeoutExpired:
             self._worker.kill()
             code = self._worker.wait()
+        self._reason()
         # A worker that has no handler yet has also started no item.
         return 0 if code in (0, -signal.SIGUSR2) else 1

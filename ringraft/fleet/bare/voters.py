@@ -50,8 +50,8 @@ class Voters:
 
     def __init__(self, line: dict[str, Any], data_dir: Path) -> None:
         self._given: list[str] = list(dict.fromkeys((line["first"], *line["addresses"])))
-        self._addresses = list(self._given)
-        self._authorities: str | None = line["authorities"]
+        self.addresses = list(self._given)
+        self.authorities: str | None = line["authorities"]
         self._memory = Path(os.path.expanduser(line["memory"]))
         self._join_token: str = line["token"]
         self._data_dir = data_dir
@@ -61,13 +61,13 @@ class Voters:
     def offers(self) -> Iterator[Offer]:
         """Ask the voters one by one, and yield their answers. Those that fail are asked last next time."""
         self.failures = {}
-        for address in list(self._addresses):
+        for address in list(self.addresses):
             try:
                 with self.get(address, "/release") as answer:
                     manifest = json.load(answer)
             except (Unavailable, Refused, OSError, ValueError, http.client.HTTPException) as error:
                 self.failures[address] = error
-                self._addresses.sort(key=address.__eq__)
+                self.addresses.sort(key=address.__eq__)
                 continue
             if manifest["has_leader"]:
                 self._follow(address, manifest)
@@ -76,12 +76,12 @@ class Voters:
     def _follow(self, address: str, manifest: dict[str, Any]) -> None:
         # The line's addresses stay, because the voters may know each other only by private ones.
         known = {*manifest["voters"], *self._given, address}
-        new = list(known.difference(self._addresses))
+        new = list(known.difference(self.addresses))
         random.shuffle(new)
-        self._addresses = [*(one for one in self._addresses if one in known), *new]
-        if self._authorities is not None and manifest["authorities"]:
-            self._authorities = "".join(manifest["authorities"])
-        if (self._authorities is None) == (not manifest["authorities"]):
+        self.addresses = [*(one for one in self.addresses if one in known), *new]
+        if self.authorities is not None and manifest["authorities"]:
+            self.authorities = "".join(manifest["authorities"])
+        if (self.authorities is None) == (not manifest["authorities"]):
             self._remember(manifest)
 
     def _remember(self, manifest: dict[str, Any]) -> None:
@@ -96,7 +96,7 @@ class Voters:
         """Request ``path`` with the worker's own token, or else the join token. Raises Unavailable, Refused."""
         for token in (*self._own_token(), self._join_token):
             try:
-                answer = stub.get(address, path, self._authorities, token)
+                answer = stub.get(address, path, self.authorities, token)
                 if answer.status == 200:
                     return answer
                 with answer:

@@ -1,4 +1,4 @@
-"""The route that enrols workers, which needs no credential."""
+"""The routes for machines with a join token, which need no other credential."""
 
 from __future__ import annotations
 
@@ -7,10 +7,13 @@ from unittest import mock
 
 from ringraft.api.app import SERVICE
 from ringraft.api.server.rate_limit import RateLimiter
+from ringraft.base.join_token import JoinToken
 from ringraft.client.tokens import digest_of, make_token
-from ringraft.state.commands import CreateToken
+from ringraft.pools.document import order_of
+from ringraft.state.commands import CreateToken, RentMachine, SetPool
 from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient
+from tests.pools.world import POOL, TARGET
 
 
 async def test_wrong_tokens_cost_few_read_barriers_and_keep_no_machine_from_joining(cluster):
@@ -26,3 +29,32 @@ async def test_wrong_tokens_cost_few_read_barriers_and_keep_no_machine_from_join
             assert Counter([await enrol(make_token("4c1f09ab77")) for _ in range(10)]) == {403: 4, 429: 6}
         assert barrier.call_count == 4
         assert [await enrol(secret), await enrol(secret)] == [200, 200]
+
+
+async def test_a_machine_reports_once_and_only_of_itself_and_three_reports_pause_the_pool(cluster):
+    node, secrets = cluster.nodes["n2"], [make_token(f"4c1f09ab7{number}") for number in range(5)]
+    cluster.append(Command(SetPool("cheap", order_of(POOL))))
+    for number, secret in enumerate(secrets[:4]):
+        basis = (node.replica.machine.tables.pools["cheap"].revision, number)
+        cluster.append(
+            Command(RentMachine("cheap", f"cheap-{number}", basis, 1, f"4c1f09ab7{number}", digest_of(secret)))
+        )
+    cluster.append(Command(CreateToken("4c1f09ab74", digest_of(secrets[4]), "join")))
+
+    async def report(secret, reason):
+        token = JoinToken(TARGET, secret, None, "cheap-3").encode()
+        return (await api.post("/join/failure", {"token": token, "reason": reason}))[0]
+
+    async with ApiClient(node, None) as api, ApiClient(node) as admin:
+        before = cluster.index
+        assert [await report(one, "no") for one in (secrets[4], make_token("4c1f09ab73"))] == [403, 403]
+        assert (await api.post("/join/failure", {"token": "nonsense", "reason": "no"}))[0] == 403
+        assert await report(secrets[0], "x" * 401) in (400, 422) and cluster.index == before
+        for secret in secrets[:3]:
+            assert await report(secret, f"<b>no</b>\n\x1b[2J\u202edisk {secret}") == 200
+        before, node.app[SERVICE].refused_enrolments = cluster.index, RateLimiter(1, lambda: 0.0)
+        assert [await report(secrets[0], "again") for _ in range(3)] == [200, 200, 429] and cluster.index == before
+        pool = (await admin.get("/pools/cheap"))[1]
+    why = "it reports: <b>no</b> [2J disk ***"
+    assert [(one["state"], one["detail"]) for one in pool["machines"]] == [("deleting", why)] * 3 + [("requested", "")]
+    assert pool["state"] == "paused" and why in pool["not_growing"]["detail"]

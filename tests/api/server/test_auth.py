@@ -44,7 +44,8 @@ async def test_every_registered_path_is_in_the_table(node: FakeNode) -> None:
 
 async def test_only_health_the_dashboard_the_raft_handshake_and_joining_are_open(node: FakeNode) -> None:
     is_open = {route.path for route in routes(node) if route.is_open and not route.is_asset}
-    joining = {"/join/authority", "/join/enrol", "/release", "/release/installer", "/release/archives/{name}"}
+    joining = {"/join/authority", "/join/enrol", "/join/failure"}
+    joining |= {"/release", "/release/installer", "/release/archives/{name}"}
     assert is_open == {"/", "/health", "/livez", "/readyz", "/raft/connect", *joining}
     assets = {route.path for route in routes(node) if route.is_asset}
     assert assets == {f"/web/{file.relative_to(WEB)}" for file in WEB.rglob("*.*") if file.name != "index.html"}
