@@ -119,7 +119,7 @@ function fileProblems({ waiting, nodes, store, problems: listed = [] }) {
   return [
     store?.fault && problem("red", `Object store: ${store.fault}`, href("files")),
     ...listed.map((one) =>
-      problem(one.is_urgent ? "red" : "amber", fileProblemText(one), href(one.pool ? "machines" : "files")),
+      problem(one.is_urgent ? "red" : "amber", fileProblemText(one), href(one.pool || one.voter ? "machines" : "files")),
     ),
     waiting && problem("amber", `${plural(waiting, "file")} with too few copies cannot be copied now.`, href("files")),
     full.length && problem("amber", `Low on disk space: ${names(full)}`, href("files")),

@@ -45,15 +45,13 @@ class Packer:
 
     def __init__(self) -> None:
         self._tasks: dict[str, tuple[float, asyncio.Task[Any]]] = {}
+        self._failed: dict[str, tuple[str, Callable[[], object]]] = {}
         self.stopped = threading.Event()
         self.downloads = asyncio.Semaphore(DOWNLOADS_MAX)
 
     async def get(self, name: str, make: Callable[[], T], within_s: float) -> T:
         """Return the result of ``make``. Raises Problem: 503 while it runs, and 409 if it has failed."""
-        begun_s, task = self._tasks.get(name, (0.0, None))
-        if task is None or (task.done() and isinstance(task.result(), str) and time.monotonic() > begun_s + REPACK_S):
-            task = asyncio.create_task(asyncio.to_thread(_result_or_reason, make), name="pack-release")
-            self._tasks[name] = time.monotonic(), task
+        task = self._task(name, make)
         await asyncio.wait({task}, timeout=within_s)
         if not task.done():
             raise Problem("starting", "this voter is packing its release; retry later")
@@ -61,6 +59,34 @@ class Packer:
             raise Problem("conflict", task.result())
         result: T = task.result()
         return result
+
+    def _task(self, name: str, make: Callable[[], object]) -> asyncio.Task[Any]:
+        begun_s, task = self._tasks.get(name, (0.0, None))
+        if task is None or (task.done() and name in self._failed and time.monotonic() > begun_s + REPACK_S):
+            task = asyncio.create_task(self._pack(name, make), name="pack-release")
+            self._tasks[name] = time.monotonic(), task
+        return task
+
+    async def _pack(self, name: str, make: Callable[[], object]) -> object:
+        """Return the result of ``make``, or the reason why there is none."""
+        try:
+            result = await asyncio.to_thread(make)
+        except (archives.CannotPack, OSError) as fault:
+            if name not in self._failed:
+                log.warning("the release cannot be served to bare machines action=release_not_packed: %s", fault)
+            self._failed[name] = str(fault), make
+            return str(fault)
+        self._failed.pop(name, None)
+        return result
+
+    def fault(self) -> str | None:
+        """Why a part could not be packed at its last try."""
+        return next((reason for reason, _ in self._failed.values()), None)
+
+    def retry(self) -> None:
+        """Begin to pack the parts whose failure is older than ``REPACK_S``."""
+        for name, (_, make) in self._failed.items():
+            self._task(name, make)
 
     def forget(self, name: str) -> None:
         """Pack this part again at its next request."""
@@ -75,12 +101,9 @@ class Packer:
 PACKER: web.AppKey[Packer] = web.AppKey("packer", Packer)
 
 
-def _result_or_reason(make: Callable[[], T]) -> T | str:
-    try:
-        return make()
-    except (archives.CannotPack, OSError) as fault:
-        log.warning("the release cannot be served to bare machines action=release_not_packed: %s", fault)
-        return str(fault)
+async def last_fault(call: Call) -> Reply:
+    """Say why this voter could not pack its release. This packs nothing."""
+    return Reply({"fault": call.request.app[PACKER].fault()})
 
 
 async def installer(call: Call) -> Reply:
@@ -199,6 +222,10 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Without `release`, `fault` says why. `is_idle` is true for the token of a worker "
                                    "that holds no item.", described, example)],
               is_local=True, problems=refusals, doc=needs),
+        Route("GET", "/release/fault", last_fault, (Role.READER, Role.PEER), "Get the reason of a failure to pack",
+              "nodes",
+              answers=[Answer(200, "null unless a part has failed at its last try.", shape({"fault": TEXT_OR_NULL}),
+                              {"fault": None})], is_local=True),
         Route("GET", "/release/installer", installer, (Role.OPEN,), "Get the installer for a bare machine", "nodes",
               answers=[Answer(200, "A Python zip application.", TEXT, "PK…", ZIP_TYPE)], is_local=True,
               problems=("conflict", "starting")),

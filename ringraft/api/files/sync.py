@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringraft.api.cluster.release_faults import RELEASE_FAULTS
 from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import EXAMPLE, SHA256
 from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, STORE, TEXT, array, enum, shape
@@ -98,7 +99,8 @@ async def status(call: Call) -> Reply:
     """Return the replication status, with the leader's whole list of problems."""
     found = leader_replicator(call).status()
     of_pools = call.node.pools.problems() if call.node.pools is not None else ()
-    return Reply(found | {"problems": [*found["problems"], *(one._asdict() for one in of_pools)]})
+    of_voters = call.request.app[RELEASE_FAULTS].problems()
+    return Reply(found | {"problems": [*found["problems"], *(one._asdict() for one in of_pools), *of_voters]})
 
 
 def _view(plan: Plan) -> dict[str, Any]:
@@ -131,7 +133,8 @@ def routes() -> list[Route]:
                   "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER,
                   "full_in_s": NUMBER_OR_NULL})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
-    problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT}, optional={"pool": TEXT})
+    problem = shape({"code": TEXT, "is_urgent": FLAG, "detail": TEXT, "fix": TEXT},
+                    optional={"pool": TEXT, "voter": TEXT})  # fmt: skip
     status_shape = shape({"is_settled": FLAG, "files": COUNT, "files_max": COUNT,
                      "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": array(node),

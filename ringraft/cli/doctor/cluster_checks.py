@@ -301,10 +301,10 @@ def _is_loopback(url: str) -> bool:
 
 
 def _files(problems: Sequence[Answer] | None) -> Iterator[Finding]:
-    if problems is not None and all("pool" in one for one in problems):
+    if problems is not None and all("pool" in one or "voter" in one for one in problems):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems or ():
-        check = "pools" if "pool" in one else "files"
+        check = "pools" if "pool" in one else "release" if "voter" in one else "files"
         yield (fail if one["is_urgent"] else warn)(check, "cluster", one["detail"], one["fix"])
 
 

@@ -186,7 +186,7 @@ async def status(target: Target) -> int:
     lacking = f"{found['lacking']} with too few copies, {found['coming']} being copied"
     if found["files"] or not found.get("store"):
         echo_err(f"{plural(found['files'], 'file')} on the nodes' disks, {lacking}")
-    for problem in (one for one in found.get("problems", ()) if "pool" not in one):
+    for problem in (one for one in found.get("problems", ()) if "pool" not in one and "voter" not in one):
         echo_err(f"{problem['detail']}; {problem['fix']}")
     if store := found.get("store"):
         held = (

@@ -40,7 +40,7 @@ export function view(status, { params }) {
     !status.is_settled &&
       notice("gray", "The nodes are still reporting their files to the leader. The figures may be too low."),
     (status.problems ?? [])
-      .filter((one) => !one.pool)
+      .filter((one) => !one.pool && !one.voter)
       .map((one) => notice(one.is_urgent ? "red" : "amber", fileProblemText(one))),
     status.faults
       .slice(0, FAULTS_SHOWN)

@@ -1,0 +1,54 @@
+"""Brings the reasons why voters cannot pack their release into the leader's list of problems."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, Final
+
+import aiohttp
+from aiohttp import web
+
+from ringraft.api.cluster.release import Packer
+from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.service import Service
+
+ASK_S: Final = 15.0
+ASK_DEADLINE_S: Final = 30.0
+
+
+class ReleaseFaults:
+    def __init__(self, service: Service, packer: Packer) -> None:
+        self._service, self._packer = service, packer
+        self._others: dict[str, str | None] = {}
+
+    async def run(self) -> None:
+        """Pack again what has failed here, so that a mended fault goes. The leader also asks the other voters."""
+        self._packer.retry()
+        own = self._service.node_id
+        leads = self._service.status().acting_leader_id == own
+        others = [name for name in self._service.node.voter_addresses() if leads and name != own]
+        self._others = dict(zip(others, await asyncio.gather(*map(self._ask, others)), strict=True))
+
+    async def _ask(self, node_id: str) -> str | None:
+        try:
+            fault: str | None = (await ask_voter(self._service, node_id, "/release/fault", {})).get("fault")
+        except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
+            return None
+        return fault
+
+    def problems(self) -> Iterator[dict[str, Any]]:
+        """One for each voter with a fault. They are urgent if no voter is left to serve a new machine."""
+        faults = self._others | {self._service.node_id: self._packer.fault()}
+        for name, fault in sorted(faults.items()):
+            if fault:
+                yield {
+                    "code": "release_not_packed",
+                    "is_urgent": all(faults.values()),
+                    "detail": f"voter {name} cannot pack its release for new machines: {fault}",
+                    "fix": "the voter tries again every minute",
+                    "voter": name,
+                }
+
+
+RELEASE_FAULTS: web.AppKey[ReleaseFaults] = web.AppKey("release_faults", ReleaseFaults)
