@@ -46,6 +46,7 @@ SECRET_TEXTS = (
     re.compile(r"(?i)\b(\w*(?:secret|password|passwd|api_key|auth_token))(\"?\s*[=:]\s*\"?)[^\s\"',;&]+"),
     re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.S),
     re.compile(r"(?<=://)[^/\s@:]+:[^/\s@]+(?=@)"),
+    re.compile(r"rr(?:t|j\d+)_[\w-]{20,}"),
 )
 """Patterns of secrets in log lines."""
 

@@ -9,11 +9,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.cli.doctor.bundle import _without_secrets, nodes, redact
 from ringraft.cli.doctor.cluster_checks import _cgroups, _secrets, cluster_findings, secrets_finding
 from ringraft.cli.doctor.finding import ok
 from ringraft.cli.doctor.node_checks import port_finding
 from ringraft.client import Client
+from ringraft.client.tokens import make_token
 from ringraft.config import load_settings
 from tests.cli.fake_node import FakeNode
 from tests.node.processes import free_ports
@@ -181,3 +183,8 @@ def test_each_problem_is_said_once(run_at, monkeypatch, tmp_path):
         _, out, _ = run_at(voter.address, "doctor", *(word for one in given for word in ("--set", one)))
     assert (out.count("can be read by others"), out.count("shipped code")) == (1, 1)
     assert "[warn] secrets n1, w1, w2: shipped code can read the cluster secret" in out
+
+
+def test_a_token_that_a_log_quotes_is_redacted_though_it_is_not_known():
+    token = JoinToken(JoinTarget(("a:1",), (), "c", "f"), make_token("3b7f5d1c0a9e"), None, "")
+    assert redact(f"sh: {token.encode()} {token.credential}: not found", []) == "sh: *** ***: not found"
