@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import re
 import shutil
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +17,8 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
     OutputFormat,
+    as_text,
+    clip,
     count_bar,
     echo,
     echo_err,
@@ -36,6 +40,9 @@ PLOTS_MAX = 12
 PLOT_COLUMNS_MAX = 120
 GROUP_CURVES = 5
 """A terminal has too few dots to tell more curves apart."""
+LABEL_PARAMETERS_MAX = 3
+LABEL_CHARS_MAX = 60
+LOOP_ID = re.compile(r"loop-[0-9a-f]{12}")
 
 Answers = dict[str, dict[str, Any]]
 """The answer of ``GET /work/item/{id}/metrics`` for each id."""
@@ -76,7 +83,7 @@ async def metrics(
     if group is None and (not words or sort or limit):
         raise click.UsageError("--sort and --limit need --group" if words else "give work ids or --group")
     is_plot = not target.as_json and output_format() is not OutputFormat.CSV
-    params, names = selection(attempt, rank), list(words)
+    params, names, labels = selection(attempt, rank), list(words), dict[str, str]()
     async with target.client() as client:
         if group is None:
             answers, names = await _named(client, words, params)
@@ -86,6 +93,7 @@ async def metrics(
                 answers = await read_metrics(client, [row["work_id"] for row in table["items"]], params, progress)
             if is_plot:
                 _announce(table)
+                labels = _labels(group, table)
     subject = f"group {group}" if group else ", ".join(answers)
     known = _names(answers.values())
     for name in names:
@@ -94,7 +102,7 @@ async def metrics(
             detail = f"{subject} has no metric {name!r}{also}; it has: {', '.join(known) or 'none'}"
             raise CommandFailed(ExitCode.NOT_FOUND, detail)
     if is_plot:
-        _plot_all(answers, names, subject, is_log=is_log)
+        _plot_all(answers, labels, names, subject, is_log=is_log)
     else:
         _print_points({work_id: _only(one, names) for work_id, one in answers.items()}, is_group=group is not None)
     return ExitCode.OK
@@ -128,6 +136,21 @@ def _announce(table: Mapping[str, Any]) -> None:
         echo_err(f"{shown} of {table['total']} items, {compare.describe_order(table)}{diverged}; --limit shows more")
 
 
+def _labels(group: str, table: Mapping[str, Any]) -> dict[str, str]:
+    """Name each item by the parameters that vary, as the dashboard does. Where they do not tell it, add its id."""
+    if LOOP_ID.fullmatch(group):  # A loop's trainings differ only in hashes and seeds.
+        return {row["work_id"]: row["work_id"].removeprefix(f"{group}.") for row in table["items"]}
+    names = [column["name"] for column in table["columns"] if column["kind"] == "param"]
+    if len(names) > LABEL_PARAMETERS_MAX:
+        return {}
+    texts = {}
+    for row in table["items"]:
+        text = " ".join(f"{name}={as_text(row[name])}" for name in names if row.get(name) is not None)
+        texts[row["work_id"]] = clip(escape_controls(" ".join(text.split())), LABEL_CHARS_MAX)
+    counts = Counter(texts.values())
+    return {work_id: text if counts[text] == 1 else f"{text} {work_id}" for work_id, text in texts.items() if text}
+
+
 def _number(value: Any) -> float | None:
     """Return a metric value as a float, or None if it is not numeric. The API sends NaN and infinity as strings."""
     return float(value) if type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity") else None
@@ -159,7 +182,7 @@ def _print_points(answers: Answers, *, is_group: bool) -> None:
         print_json({"items": [{"work_id": work_id, **answer} for work_id, answer in answers.items()]})
 
 
-def _plot_all(answers: Answers, names: Sequence[str], subject: str, *, is_log: bool) -> None:
+def _plot_all(answers: Answers, labels: Mapping[str, str], names: Sequence[str], subject: str, *, is_log: bool) -> None:
     if len(answers) > CURVES_MAX:
         raise click.UsageError(f"a plot has at most {CURVES_MAX} curves, not {len(answers)}; -o csv prints any number")
     known, steps = _names(answers.values()), {answer["x"] for answer in answers.values()}
@@ -167,14 +190,15 @@ def _plot_all(answers: Answers, names: Sequence[str], subject: str, *, is_log: b
     if not shown:
         echo_err(f"{subject} has no metrics; a program can append JSON lines to $RINGRAFT_METRICS_FILE")
     for name in shown[:PLOTS_MAX]:
-        _plot(name, answers, is_log=is_log)
+        _plot(name, answers, labels, is_log=is_log)
     if len(shown) > PLOTS_MAX:
         echo_err(f"not shown: {', '.join(shown[PLOTS_MAX:])}; name them to plot them")
 
 
-def _plot(name: str, answers: Answers, *, is_log: bool) -> None:
+def _plot(name: str, answers: Answers, labels: Mapping[str, str], *, is_log: bool) -> None:
     found = {work_id: _points(name, answer) for work_id, answer in answers.items()}
-    title, width = escape_controls(name), max(map(len, answers))
+    labels = {work_id: labels.get(work_id, work_id) for work_id in answers}
+    title, width = escape_controls(name), max(map(len, labels.values()))
     if len(answers) > 1:
         echo(title)
     curves = []
@@ -182,7 +206,7 @@ def _plot(name: str, answers: Answers, *, is_log: bool) -> None:
         diverged = answers[work_id].get("diverged", {}).get(name)
         facts = _facts(points, diverged, is_log=is_log)
         if len(answers) > 1:
-            stdout_console().print(marker(number).append(f" {work_id:<{width}}  {facts}"))
+            stdout_console().print(marker(number).append(f" {labels[work_id]:<{width}}  {facts}"))
         else:
             echo(f"{title}: {facts}")
         drawn = [(at, value) for at, value in points if math.isfinite(value) and (value > 0 or not is_log)]
