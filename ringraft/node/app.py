@@ -16,6 +16,7 @@ from ringraft import __version__
 from ringraft.api.app import SERVICE, build_app, start_loops
 from ringraft.api.server.context import LeaderLease
 from ringraft.api.server.voters import join_target
+from ringraft.api.training.outcomes import outcome_of
 from ringraft.archive.results import Results
 from ringraft.archive.store import Archive
 from ringraft.archive.usage import SAMPLE_S as USAGE_SAMPLE_S
@@ -454,7 +455,15 @@ class Node:
             self.voter.consensus.meter.report_to(self.metrics)
             self.voter.replica.listen(self._rates.applied)
             start_loops(self._app, self.loops)
-            start_notifications(self.voter, self._machines, self.settings, self.url, self.clock, self.loops)
+            start_notifications(
+                self.voter,
+                self._machines,
+                self.settings,
+                self.url,
+                self.clock,
+                self.loops,
+                lambda notice: outcome_of(self, notice),
+            )
             if self.objects is not None:
                 self.store_upkeep = start_store(
                     self.objects, self.voter, self.transfers, self.settings, self.identity, self.loops

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from ringraft.base.clock import Clock
 from ringraft.base.loops import Loops
@@ -13,12 +13,14 @@ from ringraft.duties.notify.sealing import Seal
 from ringraft.membership.machines import Machine
 from ringraft.node.voter import Voter
 from ringraft.settings.tree import Settings
+from ringraft.state.records import NoticeRecord
 from ringraft.state.tables import Tables
 
 
 def start_notifications(
-    voter: Voter, machines: Callable[[], list[Machine]], settings: Settings, url: str, clock: Clock, loops: Loops
-) -> None:
+    voter: Voter, machines: Callable[[], list[Machine]], settings: Settings, url: str, clock: Clock, loops: Loops,
+    outcome_of: Callable[[NoticeRecord], Awaitable[list[str]]],
+) -> None:  # fmt: skip
     """``url`` is this node's own."""
 
     def leads() -> bool:
@@ -38,7 +40,8 @@ def start_notifications(
     )
     seal, dashboard_url = Seal(settings.auth.keys()), settings.notify.dashboard_url or url
     delivery = Delivery(
-        replica=replica, consensus=consensus, seal=seal, dashboard_url=dashboard_url, clock=clock, leads=leads
-    )
+        replica=replica, consensus=consensus, seal=seal, dashboard_url=dashboard_url, clock=clock, leads=leads,
+        outcome_of=outcome_of,
+    )  # fmt: skip
     loops.every("notices", POLL_S, notices.run)
     loops.continuous("notify", delivery.run)

@@ -195,3 +195,22 @@ def test_a_pool_without_a_key_is_told(started, hook):
     delivered(cluster, name)
     [message] = hook.messages
     assert message["title"] == "Pool cheap cannot use its provider" and "there is no API key" in message["message"]
+
+
+@pytest.mark.long
+def test_a_finished_loop_tells_its_verdict_and_cost_and_a_match_its_score(started, hook):
+    cluster = started(voters=1)
+    add(cluster, f"json://{hook.address}/hook")
+    flags = ("--set", "worker.allow_code=true", "--set", "node.cost_per_hour=36")
+    cluster.worker("w1", "--join", cluster.nodes["n1"].url.partition("//")[2], *flags, environment=SECURED)
+    cluster.add_game("ever")
+
+    def told(words):
+        return eventually(lambda: next((one["message"] for one in hook.messages if words in str(one)), None), WAIT_S)
+
+    for name, generations in (("a", 1), ("b", 2)):
+        loop = cluster.start_loop("ever", f"name={name}", f"generations={generations}")
+        text = told(loop)
+        assert "\nGetting stronger? " in text and "\nIt cost $" in text
+    cluster.cli("elo", "match", "ever", "a", "b", "--games", "4")
+    assert "Match of a (generation 1) against b" in told("): won ")

@@ -49,7 +49,7 @@ async def compare(call: Call) -> Reply:
     known = setups.keys_of(tables, variant)
     named = [setups.key_of_name(tables, variant, name) for name in call.query.get("names", ())]
     keys = sorted(set(named or known[:EXPERIMENTS_MAX]))
-    lines = await lines_of(call, variant, keys)
+    lines = await lines_of(call.node, variant, keys)
     rows = [
         _totals(tables, key) | await setups.setup_of(call, key, line) for key, line in zip(keys, lines, strict=True)
     ]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from ringraft.api.server.context import ServedNode
 from ringraft.api.server.responses import COUNT, COUNT_OR_NULL, TEXT, TEXT_OR_NULL, TIME, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.training import plans, setups
@@ -20,6 +21,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Array, Field, Integer, Object
 from ringraft.games.description import players_of
+from ringraft.state.decide.promotion import PLAN_TYPE
 from ringraft.state.training import MATCH_PREFIX
 from ringraft.training.planners.gauntlet import GAMES_PER_ITEM
 from ringraft.training.planners.steps import STEPS_MAX
@@ -55,7 +57,7 @@ class Matches(plans.Plans):
         variant = setups.variant_of(tables, call.body["config"])
         keys = [setups.key_of_name(tables, variant, name) for name in call.body["names"]]
         sides, agents, configs = [], [], []
-        for key, line in zip(keys, await lines_of(call, variant, keys), strict=True):
+        for key, line in zip(keys, await lines_of(call.node, variant, keys), strict=True):
             if line.best is None:
                 raise Problem("conflict", f"{key} has no best model yet; wait until its first one is judged")
             sides.append({"name": setups.name_of(key), "generation": line.generations.get(line.best)})
@@ -89,6 +91,18 @@ class Matches(plans.Plans):
         firsts = {one["work_id"]: one for one in (*started, *unstarted) if _is_match(one, variant)}
         newest = sorted(firsts.values(), key=lambda one: one["created_at"], reverse=True)[:LISTED_MAX]
         return [_view(first, await self._report(call, first["work_id"], first)) for first in newest]
+
+
+async def finished_match(node: ServedNode, name: str) -> Body | None:
+    """The result of a match, from its last step; None if it is not done. Raises ArchiveBusy."""
+    await node.replica.wait_archived()
+    steps, _ = await node.archive.history(work_type=PLAN_TYPE, group=name, limit=3, cursor=None)
+    for step in steps:
+        match step:
+            case {"config": {"sides": {"variant": str(variant)}}, "result": {"state": "done"} as report}:
+                if _is_match(step, variant):
+                    return _view(step, dict(report)) | {"id": name}
+    return None
 
 
 def _is_match(item: Body, variant: str) -> bool:

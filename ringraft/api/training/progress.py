@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from ringraft.api.server.context import ServedNode
 from ringraft.api.server.responses import (
     AT,
     COUNT,
@@ -91,12 +92,11 @@ class Line:
 
 
 async def line_of(call: Call, key: str) -> Line:
-    return (await lines_of(call, key.partition(SEPARATOR)[0], [key]))[0]
+    return (await lines_of(call.node, key.partition(SEPARATOR)[0], [key]))[0]
 
 
-async def lines_of(call: Call, variant: str, keys: Sequence[str]) -> list[Line]:
+async def lines_of(node: ServedNode, variant: str, keys: Sequence[str]) -> list[Line]:
     """The lines of a variant or of its experiments, with the same ratings. Raises Problem."""
-    node = call.node
     assert node.results is not None, "only voters serve this route"
     await node.replica.wait_archived()
     try:
@@ -195,7 +195,7 @@ async def progress(call: Call) -> Reply:
             "promoted_at": rfc3339(record.promoted_wall_ms if record and line.best else None),
             "simulations": line.simulations,
             "ratings_age_s": line.ratings_age_s,
-            "verdict": await asyncio.to_thread(_verdict, line),
+            "verdict": await asyncio.to_thread(verdict_of, line),
             "models": [_model(row, line.rated.get(row["model"])) for row in line.rows],
             "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
             "games": _games(played, now_ms),
@@ -247,7 +247,7 @@ def _model(row: Mapping[str, Any], rating: Rating | None) -> dict[str, Any]:
     }
 
 
-def _verdict(line: Line) -> dict[str, Any]:
+def verdict_of(line: Line) -> dict[str, Any]:
     agents = {model: line.rated[model].model if model in line.rated else model for model in line.generations}
     generations = {agents[model]: generation for model, generation in line.generations.items()}
     best = agents.get(line.best or "")

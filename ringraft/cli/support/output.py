@@ -209,11 +209,6 @@ def format_duration(seconds: float | None) -> str | None:
     return f"{seconds / 86_400:.0f} d"
 
 
-def format_dollars(dollars: float) -> str:
-    """Format a cost: ``$1,204.50``, ``$0.40``, ``$0.0032``."""
-    return f"${dollars:.4f}" if 0 < dollars < 0.1 else f"${dollars:,.2f}"
-
-
 def plural(number: int, noun: str) -> str:
     """Format a count with its noun: ``1 voter``, ``3 voters``."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.outcomes import format_dollars, match_lines
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import as_text, echo, echo_err, format_dollars, output_options, print_json
+from ringraft.cli.support.output import as_text, echo, echo_err, output_options, print_json
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
@@ -78,8 +79,13 @@ def _row(one: Body, differences: Body) -> tuple[Any, ...]:
         if name in one[part]
     ]
     cost = None if one["dollars"] is None else format_dollars(one["dollars"])
-    totals = (one["generations"], one["games"], f"{one['hours']:.2f}", cost)
+    totals = (one["generations"], one["games"], _hours(one["hours"]), cost)
     return (one["name"], *rating, *totals, behind, one["loop"], " ".join(differs) or None)
+
+
+def _hours(hours: float) -> str:
+    """Short runs get more decimals, so that they can be told apart."""
+    return f"{max(hours, 0.0001):.4f}" if 0 < hours < 0.1 else f"{hours:.2f}"
 
 
 def _notes(found: Body) -> list[str]:
@@ -98,15 +104,7 @@ def _notes(found: Body) -> list[str]:
 
 
 def _match_line(one: Body) -> str:
-    sides = " against ".join(
-        f"{name} (generation {number})" for name, number in zip(one["names"], one["generations"], strict=True)
-    )
-    if one["verdict"] is None:
-        outcome = f"{one['state']}, {one['games']} of {one['num_games']} games."
-    else:
-        record = f"won {one['wins']}, drew {one['draws']} and lost {one['losses']}"
-        outcome = f"{record}.\n  {one['verdict']['answer']}. {one['verdict']['detail']}"
-    return f"Match of {sides}: {outcome}" + (f"\n  {one['why']}" if one["why"] else "")
+    return "\n  ".join(match_lines(one))
 
 
 @click.command()

@@ -9,15 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.outcomes import cost_text, record_text, verdict_text
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import echo_err, format_dollars, format_duration, plural, print_json
+from ringraft.cli.support.output import echo_err, format_duration, plural, print_json
 from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.request import Rows, post_command
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import BOUNDS, HASH_CHARS
+from ringraft.cli.training.agents import HASH_CHARS
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
 
@@ -70,21 +71,6 @@ async def _details(client: Client, report: Report) -> Report:
     return {}
 
 
-def _verdict(verdict: Report) -> str:
-    gain = verdict["gain"] and ", {:+d} Elo ({:+d} to {:+d})".format(*(round(verdict["gain"][at]) for at in BOUNDS))
-    return f"{verdict['answer']}{gain or ''}. {verdict['detail']}"
-
-
-def _record(final: Report) -> str:
-    return f"won {final['wins']}, drew {final['draws']} and lost {final['losses']}"
-
-
-def _cost(report: Report) -> str:
-    unpriced = report["unpriced_share"]
-    without = f", without the {max(unpriced, 0.01):.0%} of its run time on machines that have no price"
-    return format_dollars(report["dollars"]) + (without if unpriced else "")
-
-
 def _shown(report: Report) -> Report:
     """A status as people read it."""
     hidden = ("changes", "first_generation", "generation", "verdict", "dollars", "unpriced_share")
@@ -97,9 +83,9 @@ def _shown(report: Report) -> Report:
         "settings": {
             key: value for key, value in report.get("settings", {}).items() if key in own or key not in report
         },
-        "final": final and {"result": _record(final), "score": final["score"]["value"], "errors": final["errors"]},
-        "stronger": verdict and _verdict(verdict),
-        "cost": None if report.get("dollars") is None else _cost(report),
+        "final": final and {"result": record_text(final), "score": final["score"]["value"], "errors": final["errors"]},
+        "stronger": verdict and verdict_text(verdict),
+        "cost": None if report.get("dollars") is None else cost_text(report),
     }
 
 
@@ -111,9 +97,9 @@ def _summary(report: Report) -> list[str]:
         outcomes = ", ".join(f"{times} {outcome}" for outcome, times in Counter(map(_outcome, history)).items())
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if final := report.get("final"):
-        lines.append(f"In the final match against the first model, the best {_record(final)}.")
+        lines.append(f"In the final match against the first model, the best {record_text(final)}.")
     if report.get("verdict"):
-        lines.append(f"Getting stronger? {_verdict(report['verdict'])}")
+        lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")
     elif history and report.get("config"):
         lines.append(f"To see the gain: ringraft elo progress --config {report['config']}")
     if report.get("ended_at"):
@@ -124,7 +110,7 @@ def _summary(report: Report) -> list[str]:
         )
         lines.append(f"Run time of its items, uploads included: {costs}.")
         if report.get("dollars") is not None:
-            lines.append(f"It cost {_cost(report)}.")
+            lines.append(f"It cost {cost_text(report)}.")
         elif report.get("unpriced_share"):
             lines.append(HOW_TO_PRICE)
     if trouble := report.get("warning") or (report["state"] == "done" and report.get("first_error")):

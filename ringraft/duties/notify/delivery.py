@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from ringraft.base.clock import Clock
@@ -54,7 +55,10 @@ class Delivery:
         dashboard_url: str,
         clock: Clock,
         leads: Callable[[], bool],
+        outcome_of: Callable[[NoticeRecord], Awaitable[list[str]]],
     ) -> None:
+        """``outcome_of`` gives the lines that follow a notice's text."""
+        self._outcome_of = outcome_of
         self._replica = replica
         self._consensus = consensus
         self._seal = seal
@@ -120,9 +124,13 @@ class Delivery:
             return False
         receiver = self._receiver(name)
         notices = [] if receiver is None else waiting_for(self._replica.machine.tables, receiver)[:PARTS_MAX]
+        outcomes = await asyncio.gather(*map(self._outcome, notices))
         if receiver is None or not notices or not self._leads():
             return False
         kind = "success" if all(one.topic.endswith("_finished") for one in notices) else "failure"
+        notices = [
+            replace(one, text="\n".join([one.text, *lines])) for one, lines in zip(notices, outcomes, strict=True)
+        ]
         if error := await send_to(receiver, self._seal, self._parts(receiver, notices), kind):
             if error != receiver.error:
                 log.warning("a notification failed action=notify_failed receiver=%s reason=%r", name, error)
@@ -131,6 +139,14 @@ class Delivery:
         await self._commit(RecordDelivery(name, receiver.born, notices[-1].number))
         log.info("sent a notification action=notified receiver=%s notices=%d", name, len(notices))
         return True
+
+    async def _outcome(self, notice: NoticeRecord) -> list[str]:
+        """It rests on what workers have reported. No fault in it may hold back this message and all later ones."""
+        try:
+            return await self._outcome_of(notice)
+        except Exception:
+            log.exception("a notification goes without its outcome action=notify_outcome_failed")
+            return []
 
     def _parts(self, receiver: ReceiverRecord, notices: Sequence[NoticeRecord]) -> list[sending.Part]:
         parts = []

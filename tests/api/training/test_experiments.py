@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 from ringraft.api.training import experiments
+from ringraft.api.training.outcomes import outcome_of
+from ringraft.state.records import NoticeRecord
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.experiments import HEX, A, B, C, D, games, generation, lose_match, step
@@ -74,6 +76,25 @@ async def test_a_match_links_experiments_that_have_no_common_anchor(api):
     assert (found["verdict"]["state"], found["verdict"]["top"]) == ("clear", "wide")
     assert rows["wide"]["curve"][-1]["error_to_top"] == 0 < rows["deep"]["curve"][-1]["error_to_top"]
     assert rows["deep"]["difference"]["low"] < -191 < rows["deep"]["difference"]["high"] < 0
+
+
+async def test_the_message_of_a_match_has_its_score_and_that_of_a_loop_its_verdict():
+    async with one_node() as node, ApiClient(node) as api:
+        for name, model in (("deep", A), ("deep", B), ("wide", C)):
+            await generation(api, name, model)
+        await games(api, B, A, 90, 10)
+        match = await ok(api.post("/training/match", {"config": "hex5", "names": ["deep", "wide"], "num_games": 40}))
+        node.archive.history = node.real_archive.history
+        notice = NoticeRecord(1, 0, "group_finished", "", "", f"plan/gauntlet/{match['id']}")
+        await step(api)
+        assert await outcome_of(node, notice) == []
+        await lose_match(api, 2)
+        score, verdict = await outcome_of(node, notice)
+        assert score == "Match of deep (generation 2) against wide (generation 1): won 10, drew 0 and lost 30."
+        assert verdict.startswith("wide is stronger. It leads deep by 191 Elo")
+        loop = await ok(api.post("/loop/start", HEX | {"name": "deep", "endless": True}))
+        [verdict] = await outcome_of(node, NoticeRecord(2, 0, "loop_finished", "", "", f"plan/loop/{loop['id']}"))
+        assert verdict.startswith("Getting stronger? Yes, +3")
 
 
 async def test_gate_games_against_the_anchor_do_not_put_experiments_on_one_scale(api):

@@ -1,0 +1,38 @@
+"""What a notification adds to the notice of a finished loop or match. It needs the archive, so it is not in the log."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ringraft.api.server.context import ServedNode
+from ringraft.api.training.matches import finished_match
+from ringraft.api.training.progress import lines_of, verdict_of
+from ringraft.archive.store import ArchiveBusy
+from ringraft.auth.problems import Problem
+from ringraft.base.outcomes import cost_text, match_lines, verdict_text
+from ringraft.state.datasets import SEPARATOR
+from ringraft.state.decide.item import shortened
+from ringraft.state.records import NoticeRecord
+from ringraft.state.training import MATCH_PREFIX
+from ringraft.state.view import cost_view
+
+WAIT_S = 10.0
+"""A message waits this long for the ratings, and then goes without them."""
+LINE_CHARS_MAX = 500
+
+
+async def outcome_of(node: ServedNode, notice: NoticeRecord) -> list[str]:
+    """The lines that follow the notice's text. Those that cannot be had in time are left out."""
+    tables, name, lines = node.replica.machine.tables, notice.page.rpartition("/")[2], list[str]()
+    try:
+        async with asyncio.timeout(WAIT_S):
+            if notice.topic == "loop_finished" and (loop := tables.loops.get(name)) is not None:
+                if (cost := cost_view(tables.loop_usage[name].cost))["dollars"] is not None:
+                    lines.append(f"It cost {cost_text(cost)}.")
+                [line] = await lines_of(node, loop.key.partition(SEPARATOR)[0], [loop.key])
+                lines.insert(0, f"Getting stronger? {verdict_text(await asyncio.to_thread(verdict_of, line))}")
+            elif notice.topic == "group_finished" and name.startswith(MATCH_PREFIX):
+                lines = match_lines(match) if (match := await finished_match(node, name)) else []
+    except (TimeoutError, ArchiveBusy, Problem):
+        pass
+    return [shortened(one, LINE_CHARS_MAX) for one in lines]
