@@ -77,8 +77,10 @@ class Comparisons:
         self._expiry: asyncio.TimerHandle | None = None
 
     async def __call__(self, call: Call) -> Reply:
-        if ("group" in call.query) == ("ids" in call.query):
-            raise Problem("invalid_field", "give either group or ids")
+        if "group" in call.query and "ids" in call.query:
+            raise Problem("conflict", "group and ids both choose the items; give only one of them")
+        if "group" not in call.query and "ids" not in call.query:
+            raise Problem("not_found", "there are no items to compare; give group or ids")
         if self._waiting > WAITING_MAX:
             raise Problem("rate_limited", f"{WAITING_MAX} comparisons are waiting on this node; try again shortly")
         self._waiting += 1
@@ -267,7 +269,7 @@ def routes() -> list[Route]:
         Route(
             "GET", "/work/compare", Comparisons(), (Role.READER,), "Compare items' parameters and results", "work",
             answers=[Answer(200, "A page of the table.", found, example)], query=query, consistency=Consistency.STALE,
-            problems=("not_found", "rate_limited"),
+            problems=("not_found", "conflict", "rate_limited"),
             doc=f"A row has the fields {', '.join(f'`{name}`' for name in FIXED)}, and one for each of the `columns`: "
                 "the parameters that vary, the numbers in the results, and the last value of each metric. "
                 "NaN and the infinities are strings, and sort after all numbers in both directions. "

@@ -134,7 +134,7 @@ async def test_retired_and_waiting_items_are_compared_together(api, monkeypatch)
     assert (column(found, "work_id"), names(found)) == (["g2", "g1", "g0", "Late"], ["work_type", "n", "score"])
     assert column(await table(api, ids="late,g0"), "n") == [0, 9]
     assert names(await table(api, work_type="t")) == ["n", "score"]
-    for query, status in (("group=nope", 404), ("ids=g0,nope", 404), ("", 422), ("group=g&ids=g0", 422)):
+    for query, status in (("group=nope", 404), ("ids=g0,nope", 404), ("", 404), ("group=g&ids=g0", 409)):
         assert (await api.get(f"/work/compare?{query}"))[0] == status
     monkeypatch.setattr(compare, "ROWS_MAX", 2)
     found = await table(api)
