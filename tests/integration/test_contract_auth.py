@@ -14,6 +14,9 @@ from tests.integration.cluster import Cluster, clean_environment, files_containi
 
 SECRET = "a-secret-of-more-than-sixteen-characters"
 OPEN = ("/health", "/livez", "/readyz")
+PUBLIC = ("/join/authority", "/release/installer")
+"""A new machine reads these before it may send its credential."""
+CREDENTIAL_IN_BODY = ("/join/enrol", "/join/failure")
 VOTER = "ringraft.cli.voter"
 
 
@@ -43,8 +46,10 @@ def test_every_route_but_the_open_ones_requires_a_credential(guarded: Cluster) -
                 headers = {"Authorization": credential} if credential else {"Authorization": ""}
                 body = {} if method == "post" else None
                 answer = guarded.send("n2", method.upper(), target, body, headers=headers)
-                if path in OPEN or path == "/":
+                if path in (*OPEN, *PUBLIC, "/"):
                     assert answer.status != 401, path
+                elif path in CREDENTIAL_IN_BODY:
+                    answer.refused(422, "invalid_field")
                 else:
                     problem = answer.refused(401, "unauthenticated")
                     assert problem["outcome"] == "not_applied"
@@ -61,7 +66,7 @@ def test_every_node_accepts_the_secret(guarded: Cluster) -> None:
 
 
 def test_responses_do_not_contain_the_secret(guarded: Cluster) -> None:
-    for path in (*OPEN, "/status", "/metrics", "/openapi.json"):
+    for path in (*OPEN, *PUBLIC, "/status", "/metrics", "/openapi.json"):
         assert SECRET.encode() not in guarded.get("n1", path).raw
 
 

@@ -115,7 +115,7 @@ def test_the_release_is_served_only_for_a_credential(cluster):
     token = cluster.join_token(uses=1)
     described = eventually(lambda: (body := get("/release", token).ok())["release"] and body)
     for path in ("/release", f"/release/archives/{described['package']}"):
-        get(path, "unknown").refused(403, "forbidden")
+        get(path, "unknown").refused(401, "unauthenticated")
         assert get(path, token[:-9]).refused(403, "forbidden")["reason"] == "wrong"
     get("/release/archives/cluster.json", token).refused(404, "not_found")
     assert cluster.tokens()[join_id(token)]["used"] == 0

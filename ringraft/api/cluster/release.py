@@ -188,8 +188,7 @@ def _admit(call: Call) -> str | None:
     if not text.startswith(PREFIX):
         principal = service.credentials.principal(header)
         if principal is None or not principal.may((Role.READER,)):
-            detail = "send a join token, or another valid credential, as Authorization: Bearer …"
-            raise Problem("forbidden", detail, members={"reason": "wrong"})
+            raise Problem("unauthenticated", "send a join token, or another credential, as Authorization: Bearer …")
         return principal.node_id
     try:
         token = JoinToken.parse(text)
@@ -216,7 +215,7 @@ def routes() -> list[Route]:
                "has_leader": True, "is_idle": False}  # fmt: skip
     needs = "Send a join token, or any other valid credential, as `Authorization: Bearer …`. No use is counted."
     name = Field(String(128, 1, r"^[A-Za-z0-9.+!_-]+$", "an archive's name"), "A name from `GET /release`.")
-    refusals = ("forbidden", "conflict", "no_leader")
+    refusals = ("unauthenticated", "forbidden", "conflict", "no_leader")
     return [
         Route("GET", "/release", manifest, (Role.OPEN,), "Describe the release that this voter serves", "nodes",
               answers=[Answer(200, "Without `release`, `fault` says why. `is_idle` is true for the token of a worker "

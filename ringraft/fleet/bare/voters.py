@@ -103,13 +103,13 @@ class Voters:
                     detail = str(json.loads(answer.read(stub.ANSWER_BYTES_MAX))["detail"])
             except (OSError, ValueError, KeyError, http.client.HTTPException) as error:
                 raise Unavailable(str(error)) from None
-            if answer.status != 403:
+            if answer.status not in (401, 403):
                 break
         if answer.status in (429, 503):
             raise Busy(detail)
         if answer.status == 404:  # The voter has restarted with another release.
             raise Unavailable(detail)
-        raise Refused("token" if answer.status == 403 else "not_served", detail)
+        raise Refused("token" if answer.status in (401, 403) else "not_served", detail)
 
     def archive(self, address: str, name: str) -> http.client.HTTPResponse:
         """Request an archive, and wait while the voter is busy. Raises Unavailable, Refused."""

@@ -24,6 +24,8 @@ TOKENS = {
     "reader-token": Principal("reader", Role.READER),
     "peer-token": Principal("peer", Role.PEER),
 }
+CHECKED_BY_HANDLER = ("/release", "/release/archives/{name}")
+"""These check the credential themselves, because they also take a join token."""
 
 
 @pytest.fixture
@@ -60,7 +62,7 @@ async def test_protected_routes_reject_an_invalid_credential(node: FakeNode, cre
     async with ApiClient(node, None) as api:
         for route in routes(node):
             status, body, _ = await api.request(route.method, path(route), headers=headers, data=b"{}")
-            if route.is_open:
+            if route.is_open and route.path not in CHECKED_BY_HANDLER:
                 assert status != 401, route.path
             else:
                 assert status == 401, (route.method, route.path)
@@ -269,8 +271,7 @@ async def test_no_protected_route_runs_if_the_credential_lookup_fails(fault: Exc
         before = node.cluster.index
         for route in routes(node):
             status, _, _ = await admin.request(route.method, path(route), json=route.body_example)
-            # The release's routes check the credential themselves, because they also take a join token.
-            is_checked = not route.is_open or route.path in ("/release", "/release/archives/{name}")
+            is_checked = not route.is_open or route.path in CHECKED_BY_HANDLER
             assert (status == 500) is is_checked, route.path
         assert (node.cluster.index, node.shutdowns) == (before, [])
 
