@@ -120,6 +120,8 @@ def test_every_file_of_the_package_is_installed(installed):
         return {path.relative_to(root).as_posix(): path.read_bytes() for path in files}
 
     expected = contents(ROOT) | {"ringraft/defaults.yaml": (ROOT / "config" / "defaults.yaml").read_bytes()}
+    for lock in ("requirements/build.txt", "requirements/run.txt"):
+        expected[f"ringraft/{lock}"] = (ROOT / lock).read_bytes()
     found = contents(installed.site)
     assert sorted(found) == sorted(expected)
     assert found == expected
@@ -132,9 +134,9 @@ def test_only_the_modules_of_an_extra_need_it(installed):
     assert others == {
         "ringraft.fleet.login": "asyncssh",
         "ringraft.fleet.ssh": "asyncssh",
-        "ringraft.telemetry.otel": "requests",
+        "ringraft.telemetry.otel": "opentelemetry",
     }
-    assert set(failed.values()) <= {"asyncssh", "requests", "pyspiel", "open_spiel", "cmaes", "torch"}
+    assert set(failed.values()) <= {"asyncssh", "opentelemetry", "pyspiel", "open_spiel", "cmaes", "torch"}
     assert "pyspiel" in failed.values()
 
 

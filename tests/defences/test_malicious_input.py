@@ -276,4 +276,6 @@ def test_clients_cannot_forge_log_lines(secured: SecuredCluster) -> None:
 def test_no_route_updates_a_node(secured: SecuredCluster) -> None:
     paths = secured.cluster.get("n1", "/openapi.json").ok()["paths"]
     assert len(paths) > 80
-    assert not [path for path in paths if re.search(r"update|upgrade|git|install|exec|deploy|shell|eval", path)]
+    named = [path for path in paths if re.search(r"update|upgrade|git|install|exec|deploy|shell|eval", path)]
+    # This one is a download for other machines.
+    assert [(path, list(paths[path])) for path in named] == [("/release/installer", ["get"])]

@@ -17,6 +17,7 @@ import psutil
 import pytest
 from cryptography import x509
 
+from ringraft.base.cluster_id import base_of
 from ringraft.client import Client
 from ringraft.consensus.transport.handshake import SUPPORTED_VERSIONS
 from ringraft.consensus.transport.peers import PATH
@@ -179,7 +180,7 @@ async def handshake(secured: TlsCluster, channel: TlsChannel, claimed_id: str) -
             status = secured.cluster.get("n1", "/status").ok()
             hello = {
                 **SUPPORTED_VERSIONS.handshake_fields(),
-                "cluster": status["cluster_id"],
+                "cluster": base_of(status["cluster_id"]),
                 "from": claimed_id,
                 "to": "n1",
             }
