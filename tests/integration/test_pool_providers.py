@@ -242,7 +242,8 @@ def test_an_item_outlives_the_time_limit_of_its_slurm_job(tmp_path):
         cluster.cli("run", *flags, "--gpu", "RTX 4090", "--", "sh", "job.sh")
 
         wait_for(lambda: cluster.item("long")["state"] == "RUNNING")
-        assert len(wait_for(cluster.gpus)) == 1
+        # Until its first measurement, a node shows the GPUs that are declared.
+        wait_for(lambda: len(cluster.gpus()) == 1)
 
         item = wait_for(lambda: (item := cluster.item("long"))["finished_at"] and item)
         assert (item["state"], item["max_attempts"]) == ("COMPLETED", 1)
