@@ -26,6 +26,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="only the tests that start no process")
 
 
+def pytest_collection_finish() -> None:
+    forking.restore_environment()
+
+
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--long") and config.getoption("--quick"):
         raise pytest.UsageError("--long and --quick exclude each other")

@@ -49,6 +49,13 @@ _ENVIRONMENT = clean_environment()
 """The fork server's environment, captured before any test can change it."""
 
 
+def restore_environment() -> None:
+    """Undo what imports have set, as tensorboardX does. Any such variable would keep every node from being forked."""
+    for name in clean_environment().keys() - _ENVIRONMENT.keys():
+        del os.environ[name]
+    os.environ.update(_ENVIRONMENT)
+
+
 class Forked:
     """The part of ``subprocess.Popen`` that tests use, for a child of the fork server."""
 

@@ -6,6 +6,9 @@ from ringraft.api.app import ROUTES
 from ringraft.api.server.route import Route
 from tests.api.fake_node import FakeNode
 
+CHECKED_BY_HANDLER = ("/release", "/release/archives/{name}")
+"""These open routes check the credential themselves, because they also take a join token."""
+
 
 def routes(node: FakeNode) -> list[Route]:
     assert node.server is not None and node.server.app is not None

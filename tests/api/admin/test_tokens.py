@@ -10,7 +10,7 @@ import pytest
 from ringraft.auth.principals import INCLUDES, Role
 from ringraft.client.tokens import digest_of, make_token
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
-from tests.api.route_table import path, routes
+from tests.api.route_table import CHECKED_BY_HANDLER, path, routes
 
 ITEM = {"work_type": "selfplay"}
 
@@ -55,7 +55,8 @@ async def test_every_route_with_every_kind_of_token(role: str) -> None:
             async with ApiClient(node, text) as api:
                 for route in routes(node):
                     status, _, _ = await api.request(route.method, path(route))
-                    assert (status == 401) is not route.is_open, (what, path(route))
+                    is_checked = not route.is_open or route.path in CHECKED_BY_HANDLER
+                    assert (status == 401) is is_checked, (what, path(route))
         async with ApiClient(node, token) as api:
             for route in routes(node):
                 if INCLUDES[Role(role)].isdisjoint(route.roles):

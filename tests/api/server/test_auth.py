@@ -13,7 +13,7 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import INCLUDES, Credentials, Principal, Role
 from ringraft.auth.problems import Problem
 from tests.api.fake_node import SECRET, ApiClient, FakeNode, one_node
-from tests.api.route_table import path, routes
+from tests.api.route_table import CHECKED_BY_HANDLER, path, routes
 from tests.breadth import sampled
 
 WEB = Path(__file__).resolve().parents[3] / "ringraft" / "web"
@@ -24,8 +24,6 @@ TOKENS = {
     "reader-token": Principal("reader", Role.READER),
     "peer-token": Principal("peer", Role.PEER),
 }
-CHECKED_BY_HANDLER = ("/release", "/release/archives/{name}")
-"""These check the credential themselves, because they also take a join token."""
 
 
 @pytest.fixture
