@@ -181,6 +181,7 @@ def release_0_2_0(directory):
 
 
 def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announced(start):
+    pytest.importorskip("openskill", reason="0.2.0 needs openskill, and its hosts get this interpreter's packages")
     machines = start(*VOTERS, "w1")
     tree, old_wheel = release_0_2_0(machines.directory)
     old, new = source(old_wheel), source(make_wheel(machines.directory, "7.0.0"))
