@@ -197,6 +197,9 @@ class LeaseCandidate:
             self.reported.clear()
         elif self._eligible_since_ms is None:
             self._eligible_since_ms = now_ms
+        if any(Rank.of(victory.priority, name) > self.rank for name, victory in self._leading_rival(view)):
+            # The contest is decided. A backoff that went on would delay the failover if the winner died now.
+            self.end_backoff()
         match self.stage:
             case Stage.IDLE if self._should_campaign(now_ms, view):
                 self._inquire(now_ms, view)

@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -190,6 +191,28 @@ def test_lease_moves_within_half_a_second_of_a_raft_failover() -> None:
         assert world.holders() == {"n2": 2}, world.lines
         assert world.begun == 2
         assert world.now_us - START_US < 10_000_000, "the dead holder's lease has not expired yet"
+
+
+@pytest.mark.parametrize("first", ["n1", "n2", "n3"])
+def test_failover_is_as_quick_when_the_holder_dies_just_after_it_won(first: str) -> None:
+    """The other nodes yielded to the holder or lost the lease to it, and their backoff has not run out."""
+    for lived_ms in range(50, 2000, 150):
+        world = World({"n1": 0, "n2": 0, "n3": 0}, times=Times(settle_ms=100))
+        for machine in world.machines.values():
+            machine.start()
+        world.set_raft_leader(first)
+        for _ in range(3):
+            if world.machines["n3"].core is None:
+                world.machines["n3"].start()
+            while world.holders() != {"n3": world.begun}:
+                world.run(0.01)
+                assert world.now_us - START_US < 20_000_000, world.lines
+            world.run(lived_ms / 1000)
+            world.kill("n3")
+            world.set_raft_leader(None)
+            world.set_raft_leader("n1")
+            world.run(0.05)
+            assert world.holders() == {"n2": world.begun}, (lived_ms, world.lines)
 
 
 def holders_at_takeover(drift: float) -> list[str]:
