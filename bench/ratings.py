@@ -1,10 +1,13 @@
 """How long a new result takes to reach the leaderboard, and how long the event loop stalls meanwhile.
 
-    python -m bench.ratings                 1,000 models and 10,000 results; about 15 seconds
-    python -m bench.ratings --models 5000
+    python -m bench.ratings                 10 experiments of 990 generations; about 15 seconds
+    python -m bench.ratings --experiments 1
+    python -m bench.ratings --experiments 1 --models 2000 --opponents any
 
-Each model is 30 Elo stronger than the one before, and plays those 1, 2, 4, ... 512 generations back. The stall is the
-longest delay of a timer of 1 ms. The first row reads all results and imports NumPy.
+Each model is 3 Elo stronger than the one before. It plays a gate and four rating matches, against the earlier models
+that a loop keeps for that, or with ``--opponents any`` against any earlier ones, which is the slowest case. Every 100
+generations the experiments play each other. The stall is the longest delay of a timer of 1 ms. The first fit also reads
+all results and imports NumPy.
 """
 
 from __future__ import annotations
@@ -14,7 +17,8 @@ import asyncio
 import random
 import tempfile
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -23,28 +27,47 @@ from ringraft.archive import derived
 from ringraft.archive.results import Results
 from ringraft.archive.row import render_body
 from ringraft.archive.store import Archive
+from ringraft.state.training import with_replaced
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import expected_score
 
 CONFIG: Final = "hex8_2p"
-GAIN_ELO: Final = 30
+GAIN_ELO: Final = 3
 GAMES: Final = 20
-OPPONENTS: Final = 10
+OPPONENTS: Final = 4
+MATCH_EVERY: Final = 100
+ANCHOR_ELO, FIRST_ELO = 400, 600
 NEW_RESULTS: Final = 3
 TIMER_S: Final = 0.001
 
 
-def results_of(models: int) -> list[GameResult]:
-    rng, names = random.Random(0), ["random", *(f"{number:064x}@50" for number in range(models))]
-    found = []
-    for model in range(1, models + 1):
-        for power in range(OPPONENTS):
-            opponent, key = max(0, model - 2**power), f"m{model}-{power}"
-            score = expected_score(GAIN_ELO * (model - opponent))
-            halves = [(rng.random() < score) + (rng.random() < score) for _ in range(GAMES)]
-            counts = halves.count(2), halves.count(1), halves.count(0)
-            found.append(GameResult(key, CONFIG, key, "evaluation", model, (names[model], names[opponent]), counts))
-    return found
+def results_of(experiments: int, models: int, *, is_any: bool = False) -> tuple[list[GameResult], dict[str, float]]:
+    """Return the results, oldest first, and the true ratings."""
+    rng, truth = random.Random(0), {"random": float(ANCHOR_ELO)}
+    found: list[GameResult] = []
+    earlier: tuple[tuple[int, str], ...] = ()
+
+    def name(experiment: int, generation: int) -> str:
+        return f"{experiment:032x}{generation:032x}@50" if generation >= 0 else "random"
+
+    def play(part: str, model: str, opponent: str) -> None:
+        score, key = expected_score(truth[model] - truth[opponent]), f"loop-1.{part}.{len(found)}"
+        halves = [(rng.random() < score) + (rng.random() < score) for _ in range(GAMES)]
+        counts = halves.count(2), halves.count(1), halves.count(0)
+        found.append(GameResult(key, CONFIG, key, "evaluation", len(found), (model, opponent), counts))
+
+    for generation in range(models):
+        others = range(-1, generation) if is_any else [-1, *(number for number, _ in earlier)]
+        for experiment in range(experiments):
+            model, previous = name(experiment, generation), name(experiment, generation - 1)
+            truth[model] = FIRST_ELO + GAIN_ELO * generation
+            play("judge", model, previous)
+            for opponent in (generation - 1, *rng.choices(others, k=OPPONENTS - 1)):
+                play("rating", model, name(experiment, opponent))
+            if experiment and generation % MATCH_EVERY == 0:
+                play("match", model, name(experiment - 1, generation))
+        earlier = with_replaced(earlier, "")
+    return found, truth
 
 
 async def timed(name: str, work: Awaitable[object]) -> None:
@@ -59,10 +82,10 @@ async def timed(name: str, work: Awaitable[object]) -> None:
     print(f"{name:<24}{wall_s:>10.2f}{cpu_s:>10.2f}{1000 * stall_s:>20.0f}", flush=True)
 
 
-async def measure(models: int, directory: Path) -> None:
+async def measure(played: Sequence[GameResult], truth: Mapping[str, float], directory: Path) -> None:
     archive = Archive(directory / "state.db", render_body=render_body, derived=derived.TABLES)
     await archive.open()
-    results, played = Results(archive), results_of(models)
+    results = Results(archive)
     await results.add(played[:-NEW_RESULTS])
     print(f"{'':<24}{'seconds':>10}{'CPU':>10}{'longest stall in ms':>20}")
     await timed("idle", asyncio.sleep(1))
@@ -70,19 +93,30 @@ async def measure(models: int, directory: Path) -> None:
     for result in played[-NEW_RESULTS:]:
         await results.add([result])
         await timed("a new result", results.leaderboard(CONFIG))
+    await results.add([replace(played[0], key="late", work_id="late")])
+    await timed("one of the oldest model", results.leaderboard(CONFIG))
+    rows = await results.leaderboard(CONFIG)
+    held = sum(abs(row.elo - truth[row.model]) <= row.error for row in rows)
+    print(f"{len(played):,} results; the 95% intervals of {held:,} of {len(rows):,} agents hold their true rating")
     results.close()
     await archive.close()
 
 
 def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--models", type=int, default=1000, help=f"models, with {OPPONENTS} results each")
-    models = parser.parse_args(argv).models
-    if models < 1:
-        parser.error(f"--models is {models}; it must be at least 1")
+    parser.add_argument("--experiments", type=int, default=10)
+    parser.add_argument(
+        "--models", type=int, default=990, help="of each experiment; the default nearly fills the last batch"
+    )
+    parser.add_argument("--opponents", choices=("loop", "any"), default="loop")
+    given = parser.parse_args(argv)
+    for name in ("experiments", "models"):
+        if getattr(given, name) < 1:
+            parser.error(f"--{name} is {getattr(given, name)}; it must be at least 1")
+    played, truth = results_of(given.experiments, given.models, is_any=given.opponents == "any")
     print(machine_line())
     with tempfile.TemporaryDirectory() as directory:
-        asyncio.run(measure(models, Path(directory)))
+        asyncio.run(measure(played, truth, Path(directory)))
 
 
 if __name__ == "__main__":

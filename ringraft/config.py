@@ -195,6 +195,11 @@ def environment_with(**more: str) -> dict[str, str]:
     return {**os.environ, **more}
 
 
+def use_one_blas_thread() -> None:
+    """Keep NumPy to one thread in this process, unless it is imported already. ``os.environ`` stays as it is."""
+    os.putenv("OPENBLAS_NUM_THREADS", "1")
+
+
 def inherited_environment() -> dict[str, str]:
     """Return this process's environment without ringraft's settings, for a child that is configured by flags."""
     aliases = {name for name, *_ in (*ALIASES, *SWITCHES)} | {ENV_JOIN_TOKEN}

@@ -15,14 +15,18 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive, backfill, parse_cursor
+from ringraft.config import use_one_blas_thread
 from ringraft.training.ratings.elo import ANCHORS, Rating, Ratings
 from ringraft.training.ratings.pool import Pool
 from ringraft.training.ratings.results import WORK_TYPES, GameResult
 from ringraft.training.stages.results import result_of
+
+if TYPE_CHECKING:
+    from ringraft.training.ratings.fit import Fitted
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +58,7 @@ RESULTS_AT_ONCE: Final = 2000
 CACHED_CONFIGS_MAX: Final = 64
 """Number of variants whose ratings are cached."""
 WAITED_AGENTS_MAX: Final = 1500
-"""A fit of more agents takes many seconds, so ``recent_ratings`` does not wait for it."""
+"""A fit of more agents can take seconds, so ``recent_ratings`` does not wait for it."""
 DIGEST_MOD: Final = 1 << 256
 
 
@@ -170,6 +174,7 @@ class _Rated:
     pool: Pool = field(default_factory=Pool)
     last_row: int = 0
     """The rowid of the last result in the pool."""
+    batches: dict[bytes, Fitted] = field(default_factory=dict)
     ratings: Ratings = field(default_factory=Ratings)
 
 
@@ -193,6 +198,8 @@ class Results:
         self._archive = archive
         # Computing ratings from many games takes seconds, so it runs on one separate thread.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
+        # More threads gain nothing on the fit's small blocks, and they spin on the cores that Raft needs.
+        use_one_blas_thread()
         self._lock = asyncio.Lock()
         self._known: dict[str, _Rated] = {}
         self._large: dict[str, _LargeFit] = {}
@@ -322,7 +329,7 @@ class Results:
                 await loop.run_in_executor(self._thread, _add_to_pool, known.pool, rows)
                 known.last_row = rows[-1][1]
             known.last_row = newest
-            known.ratings = await loop.run_in_executor(self._thread, _rate, known.pool, known.anchors)
+            known.ratings = await loop.run_in_executor(self._thread, _rate, known)
             if len(self._known) >= CACHED_CONFIGS_MAX:
                 oldest = next(iter(self._known))
                 del self._known[oldest]
@@ -337,11 +344,11 @@ def _add_to_pool(pool: Pool, rows: Iterable[Sequence[Any]]) -> None:
     pool.add(_results(rows))
 
 
-def _rate(pool: Pool, anchors: Mapping[str, float]) -> Ratings:
+def _rate(known: _Rated) -> Ratings:
     # Imported here, so that a node that rates nothing does not load NumPy.
     from ringraft.training.ratings.fit import rate_pool
 
-    return rate_pool(pool, anchors)
+    return rate_pool(known.pool, known.anchors, known.batches)
 
 
 def _results(rows: Iterable[Sequence[Any]]) -> list[GameResult]:

@@ -3,30 +3,45 @@
 Rating games are fitted first. Gate games then only place the groups of agents that rating games left unlinked, and each
 group moves as a whole. So no gate game changes a difference that rating games measured.
 
-This is the only user of NumPy on a voter, which imports it when it first rates a game. NumPy releases the GIL while it
-inverts a matrix, so the event loop keeps running.
+The fit is the only user of NumPy on a voter, which imports it when it first rates a game. NumPy releases the GIL while
+it computes, so the event loop keeps running.
+
+A batch whose inputs have not changed since the last fit is not fitted again. No fit starts from an earlier one's
+strengths, because the ratings would then depend on when a voter was asked for them.
 """
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from ringraft.training.ratings.elimination import Floats, Indexes
 from ringraft.training.ratings.elo import ANCHORS, BASE, SHOWN_DIGITS, Rating, Ratings
-from ringraft.training.ratings.likelihood import Contests, Floats, Indexes, Solution, solve, sum_by
+from ringraft.training.ratings.likelihood import Contests, Solution, solve, sum_by
 from ringraft.training.ratings.pool import Contest, Pool
 from ringraft.training.ratings.results import GameResult
 from ringraft.training.ratings.statistics import ELO_SCALE, Z_95
 
 UNKNOWNS_MAX: Final = 2000
-"""The most agents in one joint fit, whose time is cubic. Later agents are fitted with the earlier ones held fixed."""
+"""The most agents in one batch, whose covariance takes 32 MB. Later ones are fitted with the earlier ones fixed."""
 ELO_PER_UNIT: Final = ELO_SCALE / math.log(10)
 GROUND: Final = 0
 """The group of the anchors. It has the lowest number, so a merged group keeps it."""
+
+
+class Fitted(NamedTuple):
+    """What one batch adds to each of its groups."""
+
+    elo: Floats
+    variance: Floats
+    covariance: Floats | None
+    """In natural units, and only of rating games."""
+    roots: Indexes
 
 
 def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) -> Ratings:
@@ -34,29 +49,34 @@ def rate(results: Iterable[GameResult], anchors: Mapping[str, float] = ANCHORS) 
     return rate_pool(Pool(results), anchors)
 
 
-def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS) -> Ratings:
+def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS, cache: dict[bytes, Fitted] | None = None) -> Ratings:
+    """``cache`` has the batches of the last fit by the hash of their inputs, and is left with those of this one."""
     first_seen = pool.first_seen()
     agents = sorted(first_seen, key=lambda agent: agent not in anchors)
     if not agents:
         return Ratings()
-    scale = _Scale(agents, anchors)
-    contests = sorted(pool.contests(), key=lambda one: (max(scale.place[agent] for agent in one.agents), one.agents))
-    scale.fit([one for one in contests if not one.is_gate], is_measured=True)
+    cache = {} if cache is None else cache
+    scale = _Scale(agents, anchors, cache)
+    contests = _Table.of(list(pool.contests()), scale.place)
+    scale.fit(contests.rows(~contests.is_gate), is_measured=True)
     linked = scale.group.copy()
-    scale.fit([one for one in contests if one.is_gate], is_measured=False)
+    scale.fit(contests.rows(contests.is_gate), is_measured=False)
+    for unused in cache.keys() - scale.used:
+        del cache[unused]
     is_anchored = scale.group == GROUND
     is_provisional = (linked != GROUND) & (np.bincount(linked)[linked] < np.bincount(scale.group)[scale.group])
     is_provisional |= (linked != GROUND) & is_anchored
     means = sum_by(scale.group, scale.elo, len(agents) + 1)[scale.group] / np.bincount(scale.group)[scale.group]
     elos = np.where(is_anchored, scale.elo, scale.elo - means + BASE)
     errors = Z_95 * np.sqrt(np.maximum(scale.variance, 0))
+    columns = (each.tolist() for each in (elos, errors, is_provisional, is_anchored))
     rows = [
         Rating(
-            pool.config, agent, round(float(elos[at]), SHOWN_DIGITS), round(float(errors[at]), SHOWN_DIGITS),
+            pool.config, agent, round(elo, SHOWN_DIGITS), round(error, SHOWN_DIGITS),
             sum(pool.counts[agent]), pool.counts[agent][0], pool.counts[agent][1], pool.counts[agent][2],
-            agent in anchors, bool(is_provisional[at]), bool(is_anchored[at]),
+            agent in anchors, provisional, anchored,
         )
-        for at, agent in enumerate(agents)
+        for agent, elo, error, provisional, anchored in zip(agents, *columns, strict=True)
     ]  # fmt: skip
 
     def variance(one: str, other: str) -> float | None:
@@ -66,10 +86,43 @@ def rate_pool(pool: Pool, anchors: Mapping[str, float] = ANCHORS) -> Ratings:
     return Ratings(rows, variance, first_seen)
 
 
+class _Table(NamedTuple):
+    """A row for each contest and a column for each seat. An empty seat repeats the first agent, with no copies."""
+
+    agents: Indexes
+    copies: Floats
+    points: Floats
+    dispersion: Floats
+    is_gate: NDArray[np.bool_]
+
+    @classmethod
+    def of(cls, contests: Sequence[Contest], place: Mapping[str, int]) -> _Table:
+        """The rows are sorted by their newest agent, and do not depend on the order of ``contests``."""
+        taken = np.array([len(one.agents) for one in contests])
+        is_taken = np.arange(taken.max()) < taken[:, None]
+        agents, copies, points = np.zeros(is_taken.shape, np.intp), is_taken.astype(float), np.zeros(is_taken.shape)
+        agents[is_taken] = [place[agent] for one in contests for agent in one.agents]
+        agents = np.where(is_taken, agents, agents[:, :1])
+        copies[np.arange(len(taken)), taken - 1] = [one.copies for one in contests]
+        points[is_taken] = [each for one in contests for each in one.points]
+        dispersion, is_gate = (
+            np.array([one.dispersion for one in contests]),
+            np.array([one.is_gate for one in contests]),
+        )
+        order = np.lexsort((*copies.T, *agents.T, agents.max(1)))
+        return cls(agents, copies, points, dispersion, is_gate).rows(order)
+
+    def rows(self, index: NDArray[np.bool_] | Indexes) -> _Table:
+        return _Table._make(column[index] for column in self)
+
+
 class _Scale:
     """Agents in groups. Within a group the differences are settled, and each fit merges the groups that it links."""
 
-    def __init__(self, agents: Sequence[str], anchors: Mapping[str, float]) -> None:
+    def __init__(self, agents: Sequence[str], anchors: Mapping[str, float], cache: dict[bytes, Fitted]) -> None:
+        self._cache = cache
+        self.used: set[bytes] = set()
+        """The keys of the batches so far."""
         self.place = {agent: at for at, agent in enumerate(agents)}
         self.group: Indexes = np.array([GROUND if agent in anchors else at + 1 for at, agent in enumerate(agents)])
         self.elo: Floats = np.array([anchors.get(agent, 0.0) for agent in agents], dtype=np.float64)
@@ -83,62 +136,61 @@ class _Scale:
         (covariance, row), (other, column) = (self._joint.get(at, (None, 0)) for at in (first, second))
         if covariance is None or covariance is not other:
             return float(self._measured[first] + self._measured[second]) if first != second else 0.0
-        return max(0.0, float(covariance[row, row] + covariance[column, column] - 2 * covariance[row, column]))
+        variance = float(covariance[row, row] + covariance[column, column] - 2 * covariance[row, column])
+        return max(0.0, variance * ELO_PER_UNIT**2)
 
-    def fit(self, contests: Sequence[Contest], *, is_measured: bool) -> None:
+    def fit(self, contests: _Table, *, is_measured: bool) -> None:
         for batch in self._batches(contests):
             self._fit_batch(batch, is_measured)
         if is_measured:
             self._measured = np.maximum(self.variance, 0)
 
-    def _batches(self, contests: Sequence[Contest]) -> Iterator[list[Contest]]:
+    def _batches(self, contests: _Table) -> Iterator[_Table]:
         """Yield the contests between groups, in batches of about ``UNKNOWNS_MAX`` groups. Fit each before the next."""
-        batch: list[Contest] = []
-        unknowns: set[int] = set()
-        group, newest = self.group.tolist(), -1
-        for contest in contests:
-            places = [self.place[agent] for agent in contest.agents]
-            if len(unknowns) >= UNKNOWNS_MAX and max(places) > newest:
-                yield batch
-                batch, unknowns, group = [], set(), self.group.tolist()
-            newest = max(places)
-            if len(groups := {group[at] for at in places}) > 1:
-                batch.append(contest)
-                unknowns |= groups
-        if batch:
-            yield batch
+        while len(contests.agents):
+            groups = self.group[contests.agents]
+            is_between = (groups != groups[:, :1]).any(1)
+            if not is_between.any():
+                return
+            contests = contests.rows(is_between)
+            first_rows = np.sort(np.unique(groups[is_between], return_index=True)[1]) // groups.shape[1]
+            # An agent's contests with older ones stay together.
+            newest = contests.agents.max(1)
+            is_taken = newest <= newest[first_rows[UNKNOWNS_MAX - 1] if len(first_rows) >= UNKNOWNS_MAX else -1]
+            yield contests.rows(is_taken)
+            contests = contests.rows(~is_taken)
 
-    def _fit_batch(self, batch: Sequence[Contest], is_measured: bool) -> None:
-        agents, bias, points = self._arrays(batch)
-        groups, seats = np.unique(self.group[agents], return_inverse=True)
-        seats = seats.reshape(agents.shape)
-        roots = _roots(seats, len(groups))
-        contests = Contests(seats, bias, points, np.array([one.dispersion for one in batch]))
-        found = solve(contests, roots == np.arange(len(groups)))
-        covariance = found.covariance * ELO_PER_UNIT**2
-        variance = _variances(covariance, roots, groups[roots] == GROUND)
-        if self.variance.any():
-            variance += _inherited(found, seats, self.variance[agents], groups[seats] == GROUND)
+    def _fit_batch(self, batch: _Table, is_measured: bool) -> None:
+        groups, seats = np.unique(self.group[batch.agents], return_inverse=True)
+        with np.errstate(divide="ignore"):
+            bias = self.elo[batch.agents] / ELO_PER_UNIT + np.log(batch.copies)
+        contests = Contests(seats.reshape(bias.shape), bias, batch.points, batch.dispersion)
+        known = self.variance[batch.agents]
+        inputs = np.array((is_measured, *bias.shape)), groups, seats, bias, batch.points, batch.dispersion, known
+        key = hashlib.sha256(b"".join(each.tobytes() for each in inputs)).digest()
+        if key not in self._cache:
+            self._cache[key] = _fitted(contests, groups, known, is_measured)
+        self.used.add(key)
+        found = self._cache[key]
         moved = np.flatnonzero(np.isin(self.group, groups))
         unknown = np.searchsorted(groups, self.group[moved])
-        if is_measured:
+        if found.covariance is not None:
             for at, index in zip(moved.tolist(), unknown.tolist(), strict=True):
-                self._joint.setdefault(at, (covariance, index))
-        self.elo[moved] += found.strengths[unknown] * ELO_PER_UNIT
-        self.variance[moved] += variance[unknown]
-        self.group[moved] = groups[roots][unknown]
+                if at not in self._joint:
+                    self._joint[at] = found.covariance, index
+        self.elo[moved] += found.elo[unknown]
+        self.variance[moved] += found.variance[unknown]
+        self.group[moved] = groups[found.roots][unknown]
 
-    def _arrays(self, batch: Sequence[Contest]) -> tuple[Indexes, Floats, Floats]:
-        """Return the agent, the known strength and the points of each seat. An empty seat repeats the first agent."""
-        width = max(len(one.agents) for one in batch)
-        agents, copies, points = (np.zeros((len(batch), width), kind) for kind in (np.intp, float, float))
-        for row, one in enumerate(batch):
-            taken = len(one.agents)
-            agents[row] = [self.place[agent] for agent in one.agents + one.agents[:1] * (width - taken)]
-            copies[row, :taken] = [1] * (taken - 1) + [one.copies]
-            points[row, :taken] = one.points
-        with np.errstate(divide="ignore"):
-            return agents, self.elo[agents] / ELO_PER_UNIT + np.log(copies), points
+
+def _fitted(contests: Contests, groups: Indexes, known: Floats, is_measured: bool) -> Fitted:
+    """Fit one batch. ``known`` is the variance that each seat's agent has from earlier batches."""
+    roots = _roots(contests.seats, len(groups))
+    found = solve(contests, roots == np.arange(len(groups)))
+    variance = _variances(found.covariance, roots, groups[roots] == GROUND) * ELO_PER_UNIT**2
+    if known.any():
+        variance += _inherited(found, contests.seats, known, groups[contests.seats] == GROUND)
+    return Fitted(found.strengths * ELO_PER_UNIT, variance, found.covariance if is_measured else None, roots)
 
 
 def _roots(seats: Indexes, size: int) -> Indexes:
@@ -174,4 +226,4 @@ def _inherited(found: Solution, seats: Indexes, variance: Floats, is_ground: NDA
     size, weight = len(found.strengths), np.einsum("cii->ci", found.information)
     pull = -sum_by(seats, np.einsum("cij,cj->ci", found.information, variance * is_ground), size)
     own = sum_by(seats, weight * variance * ~is_ground, size) / sum_by(seats, weight, size)
-    return found.inverse @ pull + own
+    return found.factored.solve(pull) + own

@@ -16,8 +16,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-Floats = NDArray[np.float64]
-Indexes = NDArray[np.intp]
+from ringraft.training.ratings.elimination import Factored, Floats, Indexes, sparse_product
 
 ITERATIONS_MAX: Final = 60
 """About ten are typical."""
@@ -48,8 +47,8 @@ class Contests:
 class Solution:
     strengths: Floats
     covariance: Floats
-    inverse: Floats
-    """The inverse of the Fisher information. Without draws it is the covariance."""
+    factored: Factored
+    """The Fisher information. Without draws its inverse is the covariance."""
     information: Floats
     """Each contest's Fisher information, as a matrix over its seats."""
 
@@ -57,26 +56,28 @@ class Solution:
 def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     """Fit the strengths by Newton's method. The ``fixed`` ones are 0, and each connected group needs one."""
     seats = contests.seats
-    strengths, virtual = _first_guess(contests, fixed), np.zeros(seats.shape)
+    # One matrix serves all steps, because mapping new memory takes longer than the elimination.
+    matrix = np.empty((len(fixed), len(fixed)))
+    strengths, virtual = _first_guess(contests, fixed, matrix), np.zeros(seats.shape)
     is_taken = np.isfinite(contests.bias)
     floor = INFORMATION_MIN * contests.points.max() * (is_taken[:, :, None] & is_taken[:, None, :])
     for iteration in range(ITERATIONS_MAX):
         chances = _chances(contests, strengths)
         games = (contests.points + virtual).sum(1, keepdims=True)
         information = _information(chances, games, floor)
-        inverse = _inverse(_matrix(seats, information, len(fixed)), fixed)
-        virtual = _virtual_points(inverse[seats[:, :, None], seats[:, None, :]], chances, games)
-        step = _damped(contests, contests.points + virtual, strengths, inverse)
+        factored = Factored(_fill(matrix, seats, information), fixed)
+        virtual = _virtual_points(factored.inverse_among(seats), chances, games)
+        step = _damped(contests, contests.points + virtual, strengths, factored)
         strengths = strengths + step
         # The first iteration's information lacks the virtual games.
         if iteration and np.abs(step).max() < CONVERGED:
             break
-    covariance = inverse
+    covariance = factored.inverse()
     if (contests.dispersion < 1).any():
         # The sandwich estimator, because a draw varies less than the half win and half loss that it counts as.
-        scatter = _matrix(seats, information * contests.dispersion[:, None, None], len(fixed))
-        covariance = inverse @ scatter @ inverse
-    return Solution(strengths, covariance, inverse, information)
+        scatter = _fill(matrix, seats, information * contests.dispersion[:, None, None])
+        covariance = factored.solve(sparse_product(scatter, covariance))
+    return Solution(strengths, covariance, factored, information)
 
 
 def sum_by(seats: Indexes, values: Floats, size: int) -> Floats:
@@ -84,7 +85,7 @@ def sum_by(seats: Indexes, values: Floats, size: int) -> Floats:
     return np.asarray(np.bincount(seats.ravel(), values.ravel(), size), dtype=np.float64)
 
 
-def _first_guess(contests: Contests, fixed: NDArray[np.bool_]) -> Floats:
+def _first_guess(contests: Contests, fixed: NDArray[np.bool_], matrix: Floats) -> Floats:
     """Fit the observed log-odds by least squares. From zero, a long chain would need hundreds of steps."""
     is_taken = np.isfinite(contests.bias)
     points = contests.points + is_taken * 0.5
@@ -93,7 +94,7 @@ def _first_guess(contests: Contests, fixed: NDArray[np.bool_]) -> Floats:
     information = _information(points / games, games * np.where(is_one_sided, ONE_SIDED_WEIGHT, 1))
     observed = np.log(np.where(is_taken, points, 1)) - np.where(is_taken, contests.bias, 0)
     pull = sum_by(contests.seats, np.einsum("cij,cj->ci", information, observed), len(fixed))
-    return _inverse(_matrix(contests.seats, information, len(fixed)), fixed) @ pull
+    return Factored(_fill(matrix, contests.seats, information), fixed).solve(pull)
 
 
 def _chances(contests: Contests, strengths: Floats) -> Floats:
@@ -112,17 +113,11 @@ def _information(chances: Floats, games: Floats, floor: Floats | float = 0.0) ->
     return found
 
 
-def _matrix(seats: Indexes, information: Floats, size: int) -> Floats:
-    return sum_by(seats[:, :, None] * size + seats[:, None, :], information, size * size).reshape(size, size)
-
-
-def _inverse(matrix: Floats, fixed: NDArray[np.bool_]) -> Floats:
-    """Invert the part of the free strengths. The rows and columns of the fixed ones are 0."""
-    matrix[fixed], matrix[:, fixed] = 0, 0
-    matrix[fixed, fixed] = 1
-    found = np.asarray(np.linalg.inv(matrix), dtype=np.float64)
-    found[fixed, fixed] = 0
-    return found
+def _fill(matrix: Floats, seats: Indexes, information: Floats) -> Floats:
+    """Overwrite ``matrix`` with the sum of the contests' information, and return it."""
+    matrix.fill(0)
+    np.add.at(matrix.ravel(), (seats[:, :, None] * len(matrix) + seats[:, None, :]).ravel(), information.ravel())
+    return matrix
 
 
 def _virtual_points(covariance: Floats, chances: Floats, games: Floats) -> Floats:
@@ -134,7 +129,7 @@ def _virtual_points(covariance: Floats, chances: Floats, games: Floats) -> Float
     return points
 
 
-def _damped(contests: Contests, points: Floats, strengths: Floats, inverse: Floats) -> Floats:
+def _damped(contests: Contests, points: Floats, strengths: Floats, factored: Factored) -> Floats:
     """Return the Newton step, shortened until it does not pass the maximum by much."""
     games, is_taken = points.sum(1, keepdims=True), np.isfinite(contests.bias)
 
@@ -146,7 +141,7 @@ def _damped(contests: Contests, points: Floats, strengths: Floats, inverse: Floa
         return found
 
     slope = gradient(strengths)
-    step = inverse @ slope
+    step = factored.solve(slope)
     allowed = STEP_MAX + spread(strengths[contests.seats] + contests.bias) / 2
     step /= max(1.0, (spread(step[contests.seats]) / allowed).max())
     for _ in range(HALVINGS_MAX):

@@ -34,6 +34,8 @@ class Pool:
         """Each agent's wins, draws and losses."""
         self._arrivals: dict[str, tuple[int, bool]] = {}
         self._matches: dict[tuple[str, str, bool], Tally] = defaultdict(Tally)
+        self._contests: dict[tuple[str, str, bool], Contest] = {}
+        """The contest of each match, unless it has got games since."""
         self._places: dict[tuple[str, ...], list[float]] = {}
         self.add(results)
 
@@ -59,6 +61,7 @@ class Pool:
         if result.players == 2 and second < first:
             first, second, tally = second, first, tally.reversed()
         self._matches[first, second, result.is_gate] += tally
+        self._contests.pop((first, second, result.is_gate), None)
 
     def _add_ranking(self, points: dict[str, float]) -> None:
         """Split a ranking as the Plackett-Luce model does: into a contest for each place, among those still left.
@@ -82,14 +85,19 @@ class Pool:
         return {agent: at for (at, _), agent in sorted((at, agent) for agent, at in self._arrivals.items())}
 
     def contests(self) -> Iterator[Contest]:
-        for (first, second, gate), tally in self._matches.items():
-            players = int(self.config[-2])
-            games = tally.games * tally.weight
-            score = tally.score_among(players)
-            # A virtual win and a virtual loss keep the variance of a match of draws above zero.
-            mean = (games * score + 1) / (games + 2)
-            square = (tally.weight * (tally.wins + tally.draws / players**2) + 1) / (games + 2)
-            dispersion = (square - mean**2) / (mean * (1 - mean)) if tally.draws else 1.0
-            yield Contest((first, second), (games * score, games * (1 - score)), gate, players - 1, dispersion)
+        for match, tally in self._matches.items():
+            if (contest := self._contests.get(match)) is None:
+                contest = self._contests[match] = self._contest(*match, tally)
+            yield contest
         for agents, points in self._places.items():
             yield Contest(agents, tuple(points))
+
+    def _contest(self, first: str, second: str, gate: bool, tally: Tally) -> Contest:
+        players = int(self.config[-2])
+        games = tally.games * tally.weight
+        score = tally.score_among(players)
+        # A virtual win and a virtual loss keep the variance of a match of draws above zero.
+        mean = (games * score + 1) / (games + 2)
+        square = (tally.weight * (tally.wins + tally.draws / players**2) + 1) / (games + 2)
+        dispersion = (square - mean**2) / (mean * (1 - mean)) if tally.draws else 1.0
+        return Contest((first, second), (games * score, games * (1 - score)), gate, players - 1, dispersion)

@@ -260,12 +260,12 @@ async def test_ratings_are_cached_even_if_the_request_timed_out(
 ) -> None:
     begun, release, computed = threading.Event(), threading.Event(), 0
 
-    def slow(pool: Any, anchors: Any) -> Any:
+    def slow(known: Any) -> Any:
         nonlocal computed
         computed += 1
         begun.set()
         assert release.wait(10)
-        return rate_pool(pool, anchors)
+        return rate_pool(known.pool, known.anchors)
 
     monkeypatch.setattr(results_module, "_rate", slow)
     async with ApiClient(cluster.nodes["n1"]) as api:

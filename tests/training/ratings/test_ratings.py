@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.training.ratings import fit
-from ringraft.training.ratings.fit import rate
+from ringraft.training.ratings import elimination, fit
+from ringraft.training.ratings.fit import rate, rate_pool
+from ringraft.training.ratings.pool import Pool
 from tests.breadth import by_tier
 from tests.training.ratings.simulated import chain, gated_run, match, played, ranking
 
@@ -54,7 +55,9 @@ def independent_fit(known, names, *, firth):
 
 
 @pytest.mark.parametrize(("firth", "tolerance"), [(True, 0.1), (False, 5)])
-def test_the_fit_and_its_covariance_agree_with_an_independent_one(firth, tolerance):
+def test_the_fit_and_its_covariance_agree_with_an_independent_one(firth, tolerance, monkeypatch):
+    monkeypatch.setattr(elimination, "BLOCK_ROWS", 2)
+    monkeypatch.setattr(elimination, "DENSE_SHARE", 1)
     rng = random.Random(1)
     truth = {"random": 400} | {f"g{number}": 500 + 40 * number for number in range(12)}
     names = list(truth)
@@ -171,3 +174,20 @@ def test_more_agents_than_one_fit_takes_are_rated_in_parts(monkeypatch):
         assert (parts.of(row.model).elo, parts.of(row.model).error) == pytest.approx((row.elo, row.error), abs=0.02)
     assert parts.difference("g49", "g0").high >= whole.difference("g49", "g0").high
     assert parts.difference("g48", "g47") == whole.difference("g48", "g47")
+
+
+def test_new_results_fit_only_their_batches_again_and_give_the_ratings_of_a_fresh_fit(monkeypatch):
+    monkeypatch.setattr(fit, "UNKNOWNS_MAX", 8)
+    known, _, bests = gated_run(random.Random(4), [30] * 60)
+    pool, cache = Pool(known), {}
+    rate_pool(pool, cache=cache)
+    changed = []
+    for new in (match("new", bests[-1], 9, 5, 2), match("g0", "random", 3, 9), match("newer", "new", 5, 9, gate=True)):
+        before = dict(cache)
+        known.append(new)
+        pool.add([new])
+        found, fresh = rate_pool(pool, cache=cache), rate_pool(Pool(known), cache=(kept := {}))
+        assert found.rows == fresh.rows and found.difference("new", "g0") == fresh.difference("new", "g0")
+        assert cache.keys() == kept.keys()
+        changed.append(sum(one is not before.get(key) for key, one in cache.items()))
+    assert changed[0] <= 2 and changed[1] > 6 and changed[2] == 1
