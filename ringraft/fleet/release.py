@@ -18,11 +18,15 @@ from pathlib import Path
 
 from ringraft.base.extras import missing_extra
 from ringraft.fleet.onhost.prefix import VERSION_FILES, command_version_in
+from ringraft.release.archives import content_id
 
 BUILD_S = 300.0
 DOWNLOAD_S = 1800.0
 OUTPUT_CHARS = 2000
 QUIETLY = ("--quiet", "--disable-pip-version-check", "--no-input")
+NOT_RUN = ("/", ".md")
+"""The endings of a wheel's entries that are no part of a release: directories and documents."""
+LOCK_FILES = ("build.txt", "run.txt")
 BUNDLE_BYTES_MAX = 4 * 1024**3
 
 
@@ -64,7 +68,7 @@ class Source:
 async def make_release(source: Source, workspace: Path) -> Release:
     """Build a release under ``workspace``. Raises CannotBuild."""
     locks = source.locks or source.checkout / "requirements"
-    for name in ("build.txt", "run.txt"):
+    for name in LOCK_FILES:
         if not (locks / name).is_file():
             raise CannotBuild(f"{locks / name} is missing; run in a clone of ringraft, or name one with --source")
     bundled = workspace / "bundle"
@@ -76,7 +80,7 @@ async def make_release(source: Source, workspace: Path) -> Release:
     run = (locks / "run.txt").read_text("utf-8").rstrip("\n")
     (bundled / "run.txt").write_text(f"{run}\nringraft=={version} --hash=sha256:{digest}\n", "utf-8")
     (bundled / "build.txt").write_bytes((locks / "build.txt").read_bytes())
-    content = hashlib.sha256((bundled / "run.txt").read_bytes() + (bundled / "build.txt").read_bytes()).hexdigest()
+    release_id = _release_id(wheel, version, locks, bundled)
     if source.wheels is not None:
         _copy_wheels(source.wheels, bundled)
     else:
@@ -85,10 +89,10 @@ async def make_release(source: Source, workspace: Path) -> Release:
             await _download(await _locked_pip(bundled, workspace), locks / "run.txt", bundled)
     if not list(bundled.glob("pip-*.whl")):
         raise CannotBuild(f"there is no wheel of pip in {source.wheels}; add the version that build.txt pins")
-    bundle = workspace / f"{version}-{content[:12]}.tar"
+    bundle = workspace / f"{release_id}.tar"
     await asyncio.to_thread(_pack, bundled, bundle)
     return Release(
-        release_id=bundle.stem,
+        release_id=release_id,
         version=version,
         wheel=wheel.name,
         bundle=bundle,
@@ -96,6 +100,20 @@ async def make_release(source: Source, workspace: Path) -> Release:
         is_online=source.wheels is None and not source.ships_wheels,
         python=this_python() if source.wheels is None and source.ships_wheels else None,
     )
+
+
+def _release_id(wheel: Path, version: str, locks: Path, bundled: Path) -> str:
+    """Return the id under which a voter serves this release to bare machines, if the wheel carries these locks.
+
+    Otherwise, as for wheels before 0.3.0, the package does not say all that is installed, and the bundle's pins do.
+    """
+    with zipfile.ZipFile(wheel) as archive:
+        names = [name for name in archive.namelist() if name.startswith("ringraft/") and not name.endswith(NOT_RUN)]
+        files = {name.removeprefix("ringraft/"): archive.read(name) for name in names}
+    if all(files.get(f"requirements/{name}") == (locks / name).read_bytes() for name in LOCK_FILES):
+        return content_id(version, files)
+    pins = (bundled / "run.txt").read_bytes() + (bundled / "build.txt").read_bytes()
+    return f"{version}-{hashlib.sha256(pins).hexdigest()[:12]}"
 
 
 def this_python() -> str:

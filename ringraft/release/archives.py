@@ -107,6 +107,14 @@ def installer() -> bytes:
     return result.getvalue()
 
 
+def content_id(version: str, files: Mapping[str, bytes]) -> str:
+    """Return the id of the release whose package has these files, by their paths inside it."""
+    digest = hashlib.sha256()
+    for name, content in sorted(files.items()):
+        digest.update(name.encode() + b"\0" + hashlib.sha256(content).digest())
+    return f"{version}-{digest.hexdigest()[:12]}"
+
+
 def describe() -> Release:
     """Pack the package, and find the distributions that it needs. Raises CannotPack, OSError."""
     paths = _matching(PACKAGE_FILES)
@@ -115,14 +123,12 @@ def describe() -> Release:
             paths[name] = path
     if "__init__.py" not in paths or f'"{__version__}"' not in paths["__init__.py"].read_text("utf-8"):
         raise CannotPack(f"this voter runs {__version__}, but its files have been replaced; restart it")
-    digest, package = hashlib.sha256(), io.BytesIO()
-    for name, path in sorted(paths.items()):
-        digest.update(name.encode() + b"\0" + hashlib.sha256(path.read_bytes()).digest())
+    package = io.BytesIO()
     _pack({f"ringraft/{name}": path for name, path in paths.items()}, package, threading.Event())
     extras = [needed for needed in map(requirements, WORKER_EXTRAS) if all(map(_installed, needed))]
     dependencies = _closure([*requirements(None), *(one for needed in extras for one in needed)])
     pip = _closure(["pip"])
-    release_id = f"{__version__}-{digest.hexdigest()[:12]}"
+    release_id = content_id(__version__, {name: path.read_bytes() for name, path in paths.items()})
     return Release(
         release_id, package.getvalue(), _named("dependencies", dependencies), _named("pip", pip) if pip else None
     )

@@ -19,6 +19,7 @@ import ringraft
 from ringraft.fleet.onhost.packages import pip_fault
 from ringraft.fleet.release import CannotBuild, Release, Source, make_release
 from ringraft.fleet.ssh import program
+from ringraft.release import archives
 from tests.fleet.machines import ROOT, make_locks, make_wheel
 
 
@@ -50,6 +51,15 @@ def test_a_release_is_named_by_its_content(tmp_path: Path) -> None:
         last = run.read().decode().splitlines()[-1]
     assert {"run.txt", "build.txt", one.name} <= set(names)
     assert last == f"ringraft==7.0.0 --hash=sha256:{hashlib.sha256(one.read_bytes()).hexdigest()}"
+
+
+def test_a_release_has_the_id_that_its_voters_serve_unless_it_has_other_locks(tmp_path: Path) -> None:
+    _, wheels = make_locks(tmp_path)
+    own = make(Source(ROOT, wheels=wheels), tmp_path)
+    assert own.release_id == archives.describe().release_id
+    other = release_of(tmp_path, tmp_path / "dist" / own.wheel, "other")
+    pins = b"".join((tmp_path / "other" / "bundle" / name).read_bytes() for name in ("run.txt", "build.txt"))
+    assert other.release_id == f"{own.version}-{hashlib.sha256(pins).hexdigest()[:12]}", "as in deployed prefixes"
 
 
 def test_a_release_is_built_from_the_given_commit(tmp_path: Path) -> None:
