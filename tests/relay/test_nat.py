@@ -70,10 +70,8 @@ class NatNetwork:
         self.token = secrets.token_hex(32)
 
     def make(self) -> None:
-        for name in (*VOTERS, "router", "w1", "client", "switch"):
-            self.hosts[name] = Namespace()
-            self._stack.callback(self.hosts[name].close)
-            self.hosts[name].ip(["link set lo up"])
+        for name in (*VOTERS, "router", "client", "switch"):
+            self._add(name)
         switch, router = self.hosts["switch"], self.hosts["router"]
         switch.ip(["link add br0 type bridge", "link set br0 up"])
         outside = {**VOTERS, "router": ROUTER, "client": f"{SWITCH}.250"}
@@ -85,16 +83,24 @@ class NatNetwork:
                 f"link set {device} up",
             ])  # fmt: skip
             switch.ip([f"link set port{number} up master br0"])
-        router.ip([
-            f"link add in type veth peer name eth0 netns {self.hosts['w1'].path}",
-            f"addr add {INSIDE}.1/24 dev in",
-            "link set in up",
-        ])  # fmt: skip
-        self.hosts["w1"].ip([
-            f"addr add {INSIDE}.2/24 dev eth0", "link set eth0 up", f"route add default via {INSIDE}.1",
-        ])  # fmt: skip
+        router.ip(["link add in type bridge", f"addr add {INSIDE}.1/24 dev in", "link set in up"])
+        self.add_inside("w1", 2)
         router.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
         router.run("nft", "-f", "-", given=NAT)
+
+    def add_inside(self, name: str, number: int) -> None:
+        """Add a host behind the router, whose address ends in ``number``."""
+        host = self._add(name)
+        self.hosts["router"].ip([
+            f"link add in{number} type veth peer name eth0 netns {host.path}", f"link set in{number} up master in",
+        ])  # fmt: skip
+        host.ip([f"addr add {INSIDE}.{number}/24 dev eth0", "link set eth0 up", f"route add default via {INSIDE}.1"])
+
+    def _add(self, name: str) -> Namespace:
+        host = self.hosts[name] = Namespace()
+        self._stack.callback(host.close)
+        host.ip(["link set lo up"])
+        return host
 
     async def start(self, *, worker_advertises: str) -> None:
         secret = self.folder / "secret"
