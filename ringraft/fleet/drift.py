@@ -93,7 +93,7 @@ def changed_settings(name: str, before: Mapping[str, str], after: Mapping[str, s
 
 
 def restart_notice(changes: Sequence[str]) -> str:
-    return f"needs a restart to apply {', '.join(changes)}; ringraft fleet update does it"
+    return f"needs a restart to apply {', '.join(changes)}; ringraft fleet update --settings-only does it"
 
 
 def _values_for(name: str, files: Mapping[str, str]) -> dict[str, Any]:

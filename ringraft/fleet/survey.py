@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from ringraft.fleet.certificates import days_left, serves_expired
+from ringraft.fleet.certificates import CA_FILE, NODE_FILE, days_left, serves_expired
 from ringraft.fleet.drift import SECRET, restart_notice, unapplied
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
+from ringraft.fleet.onhost.prefix import UNIT_FILE
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, read_view
 from ringraft.settings.limits import LIMIT_OF
@@ -21,6 +23,9 @@ ASK_S = 10.0
 TOKENS_PAGE = 1000
 DISK_FULL_PERCENT = 90.0
 DISK_HIGH_PERCENT = 80.0
+RENEWS = "ringraft fleet deploy renews it"
+ROUTINE_FILES = frozenset({CA_FILE, NODE_FILE, UNIT_FILE.name})
+"""A deployment may replace these files although the host list has not changed."""
 ADVICE_BY_KIND: Mapping[str, str] = {
     Kind.DISK_FULL: "DISK FULL",
     Kind.HOST_KEY: "CHECK KEY",
@@ -35,19 +40,36 @@ async def survey(pool: HostPool, cluster: Cluster, hosts: Sequence[Host]) -> lis
     async def query(host: Host) -> Result:
         probed = await probe(pool, host)
         facts = {**probed, "needs_restart_for": await unapplied(pool, host, cluster, probed)}
-        return Result(host.name, _explanation(facts), facts=facts)
+        detail = f"its certificate has expired; {RENEWS}" if _has_expired(facts) else ""
+        return Result(host.name, detail, facts=facts)
 
     found = await pool.each(hosts, query)
     usual = most_common_release(result.facts.get("current") for result in found)
     return [replace(result, facts={**result.facts, "advice": advice(result, usual)}) for result in found]
 
 
-def _explanation(facts: Mapping[str, Any]) -> str:
-    left = facts["certificate_days_left"]
-    if serves_expired(facts) or (left is not None and left < WARN_DAYS):
-        when = "has expired" if left is None or not 0 < left < WARN_DAYS else f"expires in {left:.0f} days"
-        return f"its certificate {when}; ringraft fleet deploy renews it"
-    return restart_notice(facts["needs_restart_for"]) if facts["needs_restart_for"] else ""
+def _has_expired(facts: Mapping[str, Any]) -> bool:
+    left = facts.get("certificate_days_left")
+    return serves_expired(facts) or (left is not None and left <= 0)
+
+
+def reminders(found: Sequence[Result]) -> list[str]:
+    """Return a message for each thing that is due on hosts that may be healthy now: a renewal, or a restart."""
+    hosts: dict[str, list[str]] = {}
+    for result in found:
+        left = result.facts.get("certificate_days_left")
+        if left is not None and left < WARN_DAYS and not _has_expired(result.facts):
+            when = "a day" if left <= 1 else f"{math.ceil(left)} days"
+            hosts.setdefault(f"the certificate expires within {when}; {RENEWS}", []).append(result.name)
+        if changes := result.facts.get("needs_restart_for"):
+            hosts.setdefault(f"the node {restart_notice(changes)}", []).append(result.name)
+    return [f"on {', '.join(names)}, {message}" for message, names in hosts.items()]
+
+
+def unapplied_settings(found: Sequence[Result]) -> list[str]:
+    """Return a message if nodes run with other settings or credentials than the host list gives them."""
+    stale = [result.name for result in found if set(result.facts.get("needs_restart_for", ())) - ROUTINE_FILES]
+    return [f"settings have changed since the start of {', '.join(stale)}"] if stale else []
 
 
 async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
@@ -80,16 +102,13 @@ def advice(result: Result, usual: str | None) -> str:
         return "DISK FULL"
     if facts["current"] is None:
         return "DEPLOY"
-    left = facts.get("certificate_days_left")
-    if serves_expired(facts) or (left is not None and left <= 0):
+    if _has_expired(facts):
         return "RENEW"
     if facts["pid"] is None:
         return "START"
     if not is_healthy(facts):
         return "RESTART" if not (facts["health"] or {}).get("status") else "LOOK"
-    if left is not None and left < WARN_DAYS:
-        return "RENEW"
-    if facts["current"] != usual or facts.get("needs_restart_for"):
+    if facts["current"] != usual:
         return "UPDATE"
     return "HIGH DISK" if facts["disk_percent"] > DISK_HIGH_PERCENT else "OK"
 
@@ -136,7 +155,7 @@ async def unapplied_limits(pool: HostPool, cluster: Cluster) -> list[str]:
             command = commands.get(key, "config set {key}={value}").format(key=key, value=value)
             found.append(
                 f"{key} is {value} in the host list, but {row['value']} in the cluster, and no restart changes that; "
-                f"run: ringraft {command}"
+                f"correct the host list, or run: ringraft {command}"
             )
     return found
 

@@ -133,17 +133,21 @@ def test_changed_settings_and_expired_certificates_are_named_and_put_right(start
     before = machines.pids()
     machines.write_hosts(["n1"], {"worker": {"allow_code": True}, "queue": {"items_max": 5000}}, w1=AS_NOBODY)
     expected = {"n1": ["node.roles"], "w1": ["worker.user"]}
-    for command in (["check"], ["deploy", *release], ["check"], ["update", "--dry-run", *release]):
+    assert "on w1, the node needs a restart to apply worker.user" in succeeds(machines.fleet("status")).stderr
+    for command in (["check"], ["deploy", *release], ["check"], ["update", "--dry-run", "--settings-only"]):
         done = machines.fleet(*command, "--json")
         assert {name: host["needs_restart_for"] for name, host in outcome(done).items()} == expected, done
         assert done.returncode == (command == ["check"])
         assert "ringraft config set queue.items_max=5000" in done.stdout
         assert "shipped code" not in done.stderr
     assert machines.pids() == before
-    succeeds(machines.fleet("update", *release))
+    installed = machines.running("n1")
+    succeeds(machines.fleet("update", "--settings-only"))
     assert not set(machines.pids().values()) & set(before.values())
+    assert {machines.running(name) for name in machines.names} == {installed}
+    assert "except in cluster-wide settings" in succeeds(machines.fleet("check")).stdout
     succeeds(machines.ringraft("config", "set", "queue.items_max=5000"))
-    succeeds(machines.fleet("check"))
+    assert "WARNING" not in succeeds(machines.fleet("check")).stderr
     assert_job_runs_without_secrets(machines)
 
     before = machines.pids()
@@ -155,9 +159,16 @@ def test_changed_settings_and_expired_certificates_are_named_and_put_right(start
 
     tls = machines.directory / "tls"
     signer = Authority(KeyPair((tls / "ca.pem").read_bytes(), (tls / "ca.key").read_bytes()))
-    brief = signer.issue("n1", [machines.address("n1")], is_voter=True, days=15 / 86_400)
-    (tls / "n1.pem").write_bytes(brief.certificate)
-    (machines.disk("n1") / "etc" / "node.pem").write_bytes(brief.certificate + brief.key)
+
+    def certify(days):
+        made = signer.issue("n1", [machines.address("n1")], is_voter=True, days=days)
+        (tls / "n1.pem").write_bytes(made.certificate)
+        (machines.disk("n1") / "etc" / "node.pem").write_bytes(made.certificate + made.key)
+
+    certify(28.5)
+    for command in ("status", "check"):
+        assert "on n1, the certificate expires within 29 days" in succeeds(machines.fleet(command)).stderr
+    certify(15 / 86_400)
     eventually(lambda: "has expired" in machines.ringraft("status", "--timeout", "2").stderr, 90)
     for command in ("status", "doctor"):
         said = machines.ringraft(command, "--timeout", "2")
@@ -191,6 +202,8 @@ def test_a_cluster_of_0_2_0_is_updated_under_writes_and_the_last_step_is_announc
     common += ["--python", machines.python, "--user", "root"]
     old_deploy = ["env", f"PYTHONPATH={tree}", sys.executable, "-m", "ringraft", "fleet", "deploy", *common, *old]
     succeeds(machines.as_operator(*old_deploy, "--secret-file", "secret"))
+    for command in ("status", "check"):
+        assert "restart" not in succeeds(machines.fleet(command)).stderr
     assert "Saved the context" in succeeds(machines.fleet("deploy", *old)).stdout
 
     def get(path):

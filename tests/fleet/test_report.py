@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from ringraft.cli.fleet.commands import fleet
 from ringraft.cli.fleet.report import SURVEY, print_results, survey_row
 from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
-from ringraft.fleet.survey import advice, differences, most_common_release
+from ringraft.fleet.survey import advice, differences, most_common_release, reminders, unapplied_settings
 from ringraft.settings.tree import NodeEntry
 from tests.node.processes import free_ports
 
@@ -42,11 +43,10 @@ def facts(**more: Any) -> dict[str, Any]:
         ({"health": {"status": 503, "body": {"status": "unavailable"}}}, "LOOK"),
         ({"health": {"status": 200, "body": {"has_quorum": False}}}, "LOOK"),
         ({"current": "0.9-z"}, "UPDATE"),
-        ({"needs_restart_for": ["worker.slots"]}, "UPDATE"),
+        ({"needs_restart_for": ["worker.slots"]}, "OK"),
         ({"health": {"status": 0, "detail": "certificate verify failed: certificate has expired"}}, "RENEW"),
         ({"pid": None, "certificate_days_left": -1.0}, "RENEW"),
-        ({"certificate_days_left": 20.0}, "RENEW"),
-        ({"certificate_days_left": 40.0}, "OK"),
+        ({"certificate_days_left": 20.0}, "OK"),
         ({"disk_percent": 85.0}, "HIGH DISK"),
         ({"disk_percent": 95.0}, "DISK FULL"),
         ({"disk_percent": 95.0, "pid": None}, "DISK FULL"),
@@ -61,6 +61,25 @@ def test_the_most_urgent_advice_is_given(changed: dict[str, Any], expected: str)
 )
 def test_advice_for_a_host_whose_probe_failed(kind: str, expected: str) -> None:
     assert advice(Result("n1", "why", kind), "1.0-a") == expected
+
+
+def test_what_is_due_on_healthy_hosts_is_a_reminder_and_only_changed_settings_are_a_difference() -> None:
+    due = {
+        "n1": facts(certificate_days_left=28.5),
+        "n2": facts(certificate_days_left=40.0, needs_restart_for=["node.pem", "ringraft-node.service"]),
+        "n3": facts(certificate_days_left=-1.0),
+        "w1": facts(needs_restart_for=["worker.slots"]),
+        "w2": facts(needs_restart_for=["worker.slots"]),
+    }
+    found = [*(Result(name, "", facts=one) for name, one in due.items()), Result("w3", "why", "timeout")]
+    how = "ringraft fleet update --settings-only does it"
+    assert reminders(found) == [
+        "on n1, the certificate expires within 29 days; ringraft fleet deploy renews it",
+        f"on n2, the node needs a restart to apply node.pem, ringraft-node.service; {how}",
+        f"on w1, w2, the node needs a restart to apply worker.slots; {how}",
+    ]
+    assert unapplied_settings(found) == ["settings have changed since the start of w1, w2"]
+    assert unapplied_settings(found[:3]) == []
 
 
 def test_the_reference_release_is_the_one_that_most_hosts_run() -> None:
@@ -161,3 +180,5 @@ def test_legacy_options_are_accepted_or_refused_with_a_reason(tmp_path: Path) ->
     refused = run_fleet("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
     assert (refused.returncode, "key_file in the hosts file" in refused.stderr) == (2, True), refused
     assert "every update keeps the quorum" in refused.stderr
+    both = CliRunner().invoke(fleet, ["update", "--settings-only", "--commit", "main", *common])
+    assert (both.exit_code, "remove it, or --commit" in both.output) == (2, True), both.output

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import ringraft
-from tests.docs.pages import listed
+from tests.docs.pages import code, commands, listed
 from tests.fleet.machines import ROOT, Machines, make_wheel, missing
 from tests.fleet.releases import BROKEN, outcome, prepare, release_options, succeeds, writing
 
@@ -244,12 +244,16 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
         "ringraft status": "leader n",
         "ringraft fleet rotate-secret": "3 of 3 succeeded",
         "ringraft fleet update": "3 of 3 succeeded",
+        "ringraft fleet update --settings-only": "3 of 3 succeeded",
         "ringraft fleet rollback": "3 of 3 succeeded",
         "ringraft fleet start --restart": "3 of 3 succeeded",
         "ringraft fleet unit": "ExecStart=/opt/ringraft/current/venv/bin/python",
         "ringraft fleet local": "Leader: n",
     }
-    lines = listed("docs/fleet.md")
+    # The last block changes a voter's /etc, which these machines share with this one. test_systemd.py runs it.
+    *blocks, on_voters = code("docs/fleet.md", "bash")
+    lines = [line for block in blocks for line in commands(block)]
+    assert "login.example" in on_voters and not [line for line in lines if " /etc" in line]
     assert set(expected) <= set(lines)
     for line in lines:
         completed = run_documented(checkout, line)

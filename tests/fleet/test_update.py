@@ -15,7 +15,7 @@ from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rotation import remaining_steps, rotate
-from ringraft.fleet.update import UpdateOptions
+from ringraft.fleet.update import Goal, UpdateOptions
 from ringraft.fleet.way_back import version_step
 from tests.fleet.fake_hosts import NEW, OLD, FakeFleet, FakeRemote
 
@@ -287,9 +287,20 @@ async def test_a_written_setting_is_named_by_deploy_and_applied_by_update(fleet:
     async with fleet.pool() as pool:
         results = await deploy(pool, fleet.hosts, Deployment(Cluster(fleet.hosts, {}, ()), fleet.release, None, 1.0))
     stale = {result.name: result.detail for result in results if result.facts["needs_restart_for"]}
-    assert stale == {"w2": "needs a restart to apply worker.slots; ringraft fleet update does it"}
+    assert stale == {"w2": "needs a restart to apply worker.slots; ringraft fleet update --settings-only does it"}
     assert (await fleet.update())["w2"].detail == f"runs {NEW}, restarted to apply worker.slots"
     assert fleet.restarts == ["w2"]
+
+
+async def test_settings_alone_are_applied_without_a_release(fleet: FakeFleet) -> None:
+    await fleet.update()
+    fleet.done.clear()
+    fleet.hosts = tuple(
+        dataclasses.replace(host, settings={"worker.slots": 2}) if host.name == "w2" else host for host in fleet.hosts
+    )
+    results = await fleet.update(release=None, goal=Goal.SETTINGS)
+    assert results["w2"].detail == f"runs {NEW}, restarted to apply worker.slots"
+    assert (fleet.restarts, set(fleet.running.values()), fleet.previous["w2"]) == (["w2"], {NEW}, OLD)
 
 
 @pytest.mark.parametrize("cause", ["command version", "settings"])

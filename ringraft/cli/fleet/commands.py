@@ -68,11 +68,11 @@ async def status(shared: FleetOptions, issues_only: bool) -> int:
     Examples:
       ringraft fleet status --hosts hosts.yaml
     """
-    from ringraft.fleet.survey import survey
+    from ringraft.fleet.survey import reminders, survey
 
     async with shared.pool() as pool:
         found = await survey(pool, shared.cluster, shared.hosts)
-    print_survey(needing_attention(found) if issues_only else found, as_json=shared.as_json)
+    print_survey(needing_attention(found) if issues_only else found, as_json=shared.as_json, warnings=reminders(found))
     return ExitCode.OK if all(result.facts.get("advice") == "OK" for result in found) else ExitCode.ERROR
 
 
@@ -88,23 +88,32 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
     Examples:
       ringraft fleet check --hosts hosts.yaml --issues-only
     """
-    from ringraft.fleet.survey import differences, joined_workers, statuses, survey, unapplied_limits
+    from ringraft.fleet.survey import (
+        differences,
+        joined_workers,
+        reminders,
+        statuses,
+        survey,
+        unapplied_limits,
+        unapplied_settings,
+    )
 
     async with shared.pool() as pool:
         found = await survey(pool, shared.cluster, shared.hosts)
         lost = {result.name for result in found if not result.is_ok}
         reports = await statuses(pool, [host for host in shared.hosts if host.name not in lost])
         joined = await joined_workers(pool, [host for host in shared.cluster.voters if host.name not in lost])
-        wrong = [*differences(shared.cluster.hosts, reports, joined), *await unapplied_limits(pool, shared.cluster)]
-    if stale := [result.name for result in found if result.facts.get("needs_restart_for")]:
-        wrong.append(f"settings have changed since the start of {', '.join(stale)}")
+        # Only a warning: the host list has a cluster's first limits, and "config set" is the way to change them.
+        limits = await unapplied_limits(pool, shared.cluster)
+    wrong = [*differences(shared.cluster.hosts, reports, joined), *unapplied_settings(found)]
     leaders = {report["leader_id"] for report in reports.values()} - {None}
     print_survey(
         needing_attention(found) if issues_only else found,
         as_json=shared.as_json,
         differences=wrong,
         leader_id=min(leaders, default=None),
-        warnings=exposure_warnings(shared.cluster),
+        has_other_limits=bool(limits),
+        warnings=[*exposure_warnings(shared.cluster), *limits, *reminders(found)],
     )
     if not leaders:
         return ExitCode.UNHEALTHY

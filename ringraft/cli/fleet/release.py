@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from ringraft.fleet.release import Release
 
 KEY = Path("release.key")
+BUILD_OPTIONS = ("commit", "wheel", "locks", "ship_wheels", "wheels")
 SOURCE = (
     click.option("--source", type=click.Path(path_type=Path), metavar="DIR", default=Path(),
                  help="The checkout to build from. Default: this directory."),
@@ -101,6 +102,13 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
     return ExitCode.OK
 
 
+def release_options_in(given: dict[str, Any]) -> list[str]:
+    """Return the options of ``RELEASE`` that have another value than their default."""
+    names = [name for name in (*BUILD_OPTIONS, "release", "release_key") if given[name]]
+    names += ["source"] if given["source"] != Path() else []
+    return [f"--{name.replace('_', '-')}" for name in names]
+
+
 async def release_of(given: dict[str, Any], workspace: Path) -> Release:
     """Read or build the release that the options describe."""
     from ringraft.fleet.signing import SignatureError, check, read_release
@@ -110,7 +118,7 @@ async def release_of(given: dict[str, Any], workspace: Path) -> Release:
         if key_file is not None:
             raise click.UsageError("--release-key requires --release")
         return await build_release(given, workspace)
-    if any(given[name] for name in ("commit", "wheel", "locks", "ship_wheels", "wheels")):
+    if any(given[name] for name in BUILD_OPTIONS):
         raise click.UsageError("--release cannot be used with options for building a release")
     require_path(file, option="--release", code=ExitCode.ERROR)
     if key_file is not None:

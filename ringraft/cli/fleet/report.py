@@ -21,6 +21,7 @@ def print_survey(
     as_json: bool,
     differences: Sequence[str] | None = None,
     leader_id: str | None = None,
+    has_other_limits: bool = False,
     intent: str | None = None,
     warnings: Sequence[str] = (),
 ) -> None:
@@ -37,11 +38,9 @@ def print_survey(
         if result.detail:
             echo(f"{result.name}: {result.detail}")
     if differences is not None:
-        echo(
-            f"leader {leader_id or 'none'}; the hosts file matches the cluster"
-            if not differences
-            else f"leader {leader_id or 'none'}"
-        )
+        exception = ", except in cluster-wide settings" if has_other_limits else ""
+        verdict = "" if differences else f"; the hosts file matches the cluster{exception}"
+        echo(f"leader {leader_id or 'none'}{verdict}")
         for sentence in differences:
             echo(sentence)
     _print_advice(found, warnings)

@@ -182,11 +182,11 @@ async def cluster_warnings(shared: FleetOptions, pool: HostPool) -> list[str]:
 
 async def dry_run_report(shared: FleetOptions, pool: HostPool, intent: str, warnings: Sequence[str] = ()) -> int:
     """Print what a command would do, and the state of each host. Return 0 if all were reached, else 1."""
-    from ringraft.fleet.survey import survey
+    from ringraft.fleet.survey import reminders, survey
 
     echo_err(intent)
     found = await survey(pool, shared.cluster, shared.hosts)
-    warnings = [*warnings, *await cluster_warnings(shared, pool)]
+    warnings = [*warnings, *await cluster_warnings(shared, pool), *reminders(found)]
     print_survey(found, as_json=shared.as_json, intent=intent, warnings=warnings)
     return ExitCode.OK if all(result.is_ok for result in found) else ExitCode.ERROR
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.cli.fleet.release import RELEASE, release_of
+from ringraft.cli.fleet.release import RELEASE, release_of, release_options_in
 from ringraft.cli.fleet.secret_file import (
     check_secret,
     default_file,
@@ -89,12 +89,13 @@ LEGACY = tuple(
 @click.option(
     "--sync-config/--no-sync-config", "configures", default=True, help="Also update the settings files on the machines."
 )
+@click.option("--settings-only", is_flag=True, help="Apply the hosts file, and keep each machine's release.")
 @YES
 @options(LEGACY, RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def update(
     shared: FleetOptions, dry_run: bool, configures: bool, yes: bool, secret_file: Path | None, health_s: float,
-    tls_directory: Path, insecure_transport: bool,
+    tls_directory: Path, insecure_transport: bool, settings_only: bool,
     **given: Any,
 ) -> int:  # fmt: skip
     """Update all nodes with a rolling restart.
@@ -106,48 +107,56 @@ async def update(
     that is unhealthy on the new release is rolled back. A step that cannot be undone is announced first; at a terminal
     it must be confirmed.
 
+    The release is built from the working tree, unless an option names another. --settings-only builds and copies none.
+
     \b
     Examples:
       ringraft fleet update --hosts hosts.yaml --dry-run
+      ringraft fleet update --hosts hosts.yaml --settings-only
     """
     from ringraft.fleet.deploy import Deployment
     from ringraft.fleet.hosts import names
     from ringraft.fleet.rollout import waves
     from ringraft.fleet.survey import view
-    from ringraft.fleet.update import Update
+    from ringraft.fleet.update import Goal, Update
     from ringraft.fleet.way_back import one_way_steps
 
+    if settings_only and (named := release_options_in(given)):
+        raise click.UsageError(f"--settings-only keeps each machine's release; remove it, or {', '.join(named)}")
     pace, secret = read_pace(given), read_secret(secret_file)
     hosts = [host for host in shared.hosts if not pace.skips(host)]
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
-        release = await release_of(given, Path(workspace))
+        release = None if settings_only else await release_of(given, Path(workspace))
+        release_id = release.release_id if release else None
         signed = certificates(tls_directory, insecure_transport)
         plan = Deployment(shared.cluster, release, secret, health_s, configures, signed)
         async with shared.pool() as pool:
             await check_secret(shared, pool, secret)
             seen = await view(pool, shared.cluster.voters)
-            found = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if pace.restarts else []
+            found = await one_way_steps(pool, hosts, plan.for_scheme(seen.scheme)) if release and pace.restarts else []
             one_way = [f"{ONE_WAY}{step}" for step in found]
             if dry_run:
-                due = await _outdated(shared, pool, hosts, release.release_id)
+                due = await _outdated(shared, pool, hosts, release_id)
                 steps = [names(wave.hosts) for wave in waves(due, seen.leader_id, pace.batch_size)]
-                intent = f"would update to {release.release_id}: {', then '.join(steps) or 'all nodes run it already'}"
+                aim = f"update to {release_id}" if release else "apply the hosts file"
+                intent = f"would {aim}: {', then '.join(steps) or 'all nodes run it already'}"
                 return await dry_run_report(shared, pool, intent, one_way)
             announce(one_way, is_confirmed=yes)
-            results = await Update(pool, shared.hosts, plan, pace, holder()).run()
+            goal = Goal.SETTINGS if settings_only else Goal.RELEASE
+            results = await Update(pool, shared.hosts, plan, pace, holder(), goal).run()
             warnings = await cluster_warnings(shared, pool)
-    return report_results(shared, results, warnings, release=release.release_id, cannot_be_undone=found)
+    return report_results(shared, results, warnings, release=release_id, cannot_be_undone=found)
 
 
-async def _outdated(shared: FleetOptions, pool: HostPool, hosts: Sequence[Host], release_id: str) -> list[Host]:
-    """The hosts that are not known to run this release with the host list's settings."""
+async def _outdated(shared: FleetOptions, pool: HostPool, hosts: Sequence[Host], release_id: str | None) -> list[Host]:
+    """The hosts that are not known to run this release, or with None their own, with the host list's settings."""
     from ringraft.fleet.survey import survey
 
     found = [result.facts for result in await survey(pool, shared.cluster, hosts)]
     return [
         host
         for host, facts in zip(hosts, found, strict=True)
-        if facts.get("pid") is None or facts["current"] != release_id or facts["needs_restart_for"]
+        if facts.get("pid") is None or release_id not in (None, facts["current"]) or facts["needs_restart_for"]
     ]
 
 
