@@ -33,6 +33,8 @@ from ringraft.tls.contexts import Contexts
 
 TLS_SHUTDOWN_S: Final = 1.0
 """The time to wait for the peer's TLS close_notify before closing the connection anyway."""
+HANDSHAKES_MAX: Final = 8
+"""TLS handshakes that begin in one iteration of the event loop. Each takes it about a millisecond, and Raft waits."""
 ACCEPT_PAUSE_S: Final = 1.0
 """The pause after ``accept`` fails, usually at the limit of open files."""
 
@@ -313,7 +315,7 @@ class Listener:
             self._loop.add_reader(self._bound.fileno(), self._accept)
 
     def _accept(self) -> None:
-        for _ in range(self._backlog):
+        for _ in range(HANDSHAKES_MAX if self._contexts else self._backlog):
             try:
                 accepted, (address, *_) = self._bound.accept()
             except (BlockingIOError, ConnectionAbortedError):

@@ -1,15 +1,18 @@
-"""A listener that closes while it accepts a connection, on both event loops."""
+"""A listener that closes while it accepts a connection, and one that many clients reach at once."""
 
 import asyncio
 import socket
+from contextlib import ExitStack
 
 import pytest
 import uvloop
 from aiohttp import web
 
-from ringraft.api.server.connection import ConnectionLimiter, Listener
+from ringraft.api.server.connection import HANDSHAKES_MAX, ConnectionLimiter, Listener
 from ringraft.config import load_settings
+from ringraft.tls.contexts import Contexts, Files
 from tests.api.fake_node import until
+from tests.tls.kit import CertificateDirectory
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -35,3 +38,20 @@ def test_closing_during_an_accept_logs_no_error_and_frees_the_slot(new_loop, ite
     with asyncio.Runner(loop_factory=new_loop) as runner:
         runner.run(scenario())
     assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == []
+
+
+async def test_a_burst_of_tls_handshakes_is_spread_over_iterations_of_the_loop(tmp_path):
+    vault, clients = CertificateDirectory(tmp_path), 3 * HANDSHAKES_MAX
+    vault.issue("n1")
+    contexts = Contexts(Files(*vault.paths("n1"), vault.ca_file, "n1", True, ()))
+    limiter = ConnectionLimiter(load_settings({}, files=()).http, None, connections_max=1000)
+    bound = socket.create_server(("127.0.0.1", 0))
+    listener = Listener(web.Server(None), bound, limiter, contexts, backlog=100)
+    with ExitStack() as stack:
+        for _ in range(clients):
+            stack.enter_context(socket.create_connection(bound.getsockname()))
+        while (before := len(limiter)) < clients:
+            await asyncio.sleep(0)
+            assert len(limiter) - before <= HANDSHAKES_MAX
+    await until(lambda: len(limiter) == 0)
+    listener.close()
