@@ -291,7 +291,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
         return machines.as_operator(sys.executable, "-m", *shlex.split(line))
     if line.startswith("ringraft fleet"):
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]
-        if words[1] in ("deploy", "update", "repair", "build") and "--release" not in words:
+        if words[1] in ("deploy", "update", "repair", "build") and not {"--release", "--settings-only"} & {*words}:
             words += ["--wheels", str(directory / "wheels")]
         if words[1] == "local":  # This command runs on a host, not on the operator's machine.
             program = f"{machines.prefix}/current/venv/bin/python"
