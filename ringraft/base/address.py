@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import socket
 from collections.abc import Iterable
 from typing import Final
 
@@ -32,6 +33,17 @@ def is_loopback(address: str) -> bool:
     """Return True if only this machine can reach ``address`` (host:port)."""
     host = split_address(address)[0].lower()
     return host in LOOPBACK_HOSTS or (host.startswith("127.") and host.replace(".", "").isdecimal())
+
+
+def source_host(host: str, port: int) -> str | None:
+    """Return this machine's IP address on its route to a host, or None. It may block on DNS, and sends nothing else."""
+    try:
+        family, kind, _, _, address = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(address)
+            return str(probe.getsockname()[0])
+    except (OSError, UnicodeError):
+        return None
 
 
 TAILNETS: Final = (ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("fd7a:115c:a1e0::/48"))

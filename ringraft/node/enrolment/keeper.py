@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 import msgspec
 
-from ringraft.base.address import is_loopback, split_address
+from ringraft.base.address import is_loopback, source_host, split_address
 from ringraft.base.datadir import DataDirectory, StartRefused
 from ringraft.base.join_token import JoinToken
 from ringraft.client.tokens import id_of
@@ -180,14 +179,8 @@ class Enrolment:
 
 
 def _own_host(voters: Sequence[str]) -> str:
-    """The local address of the route to a voter. Connecting a datagram socket sends nothing."""
+    """The local address of the route to a voter."""
     for host, port in map(split_address, voters):
-        try:
-            family, kind, _, _, address = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[0]
-            with socket.socket(family, kind) as probe:
-                probe.connect(address)
-                own = str(probe.getsockname()[0])
-        except (OSError, UnicodeError):
-            continue
-        return f"[{own}]" if ":" in own else own
+        if own := source_host(host, port):
+            return f"[{own}]" if ":" in own else own
     return "127.0.0.1"

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import os
+import socket
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import psutil
+
+from ringraft.base.address import source_host
 from ringraft.client import ApiError
 from ringraft.worker.reporting.reports import Cluster
 
@@ -20,6 +25,7 @@ LOOKUP_PAUSE_S: Final = 0.5
 """The pause between address lookups. A new worker may get an item before every voter knows its address."""
 TORCHRUN: Final = ("MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK")
 """``torchrun`` takes the defaults of these options from ``PET_<NAME>``."""
+GLOO_INTERFACE: Final = "GLOO_SOCKET_IFNAME"
 
 
 async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
@@ -41,8 +47,27 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
         variables["MASTER_ADDR"] = host
         if _is_loopback(host) and not all(map(_is_loopback, hosts.values())):
             note(f"MASTER_ADDR is {host}, which other machines cannot reach; set node.advertise on {first}")
+        if GLOO_INTERFACE not in os.environ and (interface := await asyncio.to_thread(gloo_interface, host)):
+            variables[GLOO_INTERFACE] = interface
     torchrun = {f"PET_{name}": variables[name] for name in TORCHRUN if name in variables}
     return variables | torchrun | {"LOCAL_RANK": "0"}
+
+
+def gloo_interface(master: str) -> str | None:
+    """Return the network interface that leads to ``master``, if gloo would otherwise listen on loopback. Blocks.
+
+    Gloo takes the address of the machine's name, which is 127.0.1.1 on Debian and Ubuntu, or else loopback.
+    """
+    if _is_loopback(master):
+        return None
+    interfaces = {one.address: name for name, found in psutil.net_if_addrs().items() for one in found}
+    try:
+        named = [str(found[4][0]) for found in socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError):
+        named = []
+    default = next((host for host in named if host in interfaces or _is_loopback(host)), "localhost")
+    own = source_host(master, PORTS[0]) if _is_loopback(default) else None
+    return None if own is None or _is_loopback(own) else interfaces.get(own)
 
 
 async def _hosts(cluster: Cluster, wanted: str) -> dict[str, str]:
