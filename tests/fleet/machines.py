@@ -66,7 +66,7 @@ class Machines:
 
     def start(self) -> Machines:
         Path("/run/sshd").mkdir(exist_ok=True)
-        self.prefix.mkdir()
+        self.prefix.mkdir(exist_ok=True)
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(self.key))
         run("ip", "netns", "add", f"{self.tag}-op")
         self._inside("op", "ip", "link", "add", "br0", "type", "bridge")

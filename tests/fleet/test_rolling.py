@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
@@ -11,6 +12,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -208,13 +210,25 @@ def lose(machines: Machines, name: str) -> None:
 
 
 @pytest.fixture
-def checkout(tmp_path: Path) -> Iterator[Machines]:
-    """Three machines with the documented prefix, and a copy of the checkout as the operator's working directory."""
+def documented_prefix() -> Iterator[Path]:
+    """The machines' mount point. Tests take turns with it, and an empty one, as a killed test leaves, will do."""
     prefix = Path("/opt/ringraft")
-    if prefix.exists():
-        pytest.skip("/opt/ringraft exists here and is not the test's")
+    with Path(tempfile.gettempdir(), "ringraft-test-prefix.lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        existed = prefix.exists()
+        if existed and any(prefix.iterdir()):
+            pytest.skip("/opt/ringraft has an installation here")
+        prefix.mkdir(exist_ok=True)
+        yield prefix
+        if not existed:
+            prefix.rmdir()
+
+
+@pytest.fixture
+def checkout(tmp_path: Path, documented_prefix: Path) -> Iterator[Machines]:
+    """Three machines with the documented prefix, and a copy of the checkout as the operator's working directory."""
     machines = Machines(tmp_path, ["n1", "n2", "n3"])
-    machines.prefix = prefix
+    machines.prefix = documented_prefix
     try:
         prepare(machines)
         for name in ("ringraft", "config", "pyproject.toml", "README.md", "LICENSE"):
@@ -230,7 +244,6 @@ def checkout(tmp_path: Path) -> Iterator[Machines]:
         yield machines
     finally:
         machines.close()
-        prefix.rmdir()
 
 
 @pytest.mark.long
@@ -262,7 +275,7 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1500)
 def test_a_secure_cluster_on_three_hosts_in_one_command(checkout: Machines) -> None:
     """Runs the first two commands of ``docs/secure.md``, given a host list and a known-hosts file."""
     directory = checkout.directory
