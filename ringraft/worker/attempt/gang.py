@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import os
 import socket
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -14,6 +13,7 @@ import psutil
 
 from ringraft.base.address import source_host
 from ringraft.client import ApiError
+from ringraft.worker.inherited import inherited
 from ringraft.worker.reporting.reports import Cluster
 
 PORTS: Final = range(20_000, 30_000)
@@ -47,7 +47,7 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
         variables["MASTER_ADDR"] = host
         if _is_loopback(host) and not all(map(_is_loopback, hosts.values())):
             note(f"MASTER_ADDR is {host}, which other machines cannot reach; set node.advertise on {first}")
-        if GLOO_INTERFACE not in os.environ and (interface := await asyncio.to_thread(gloo_interface, host)):
+        if GLOO_INTERFACE not in inherited() and (interface := await asyncio.to_thread(gloo_interface, host)):
             variables[GLOO_INTERFACE] = interface
     torchrun = {f"PET_{name}": variables[name] for name in TORCHRUN if name in variables}
     return variables | torchrun | {"LOCAL_RANK": "0"}
