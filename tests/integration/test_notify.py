@@ -1,11 +1,17 @@
 """Notifications from real voters to receivers on loopback."""
 
+import hashlib
+import itertools
 import json
+import shutil
 import signal
 import socket
+import subprocess
+import time
 
 import pytest
 
+from chaos.providers.server import stand_in
 from tests import forking
 from tests.integration.cluster import eventually, files_containing
 from tests.integration.loops import SECRET, SECURED, WAIT_S, Loops
@@ -205,12 +211,109 @@ def test_a_finished_loop_tells_its_verdict_and_cost_and_a_match_its_score(starte
     cluster.worker("w1", "--join", cluster.nodes["n1"].url.partition("//")[2], *flags, environment=SECURED)
     cluster.add_game("ever")
 
-    def told(words):
-        return eventually(lambda: next((one["message"] for one in hook.messages if words in str(one)), None), WAIT_S)
-
     for name, generations in (("a", 1), ("b", 2)):
         loop = cluster.start_loop("ever", f"name={name}", f"generations={generations}")
-        text = told(loop)
+        text = told(hook, loop)["message"]
         assert "\nGetting stronger? " in text and "\nIt cost $" in text
     cluster.cli("elo", "match", "ever", "a", "b", "--games", "4")
-    assert "Match of a (generation 1) against b" in told("): won ")
+    assert "Match of a (generation 1) against b" in told(hook, "): won ")["message"]
+
+
+def told(hook, words):
+    """The first message with these words."""
+    return eventually(lambda: hook.about(words), WAIT_S)[0]
+
+
+def worker_flags(**settings):
+    return [word for name, value in settings.items() for word in ("--set", f"worker.{name}={json.dumps(value)}")]
+
+
+@pytest.mark.long
+def test_an_idle_gpu_is_told_with_its_share_of_the_price(started, hook):
+    cluster = started("--set", "notify.idle_s=1", voters=1)
+    name = add(cluster, f"json://{hook.address}")
+    flags = ("--set", "node.cost_per_hour=3", *worker_flags(executors={"t": {"command": ["true"]}}))
+    cluster.worker("paid", *flags, environment=SECURED, within=["tests.dashboard.gpu_worker"])
+    message = told(hook, "idle")
+    assert message["title"] == "1 paid GPU is idle"
+    assert message["message"] == f"Idle for 1 s or more, at $1.50 an hour: paid\n{cluster.nodes['n1'].url}/#/machines"
+    delivered(cluster, name)
+    assert hook.messages == [message]
+
+
+@pytest.mark.long
+def test_a_worker_that_is_taken_out_of_service_is_told_with_its_error(started, hook, tmp_path):
+    cluster = started(voters=1)
+    name = add(cluster, f"json://{hook.address}", "out_of_service")
+    scripts = {"broken": "echo no CUDA device >&2; exit 1", "good": f"until [ -e {tmp_path}/go ]; do sleep 0.1; done"}
+    for worker, script in scripts.items():
+        executors = {"t": {"command": ["sh", "-c", script]}}
+        flags = worker_flags(executors=executors, slots=4 if worker == "broken" else 1, memory_percent_max=None)
+        cluster.worker(worker, *flags, environment=SECURED)
+    added = cluster.post("n1", "/work/add_batch", {"items": [{"work_type": "t"}] * 12}).ok()["items"]
+    eventually(lambda: sum(cluster.item(one["work_id"])["attempt"] for one in added) >= 8, WAIT_S)
+    (tmp_path / "go").touch()
+    message = told(hook, "Worker broken is out of service")
+    assert "no CUDA device" in message["message"] and message["message"].endswith("/#/machines?node=broken")
+    delivered(cluster, name)
+    assert hook.messages == [message]
+
+
+@pytest.mark.long
+def test_a_follower_that_is_down_is_told_and_again_after_it_was_back(started, hook):
+    flags = ("notify.voter_down_s=1", "notify.clear_s=1", "membership.peer_timeout_s=4")
+    cluster = started(*(word for one in flags for word in ("--set", one)))
+    add(cluster, f"json://{hook.address}")
+    follower = cluster.followers()[0]
+    cluster.nodes[follower].kill()
+    message = told(hook, f"Voter {follower} is down")
+    assert message["message"].startswith("2 of 3 voters are up. If another one fails, the cluster stops")
+    cluster.nodes[follower].start().wait_ready()
+    eventually(lambda: b"forget_noticed" in cluster.get(cluster.leader(), "/raft/log").raw, WAIT_S)
+    cluster.nodes[follower].kill()
+    eventually(lambda: len(hook.about(f"Voter {follower} is down")) == 2, WAIT_S)
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    """The data directory of n1, with 256 MiB."""
+    (disk := tmp_path / "n1").mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "tmpfs", disk], check=False).returncode:
+        pytest.skip("cannot mount a tmpfs")
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+@pytest.mark.long
+def test_a_disk_is_told_as_it_fills_when_it_is_nearly_full_and_when_it_is_full(small_disk, started, hook):
+    flags = ("data.sync_s=0.3", f"data.free_bytes_min={64 << 20}", f"data.spare_bytes={64 << 20}")
+    cluster = started(*(word for one in flags for word in ("--set", one)), voters=1)
+    add(cluster, f"json://{hook.address}")
+    numbers = itertools.count()
+
+    def grow():
+        content = next(numbers).to_bytes(16_384)
+        path = f"/data/file/{hashlib.sha256(content).hexdigest()}"
+        cluster.send("n1", "PUT", path, raw=content, headers={"Content-Type": "application/octet-stream"}).ok()
+        return hook.about("A disk is filling up") or time.sleep(0.2)
+
+    assert "the disk of n1 will be full in" in eventually(grow, WAIT_S)[0]["message"]
+    for left_mib, title in ((100, "The disk of n1 is nearly full"), (32, "The disks of the voters are full")):
+        (small_disk / f"filler-{left_mib}").write_bytes(bytes(shutil.disk_usage(small_disk).free - (left_mib << 20)))
+        assert told(hook, title)["message"].endswith("/#/files")
+
+
+@pytest.mark.long
+def test_a_budget_is_told_when_it_is_nearly_spent_and_when_it_is_spent(started, hook, tmp_path):
+    with stand_in("vast", tmp_path / "provider", boots=False) as server:
+        cluster = started(*server.flags, voters=1)
+        add(cluster, f"json://{hook.address}")
+        pool = {"name": "cheap", "provider": "vast", "gpu": "RTX 4090", "price_max_per_hour": 0.45, "image": "any"}
+        pool |= {"machines_min": 1, "machines_max": 1}
+        cluster.post("n1", "/pools", pool | {"budget": 0.002}).ok()
+        assert "raise budget in pool.yaml" in told(hook, "Pool cheap has spent its budget")["message"]
+        eventually(lambda: not cluster.get("n1", "/pools/cheap").ok()["machines"], WAIT_S)
+        hook.messages.clear()
+        budget = cluster.get("n1", "/pools/cheap").ok()["spend"] / 0.9
+        cluster.post("n1", "/pools", pool | {"machines_min": 0, "budget": budget}).ok()
+        assert told(hook, "Pool cheap has nearly spent its budget")["message"].endswith("/#/machines")
