@@ -81,7 +81,7 @@ REQUIREMENTS = [
 submitters = st.sampled_from(["", "", "a", "b"])
 
 REASON_ORDER = [
-    "Deactivated", "QueuePaused", "NotBefore", "DependencyWait", "DependencyFailed", "Unsatisfiable",
+    "Deactivated", "WorkerDown", "QueuePaused", "NotBefore", "DependencyWait", "DependencyFailed", "Unsatisfiable",
     "NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded", "FairShare", "GangWait", "LowerPriority",
     "RetryBackoff", "Ready",
 ]  # fmt: skip
@@ -732,7 +732,8 @@ class QueueBesideModel(RuleBasedStateMachine):
             codes = [reason["code"] for reason in why["reasons"]]
             assert codes == [code for code in REASON_ORDER if code in codes], f"{item.work_id}: {codes}"
             assert all(reason["detail"] for reason in why["reasons"])
-            assert bool(codes) == (not item.is_leased)
+            assert bool({*codes} - {"WorkerDown"}) == (not item.is_leased)
+            assert ("WorkerDown" in codes) <= item.is_leased
             assert ("Deactivated" in codes) == item.is_final
             is_waiting = item.state in (WorkState.PENDING, WorkState.BLOCKED)
             assert ("QueuePaused" in codes) == (is_waiting and item.new.work_type in self.model.paused)

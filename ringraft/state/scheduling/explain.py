@@ -149,7 +149,7 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) ->
 def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers) -> dict[str, Any]:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
-    A leased item has a reason only while its worker cannot go on. Ready is never combined with another reason.
+    A leased item has a reason only while its worker is down or cannot go on. Ready is never combined with another one.
 
     ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
     is no rate, or if the item waits for more than its turn.
@@ -189,6 +189,7 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
         yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
+    yield from _silence_reasons(tables, one)
     if one.waiting:
         yield "WorkerWait", f"its worker is {one.waiting}"
     if one.state in FINAL or one.state in LEASED:
@@ -328,6 +329,18 @@ def _worker_reasons(
             states.append(f"out of service ({_listed(out)}; {explanation(record)})")
         advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
         yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
+
+
+def _silence_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
+    """The WorkerDown reason. A lease outlives the failure detector's verdict, because the worker may come back."""
+    down = {name: node for name in one.holders() if (node := tables.nodes.get(name)) is not None and not node.is_up}
+    if down and one.grant is not None:
+        leases = one.members or (one.grant,)
+        end_ms = min(each.expires_wall_ms for each in leases if each.node_id.lower() in down)
+        names, since_ms = [node.node_id for node in down.values()], min(node.changed_wall_ms for node in down.values())
+        who = f"its worker {names[0]} has" if len(names) == 1 else f"its workers {_listed(names)} have"
+        message = f"{who} gone silent (down since {rfc3339(since_ms)})"
+        yield "WorkerDown", f"{message}; this attempt ends at {rfc3339(end_ms)} unless its lease is renewed"
 
 
 def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:

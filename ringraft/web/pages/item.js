@@ -45,9 +45,9 @@ export const title = ({ path }) => path[1];
 export async function load({ path: [, id] }) {
   const item = await readItem(id).catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
   if (item === null) return null;
-  const isWaiting = ["PENDING", "BLOCKED"].includes(item.state);
+  const isUnfinished = ["PENDING", "BLOCKED", "ASSIGNED", "RUNNING"].includes(item.state);
   const [why, attempts, metrics, dependencies] = await Promise.all([
-    isWaiting ? optional(get(`work/why/${encodeURIComponent(id)}`)) : null,
+    isUnfinished ? optional(get(`work/why/${encodeURIComponent(id)}`)) : null,
     optional(get(`${itemPath(id)}/attempts`, { timeout_s: 2 })),
     optional(get(`${itemPath(id)}/metrics`, { timeout_s: 2 })),
     Promise.all(
@@ -81,7 +81,7 @@ export function view(data, { path: [, id], params }) {
       "div.grid.two-one",
       h(
         "div.stack",
-        why && whyCard(why),
+        why?.reasons.some(({ code }) => code !== "WorkerWait") && whyCard(why),
         outputCard(item, attempts, params),
         plots && card("Metrics", { id: "metrics", aside: scaleControls(params) }, plots),
         attempts.length > 0 && attemptsCard(attempts),
