@@ -56,6 +56,8 @@ class Description:
     is_agent: Callable[[str], bool] = lambda agent: True
     params: Params = field(default_factory=dict)
     """The game's parameters with their defaults."""
+    match_params: tuple[str, ...] | None = None
+    """The parameters that change how a variant's matches are played. None if the match gets all and may use any."""
     params_faults: Callable[[int | None, Params], list[str]] = lambda players, params: []
     options: tuple[str, ...] = OPTIONS
     """The options of a plan that its items take as config fields. Any other must be one of ``params``."""

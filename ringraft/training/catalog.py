@@ -54,6 +54,7 @@ def named(name: object, source: object = None) -> Description:
 def registered(
     name: str, agents: tuple[str, ...] = (), players: tuple[int, ...] = (), stages: tuple[str, ...] = (),
     params: Params | None = None, weights: tuple[float, ...] = (), *, gate: bool = True,
+    match_params: tuple[str, ...] | None = None,
 ) -> Description:  # fmt: skip
     """A game from a game.yaml. An item or a plan gives only the name; the cluster knows the rest."""
     known = params or {}
@@ -72,6 +73,7 @@ def registered(
         agents,
         is_agent=lambda agent: agent in agents or _MODEL.fullmatch(agent) is not None,
         params=known,
+        match_params=match_params,
         params_faults=params_faults,
         options=(),
         items_take_best=True,

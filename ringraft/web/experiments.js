@@ -14,7 +14,7 @@ const COMPARED_MAX = 12;
 /** With more experiments than this, bands would hide the lines. */
 const FEW_MAX = 4;
 const VALUE_CHARS_MAX = 60;
-const VERDICT_COLORS = { clear: "green", unclear: "amber", unlinked: "amber" };
+const VERDICT_COLORS = { clear: "green", unclear: "amber", unlinked: "amber", different_params: "amber" };
 const AXES = [
   ["generation", "Generation"],
   ["games", "Self-play games"],
@@ -47,6 +47,7 @@ export function comparisonCards(comparison) {
       { id: "experiments", aside: experiments.length === 2 && matchButton(comparison, ...experiments, "Play a match") },
       names.length > 2 && picker(comparison),
       h("p", { id: "comparison" }, badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail),
+      verdict.warning && h("p", { id: "comparison-warning" }, muted(verdict.warning)),
       top && h("div.legend", experiments.map(entry), h("span", scale, bands)),
       h(
         "div.plots.axes",
@@ -152,7 +153,7 @@ function costCell({ dollars, unpriced_share: unpriced }) {
 function sideBySide(comparison, experiments, top) {
   const { differences } = comparison;
   const behind = (one) =>
-    one.difference ? interval(one.difference) : muted(one === top || one.elo === null ? NONE : "Not linked");
+    one.difference ? interval(one.difference) : muted(one === top || one.elo === null ? NONE : "Not comparable");
   const loop = (one) => (one.loop ? h("a", { href: href(["plan", "loop", one.loop]) }, planBadge(one)) : muted(NONE));
   const value = (part, name) => (one) => valueText(Object.hasOwn(one[part], name) ? one[part][name] : undefined);
   const differing = (part) =>

@@ -23,6 +23,8 @@ def description(manifest: Manifest) -> bytes:
     tune = manifest.stages.get("tune")
     value = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
     gate = {} if manifest.gate else {"gate": False}
+    if (match := manifest.stages.get("match")) is not None and not match.warm:
+        value["match_params"] = [name for name in manifest.params if f"params.{name}" in match.placeholders]
     packed: bytes = msgpack.packb(value | gate | {"weights": None if tune is None else tune.weights})
     return packed
 
@@ -32,8 +34,10 @@ def registered(record: GameRecord) -> Description:
     """Decode a registered game."""
     value = msgpack.unpackb(record.description)
     players, stages, weights = (tuple(value[name] or ()) for name in ("players", "stages", "weights"))
-    gate = value.get("gate", True)
-    return catalog.registered(record.name, record.agents, players, stages, value["params"], weights, gate=gate)
+    gate, used = value.get("gate", True), tuple(value["match_params"]) if "match_params" in value else None
+    return catalog.registered(
+        record.name, record.agents, players, stages, value["params"], weights, gate=gate, match_params=used
+    )
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Description | None:

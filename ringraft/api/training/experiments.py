@@ -26,6 +26,7 @@ from ringraft.api.training.progress import AGE_DOC, Line, lines_of
 from ringraft.api.training.verdict import INTERVAL_OR_NULL, between
 from ringraft.auth.principals import Role
 from ringraft.base.schema import NAME, Array, Field
+from ringraft.games.description import Description
 from ringraft.state.datasets import SEPARATOR, Totals
 from ringraft.state.decide.cost import MODEL_PREFIX_BYTES, running_ms
 from ringraft.state.records import CostRecord, Milestone
@@ -50,11 +51,11 @@ async def compare(call: Call) -> Reply:
     named = [setups.key_of_name(tables, variant, name) for name in call.query.get("names", ())]
     keys = sorted(set(named or known[:EXPERIMENTS_MAX]))
     lines = await lines_of(call.node, variant, keys)
-    rows = [
-        _totals(tables, key) | await setups.setup_of(call, key, line) for key, line in zip(keys, lines, strict=True)
-    ]
+    found = [await setups.setup_of(call, key, line) for key, line in zip(keys, lines, strict=True)]
+    rows = [_totals(tables, key) | setup for key, (setup, _) in zip(keys, found, strict=True)]
     marks = [tables.lineages[key].milestones if key in tables.lineages else () for key in keys]
     verdict = await asyncio.to_thread(_rate, rows, lines, marks)
+    verdict |= _unequal_matches(rows, [game for _, game in found])
     pinned = [one.model for line in lines[:1] for one in line.ratings.rows if one.is_pinned]
     return Reply(
         {
@@ -151,6 +152,30 @@ def _verdict(rated: Sequence[tuple[Body, Rating]], ratings: Ratings) -> Body:
     return between(setups.label(leader["name"]), setups.label(rival["name"]), lead)
 
 
+def _unequal_matches(rows: Sequence[Body], games: Sequence[Description]) -> Body:
+    """What changes in the verdict if the rated experiments played their matches with different ``params``.
+
+    If that is certain, the rows lose their ``difference``.
+    """
+    rated = [(row, game) for row, game in zip(rows, games, strict=True) if row["elo"] is not None and row["params"]]
+    names = setups.differing([row["params"] for row, _ in rated])
+    if used := [name for name in names if any(name in (game.match_params or ()) for _, game in rated)]:
+        detail = (
+            f"Their matches are played with different params ({_listed(used)}), so their Elo is not on one scale. "
+            "In a match between them both play with the same."
+        )
+        for row in rows:
+            row["difference"] = None
+        return {"state": "different_params", "answer": "Not comparable", "detail": detail, "warning": None}
+    if names and any(game.match_params is None for _, game in rated):
+        return {"warning": f"The Elo is comparable only if matches ignore the params that differ: {_listed(names)}."}
+    return {"warning": None}
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[: setups.NAMES_SHOWN]) + (", …" if len(names) > setups.NAMES_SHOWN else "")
+
+
 def _curve(
     line: Line, models: Sequence[str], marks: Sequence[Milestone], top: Rating, *, is_priced: bool
 ) -> list[Body]:
@@ -188,8 +213,8 @@ COMPARISON: Final = shape(
     {
         "config": TEXT, "anchor": TEXT_OR_NULL, "experiments": array(EXPERIMENT), "others": array(TEXT),
         "ratings_age_s": COUNT,
-        "verdict": shape({"state": enum("too_early", "unlinked", "same", "unclear", "clear"),
-                          "answer": TEXT, "detail": TEXT,
+        "verdict": shape({"state": enum("too_early", "unlinked", "different_params", "same", "unclear", "clear"),
+                          "answer": TEXT, "detail": TEXT, "warning": TEXT_OR_NULL,
                           "top": TEXT_OR_NULL}),
         "differences": shape({"params": array(TEXT), "settings": array(TEXT)}), "matches": array(matches.MATCH),
     }
@@ -207,7 +232,7 @@ def routes() -> list[Route]:
     }  # fmt: skip
     example = {
         "config": "hex8_2p", "anchor": "random", "experiments": [row], "others": [], "matches": [],
-        "verdict": {"state": "too_early", "answer": "Too early", "top": "wide",
+        "verdict": {"state": "too_early", "answer": "Too early", "top": "wide", "warning": None,
                     "detail": "Fewer than two experiments have a model with rating games."},
         "differences": {"params": [], "settings": []}, "ratings_age_s": 0,
     }  # fmt: skip
@@ -216,12 +241,13 @@ def routes() -> list[Route]:
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
               doc="`elo` is the rating of `rated_generation`: the best model, or until that has rating games the "
                   "newest older one that has. `error` is half of its 95 % interval, and `difference` is its Elo over "
-                  "`top`, the highest rated one, or null if no rating games link the two. `curve` has at most "
+                  "`top`, the highest rated one, or null if the two are not comparable. `curve` has at most "
                   f"{POINTS_MAX} models with rating games, and what it took to get each; `error_to_top` is the "
                   "error of a model's difference from that of `top`. `hours` is the time in which "
                   "the experiment had an item on a machine. `dollars` is null if none had `node.cost_per_hour`, and "
                   "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
                   "loop, and `differences` names those that differ. `others` are the experiments left out. "
+                  "The verdict has a `warning` if `params` differ that the game's matches may use. "
                   + AGE_DOC,
               query={"config": Field(NAME, "A game or a variant.", required=True),
                      "names": Field(Array(setups.EXPERIMENT, EXPERIMENTS_MAX),

@@ -12,6 +12,7 @@ from ringraft.api.training.progress import Line
 from ringraft.api.work.routes import find_item
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID_CHARS_MAX, String, shown
+from ringraft.games.description import Description
 from ringraft.state.datasets import SEPARATOR, joined
 from ringraft.state.records import ACTIVE, LoopRecord
 from ringraft.state.tables import Tables
@@ -82,16 +83,16 @@ def params_of(config: Mapping[str, Any]) -> Body:
     return params if isinstance(params, dict) else {}
 
 
-async def setup_of(call: Call, key: str, line: Line) -> Body:
-    """An experiment's loop, parameters and settings. Defaults are filled in, so that equal values look equal."""
+async def setup_of(call: Call, key: str, line: Line) -> tuple[Body, Description]:
+    """An experiment's loop, parameters and settings, and its game. With defaults, equal values look equal."""
     record, config = await config_of(call, key, line)
-    defaults = game_catalog.of_config(call.node.replica.machine.tables, config).params
+    game = game_catalog.of_config(call.node.replica.machine.tables, config)
     return {
         "loop": record and record.loop_id,
         "state": record and ("running" if record.state == ACTIVE else record.state.lower()),
-        "params": {**defaults, **params_of(config)},
+        "params": {**game.params, **params_of(config)},
         "settings": _settings(config) if record else {},
-    }
+    }, game
 
 
 def _settings(config: Mapping[str, Any]) -> Body:

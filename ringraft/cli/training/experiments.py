@@ -90,8 +90,9 @@ def _hours(hours: float) -> str:
 
 def _notes(found: Body) -> list[str]:
     verdict, rows = found["verdict"], found["experiments"]
-    lines = [f"{verdict['answer']}. {verdict['detail']}", *map(_match_line, found["matches"])]
-    if verdict["state"] in ("unlinked", "unclear"):
+    lines = [f"{verdict['answer']}. {verdict['detail']}", *filter(None, [verdict["warning"]])]
+    lines += map(_match_line, found["matches"])
+    if verdict["state"] in ("unlinked", "different_params", "unclear"):
         names = " ".join(one["name"] for one in rows) if len(rows) == 2 else "NAME NAME"
         lines.append(f"To play their best models: ringraft elo match {found['config']} {names} --wait")
     if all(one["dollars"] is None for one in rows):

@@ -8,9 +8,10 @@ import pytest
 
 from ringraft.api.training import experiments
 from ringraft.api.training.outcomes import outcome_of
+from ringraft.base.bundle import pack
 from ringraft.state.records import NoticeRecord
 from tests.api.fake_node import ApiClient, one_node
-from tests.api.finishing import finish, ok
+from tests.api.finishing import archive, finish, ok
 from tests.api.training.experiments import HEX, A, B, C, D, games, generation, lose_match, step
 
 
@@ -139,6 +140,34 @@ async def test_experiments_with_the_same_model_are_not_told_to_play_more_games(a
     await games(api, A, "random", 30, 10)
     verdict = (await compared(api))[0]["verdict"]
     assert verdict["state"] == "same" and "the same model" in verdict["detail"]
+
+
+@pytest.mark.parametrize(
+    ("match", "other", "state", "named"),
+    [
+        ('command: [m, "{candidate}", "{opponent}", "{params.visits}"]', {"visits": 9}, "different_params", "(visits)"),
+        ('command: [m, "{candidate}", "{opponent}", "{params.visits}"]', {"visits": 1, "rate": 9}, "clear", None),
+        ("command: [m], warm: true", {"visits": 1, "rate": 9}, "clear", "differ: rate."),
+        ("command: [m], warm: true", {"visits": 1}, "clear", None),
+    ],
+)
+async def test_params_that_reach_the_matches_are_named(api, tmp_path, match, other, state, named):
+    (tmp_path / "game").mkdir()
+    stages = f'selfplay: {{command: [play]}}\ntrain: {{command: [train, "{{files}}"]}}\nmatch: {{{match}}}'
+    (tmp_path / "game" / "game.yaml").write_text(f"name: mine\nparams: {{visits: 1, rate: 1}}\n{stages}")
+    bundle = pack(tmp_path / "game", tmp_path / "bundle.tar")
+    await api.node.files.keep(tmp_path / "bundle.tar")
+    await ok(api.post("/games", {"bundle": bundle.sha256}))
+    for name, model, wins, params in (("a", A, 90, {}), ("b", B, 10, other)):
+        await ok(api.post("/loop/start", {"board_type": "mine", "name": name, "endless": True, "params": params}))
+        await ok(api.post("/models", {"config": f"mine_2p:{name}", "model": model}))
+        result = {"board_type": "mine", "candidate": model, "opponent": "random", "wins": wins, "losses": 100 - wins}
+        await ok(api.post("/elo/result", result))
+    await archive(api.node)
+    found = await ok(api.get("/training/experiments?config=mine"))
+    verdict, is_comparable = found["verdict"], state == "clear"
+    assert (verdict["state"], found["experiments"][1]["difference"] is not None) == (state, is_comparable)
+    assert named in verdict["warning" if is_comparable else "detail"] if named else verdict["warning"] is None
 
 
 async def test_a_setting_that_repeats_its_default_is_no_difference(api):
