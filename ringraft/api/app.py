@@ -25,6 +25,7 @@ from ringraft.api.cluster import (
     relay,
     release,
 )
+from ringraft.api.cluster.refused_joins import REFUSED_JOINS, RefusedJoins
 from ringraft.api.cluster.release_faults import ASK_DEADLINE_S, ASK_S, RELEASE_FAULTS, ReleaseFaults
 from ringraft.api.files import check as file_check
 from ringraft.api.files import routes as data
@@ -150,6 +151,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[release.PACKER] = release.Packer()
     app.on_cleanup.append(lambda app: app[release.PACKER].close())
     app[RELEASE_FAULTS] = ReleaseFaults(service, app[release.PACKER])
+    app[REFUSED_JOINS] = RefusedJoins(service)
     app[OUTPUT_SYNC] = OutputSync(service)
     app.on_cleanup.append(lambda app: app[OUTPUT_SYNC].close())
     if node.local_adds is not None:
@@ -180,6 +182,7 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     poll_s = min(CHECK_POLL_S, service.node.settings.data.sync_s)
     loops.every("file_check", poll_s, app[FILE_CHECK].run, deadline_s=CHECK_DEADLINE_S)
     loops.every("release_faults", ASK_S, app[RELEASE_FAULTS].run, deadline_s=ASK_DEADLINE_S)
+    loops.every("refused_joins", ASK_S, app[REFUSED_JOINS].run, deadline_s=ASK_DEADLINE_S)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import re
 
+from ringraft.api.cluster.refused_joins import REFUSED_JOINS
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
-from ringraft.api.server.responses import FLAG, TEXT, array, enum, shape
+from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, array, enum, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import REFUSED_ENROLMENTS_PER_S
 from ringraft.api.server.voters import voter_addresses
@@ -70,6 +71,7 @@ async def enrol(call: Call) -> Reply:
             # Anyone can send a wrong token, and so must not be able to fill the log.
             level = logging.DEBUG if refused.members["reason"] == "wrong" else logging.WARNING
             log.log(level, "a worker cannot join action=enrol_refused node=%s reason=%s", op.node_id, refused.detail)
+            call.request.app[REFUSED_JOINS].note(op.join_id, refused.members["reason"])
             raise problem_from_rejection(refused)
         if isinstance(outcome := await submit(call, Command(op), forwarded), Reply):
             return outcome
@@ -83,6 +85,11 @@ async def enrol(call: Call) -> Reply:
             "authorities": authorities_of(call.node.channel),
         }
     )
+
+
+async def refusals(call: Call) -> Reply:
+    """Return the joins that this voter has lately refused."""
+    return Reply({"items": [one._asdict() for one in call.request.app[REFUSED_JOINS].rows()]})
 
 
 async def failure(call: Call) -> Reply:
@@ -126,8 +133,13 @@ def _limit_refusals(call: Call, op: Enrol) -> None:
     A request that this replica would accept is not counted, so wrong tokens cannot keep a machine from joining.
     """
     tables, wall_ms = call.node.replica.machine.tables, call.service.wall_ms()
-    if not enrolment.is_enrolled(tables, op, wall_ms) and enrolment.refusal(tables, op, wall_ms) is not None:
-        _count_refusal(call)
+    if not enrolment.is_enrolled(tables, op, wall_ms) and (refused := enrolment.refusal(tables, op, wall_ms)):
+        try:
+            _count_refusal(call)
+        except Problem:
+            # A flood of wrong tokens must not hide the others.
+            call.request.app[REFUSED_JOINS].note(op.join_id, refused.members["reason"])
+            raise
 
 
 def _count_refusal(call: Call) -> None:
@@ -156,6 +168,13 @@ def routes() -> list[Route]:
               doc="A repeat with the same `node_id` and `sha256` changes nothing and uses no join token. A refusal has "
                   "the member `reason`: `wrong`, `expired`, `revoked`, `used_up`, `other_node`, `node_id_taken`, "
                   "`worker_revoked` or `full`."),
+        Route("GET", "/join/refusals", refusals, (Role.READER, Role.PEER), "List the joins that this voter has refused",
+              "nodes", is_local=True,
+              answers=[Answer(200, "Those of the last 15 minutes. Wrong tokens share one row, without a `token_id`.",
+                              shape({"items": array(shape({"token_id": TEXT, "reason": TEXT, "requests": COUNT,
+                                                           "age_s": NUMBER}))}),
+                              {"items": [{"token_id": "4c1f09ab77", "reason": "expired", "requests": 3,
+                                          "age_s": 12.5}]})]),
         Route("POST", "/join/failure", failure, (Role.OPEN,), "Report why a pool's machine has no worker", "nodes",
               writes=True, body=FAILURE, is_local=True, problems=("forbidden", "conflict", "rate_limited"),
               answers=[Answer(200, "The pool gives the machine back.",

@@ -13,6 +13,7 @@ from typing import Any, BinaryIO, Final, TypeVar
 
 from aiohttp import web
 
+from ringraft.api.cluster.refused_joins import REFUSED_JOINS
 from ringraft.api.server.responses import FLAG, TEXT, TEXT_OR_NULL, array, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.voters import voter_addresses
@@ -199,6 +200,7 @@ def _admit(call: Call) -> str | None:
         return None
     if service.status().acting_leader_id is None:
         raise Problem("no_leader", "this voter has no leader, and may not know the join token yet")
+    call.request.app[REFUSED_JOINS].note(id_of(token.credential), refused.members["reason"])
     if id_of(token.credential) not in tables.tokens and (token.expires_wall_ms or wall_ms) < wall_ms:
         detail = f"the join token expired at {rfc3339(token.expires_wall_ms)}; {NEW_TOKEN}"
         raise Problem("forbidden", detail, members={"reason": "expired"})

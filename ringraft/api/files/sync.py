@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringraft.api.cluster.refused_joins import REFUSED_JOINS
 from ringraft.api.cluster.release_faults import RELEASE_FAULTS
 from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import EXAMPLE, SHA256
@@ -99,7 +100,7 @@ async def status(call: Call) -> Reply:
     """Return the replication status, with the leader's whole list of problems."""
     found = leader_replicator(call).status()
     of_pools = call.node.pools.problems() if call.node.pools is not None else ()
-    of_voters = call.request.app[RELEASE_FAULTS].problems()
+    of_voters = (*call.request.app[RELEASE_FAULTS].problems(), *call.request.app[REFUSED_JOINS].problems())
     return Reply(found | {"problems": [*found["problems"], *(one._asdict() for one in of_pools), *of_voters]})
 
 

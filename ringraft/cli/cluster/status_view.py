@@ -102,7 +102,8 @@ def view(seen: Answer) -> RenderableType:
     parts += list(_demands(work.get("demands") or ()))
     of_files = (one for one in seen.get("file_problems", ()) if one != UNCHECKED)
     for one in of_files:
-        parts.append(Text(escape_controls(f"{'' if 'pool' in one else 'files: '}{one['detail']}; {one['fix']}")))
+        topic = "" if "pool" in one or "voter" in one else "files: "
+        parts.append(Text(escape_controls(f"{topic}{one['detail']}; {one['fix']}")))
     parts += list(islice(_loop_problems(seen.get("loops", ())), DEMANDS_SHOWN))
     parts += [Text(_receiver_problem(one), "yellow") for one in seen.get("failing_receivers", ())[:DEMANDS_SHOWN]]
     if seen["events"]:

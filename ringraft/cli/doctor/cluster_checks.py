@@ -304,7 +304,8 @@ def _files(problems: Sequence[Answer] | None) -> Iterator[Finding]:
     if problems is not None and all("pool" in one or "voter" in one for one in problems):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems or ():
-        check = "pools" if "pool" in one else "release" if "voter" in one else "files"
+        of_voter = "joins" if one.get("code") == "join_refused" else "release"
+        check = "pools" if "pool" in one else of_voter if "voter" in one else "files"
         yield (fail if one["is_urgent"] else warn)(check, "cluster", one["detail"], one["fix"])
 
 

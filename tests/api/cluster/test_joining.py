@@ -6,11 +6,12 @@ from collections import Counter
 from unittest import mock
 
 from ringraft.api.app import SERVICE
+from ringraft.api.cluster import refused_joins
 from ringraft.api.server.rate_limit import RateLimiter
 from ringraft.base.join_token import JoinToken
 from ringraft.client.tokens import digest_of, make_token
 from ringraft.pools.document import order_of
-from ringraft.state.commands import CreateToken, RentMachine, SetPool
+from ringraft.state.commands import CreateToken, RentMachine, RevokeToken, SetPool
 from ringraft.state.model import Command
 from tests.api.fake_node import ApiClient
 from tests.pools.world import POOL, TARGET
@@ -58,3 +59,39 @@ async def test_a_machine_reports_once_and_only_of_itself_and_three_reports_pause
     why = "it reports: <b>no</b> [2J disk ***"
     assert [(one["state"], one["detail"]) for one in pool["machines"]] == [("deleting", why)] * 3 + [("requested", "")]
     assert pool["state"] == "paused" and why in pool["not_growing"]["detail"]
+
+
+async def test_refused_joins_are_listed_for_a_while_and_a_flood_of_wrong_tokens_takes_one_line(cluster, monkeypatch):
+    leader, node = cluster.nodes["n1"], cluster.nodes["n2"]
+    names = [f"4c1f09ab7{number}" for number in range(8)]
+    secrets = [make_token(name) for name in names]
+    for name, secret in zip(names, secrets, strict=True):
+        cluster.append(Command(CreateToken(name, digest_of(secret), "join", uses=1)))
+    node.app[SERVICE].refused_enrolments = RateLimiter(2, lambda: 0.0)
+
+    async def enrol(secret, node_id="stranger"):
+        return (await api.post("/join/enrol", {"secret": secret, "node_id": node_id, "sha256": "0" * 64}))[0]
+
+    async def problems():
+        await leader.app[refused_joins.REFUSED_JOINS].run()
+        return [one["detail"] for one in (await admin.get("/sync/status"))[1]["problems"]]
+
+    async with ApiClient(node, None) as api, ApiClient(node) as admin:
+        assert await enrol(secrets[0], "gpu") == 200 and await problems() == []
+        for number in range(70):
+            await enrol(make_token(names[1] if number % 2 else f"{number:010x}"))
+        assert [await enrol(secrets[0]) for _ in range(2)] == [429, 429]
+        cluster.append(Command(RevokeToken(names[1])))
+        async with ApiClient(leader, JoinToken(TARGET, secrets[1]).encode()) as bare:
+            assert (await bare.get("/release"))[0] == 403
+        assert sorted(await problems()) == [
+            f"1 request to join was refused, the last a moment ago: the join token {names[1]} was revoked",
+            f"2 requests to join were refused, the last a moment ago: the join token {names[0]} is used up",
+            "70 requests to join were refused, the last a moment ago: this cluster does not know the join token",
+        ]
+        for name, secret in zip(names[2:], secrets[2:], strict=True):
+            cluster.append(Command(RevokeToken(name)))
+            await enrol(secret)
+        assert len(await problems()) == refused_joins.LISTED_MAX + 1
+        monkeypatch.setattr(refused_joins, "SHOWN_S", 0)
+        assert await problems() == []
