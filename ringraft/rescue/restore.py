@@ -37,6 +37,8 @@ class Restored:
     archived: int
     approved_games: tuple[str, ...]
     """The registered games. A dev cluster of this user runs their code."""
+    paused_pools: tuple[str, ...]
+    paused_receivers: tuple[str, ...]
 
 
 def machine_of(path: Path) -> StateMachine:
@@ -94,7 +96,8 @@ def restore(
     return Restored(
         data_dir, node_id, identity.full_cluster_id or "", tuple(sorted(voters)), machine.index,
         machine.epoch.generation, formation_id, len(machine.tables.items), archived,
-        tuple(sorted(machine.tables.games)),
+        tuple(sorted(machine.tables.games)), tuple(sorted(machine.tables.pools)),
+        tuple(sorted(machine.tables.receivers)),
     )  # fmt: skip
 
 

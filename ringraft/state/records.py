@@ -428,6 +428,10 @@ class MachineRecord:
     has_worked: bool = False
     why: str = ""
     """Why it is given back."""
+    account: tuple[str, ...] = ()
+    """The fingerprints by which the account that rented it is known. Only that account's list can confirm its end."""
+    setup: str = ""
+    """A hash of the fields of pool.yaml that it was started with."""
 
 
 @record
@@ -475,6 +479,12 @@ class PoolRecord:
     """(host or offer, until when)."""
     sample: tuple[tuple[str, ...] | None, bytes, bytes] | None = None
     """(work types, games, capabilities) that a worker of this revision has registered."""
+    home: tuple[str, ...] = ()
+    """The voters' addresses. A copy of their data directories that runs elsewhere has none of them."""
+    hold: str = ""
+    """``pools.MOVED`` or ``pools.RIVAL`` while another cluster may have the same label. Resuming ends it."""
+    sightings: tuple[int, ...] = ()
+    """When the last lists were begun that showed new machines which only another cluster should have asked for."""
 
 
 @record
@@ -1118,6 +1128,8 @@ class ReceiverRecord:
     error: str = ""
     """Why the newest delivery failed; empty if it succeeded."""
     failing_wall_ms: int | None = None
+    is_paused: bool = False
+    """The cluster was restored from a backup, and may be a copy. Its notices wait until a person resumes it."""
 
 
 @record

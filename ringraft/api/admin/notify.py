@@ -21,7 +21,7 @@ from ringraft.base.schema import Array, Boolean, Checker, Choice, Fault, Field, 
 from ringraft.base.topics import DEFAULT_TOPICS, TOPICS, URL_CHARS_MAX, link
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.notify import sending
-from ringraft.duties.notify.delivery import send_to
+from ringraft.duties.notify.delivery import PAUSED, RESUME, send_to
 from ringraft.duties.notify.sealing import Address, Seal
 from ringraft.state.commands import RecordDelivery, RemoveReceiver, SetReceiver
 from ringraft.state.decide.notice import waiting_for
@@ -49,6 +49,7 @@ REMOVE = Object({"receiver": Field(URL, RECEIVER, required=True)})
 TEST = Object({"receiver": Field(URL, f"{RECEIVER} Default: all receivers.")})
 ADDED = Verb("notify/add", Role.ADMIN, True, False, Checker(ADD))
 REMOVED = Verb("notify/remove", Role.ADMIN, True, False, Checker(REMOVE))
+RESUMED = Verb("notify/resume", Role.ADMIN, True, False, Checker(REMOVE))
 
 
 def _seal(call: Call) -> Seal:
@@ -100,6 +101,24 @@ async def remove(call: Call) -> Reply:
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
+async def resume(call: Call) -> Reply:
+    """End the pause that a restore has begun. Setting a receiver does that."""
+    forwarded, given = Forwarded("POST", "/notify/resume", {}, call.body), call.body["receiver"]
+    if (elsewhere := await ensure_fresh(call, Consistency.LEADER, forwarded)) is not None:
+        return elsewhere
+    if (known := _find(call, given)) is None:
+        raise Problem("not_found", "there is no such receiver: see ringraft notify list")
+    op = SetReceiver(known.receiver_id, known.sealed, known.topics, call.principal.name)
+    outcome = await submit(call, call.command(RESUMED, op, {"receiver": _seal(call).digest(given)}), forwarded)
+    return outcome if isinstance(outcome, Reply) else Reply({"status": "resumed", "id": known.receiver_id})
+
+
+def _fault(one: ReceiverRecord) -> str:
+    """Why a receiver gets no messages; empty if it does."""
+    pause = f"{PAUSED}; {RESUME.format(one.receiver_id)}" if one.is_paused else ""
+    return "; also, ".join(text for text in (pause, one.error) if text)
+
+
 async def send_test(call: Call) -> Reply:
     """Send a message from the leader now, and report each receiver's outcome."""
     forwarded = Forwarded("POST", "/notify/test", {}, call.body)
@@ -134,7 +153,8 @@ async def receivers(call: Call) -> Reply:
                 "waiting": len(waiting_for(tables, one)),
                 "dropped": one.missed,
                 "delivered_at": rfc3339(one.delivered_wall_ms),
-                "error": one.error or None,
+                "is_paused": one.is_paused,
+                "error": _fault(one) or None,
                 "failing_since": rfc3339(one.failing_wall_ms),
                 "created_at": rfc3339(one.created_wall_ms),
                 "by": one.by,
@@ -144,17 +164,17 @@ async def receivers(call: Call) -> Reply:
 
 
 async def status(call: Call) -> Reply:
-    """What every reader may know: the receivers that fail, and why."""
+    """What every reader may know: the receivers that fail or are paused, and why."""
     tables = _tables(call)
     failing = [
         {
             "id": name,
-            "error": one.error,
+            "error": _fault(one),
             "since": rfc3339(one.failing_wall_ms),
             "waiting": len(waiting_for(tables, one)),
         }
         for name, one in sorted(tables.receivers.items())
-        if one.error
+        if one.error or one.is_paused
     ]
     return Reply({"receivers": len(tables.receivers), "failing": failing, "dashboard_url": _dashboard_url(call)})
 
@@ -163,10 +183,11 @@ def routes() -> list[Route]:
     name, admin, error = "json-4c1f09", (Role.ADMIN,), "the connection was refused"
     row = {"id": TEXT, "url": TEXT_OR_NULL, "topics": array(TEXT), "waiting": COUNT, "dropped": COUNT,
            **dict.fromkeys(("delivered_at", "error", "failing_since"), TEXT_OR_NULL), "created_at": TEXT,
-           "by": TEXT}  # fmt: skip
+           "by": TEXT, "is_paused": FLAG}  # fmt: skip
     example = {"id": name, "url": "json://localhost:9000/…", "topics": ["loop_failed"], "waiting": 0, "dropped": 0,
-               "delivered_at": AT, "error": None, "failing_since": None, "created_at": AT, "by": "admin"}  # fmt: skip
-    failing = shape({"id": TEXT, "error": TEXT, "since": TEXT, "waiting": COUNT})
+               "delivered_at": AT, "error": None, "failing_since": None, "created_at": AT, "by": "admin",
+               "is_paused": False}  # fmt: skip
+    failing = shape({"id": TEXT, "error": TEXT, "since": TEXT_OR_NULL, "waiting": COUNT})
     keyed = ("idempotency_mismatch", "queue_full", "upgrading")
     return [
         Route("GET", "/notify/list", receivers, admin, "List the receivers of notifications", "events",
@@ -190,6 +211,11 @@ def routes() -> list[Route]:
               body=REMOVE,
               answers=[Answer(200, "The receiver is removed.", shape({"status": enum("removed"), "id": TEXT}),
                               {"status": "removed", "id": name})],
+              problems=("not_found", *keyed), body_example={"receiver": name}),
+        Route("POST", "/notify/resume", resume, admin, "Resume a receiver after a restore", "events", writes=True,
+              body=REMOVE,
+              answers=[Answer(200, "The receiver gets the notices that have waited, and all later ones.",
+                              shape({"status": enum("resumed"), "id": TEXT}), {"status": "resumed", "id": name})],
               problems=("not_found", *keyed), body_example={"receiver": name}),
         Route("POST", "/notify/test", send_test, admin, "Send a test message", "events", writes=True, body=TEST,
               answers=[Answer(200, "The outcome for each receiver.",

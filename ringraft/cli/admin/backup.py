@@ -313,6 +313,10 @@ def _say_restored(done: Restored, files: Restore, *, is_from_store: bool) -> Non
         echo_err(f"  approved the code of {', '.join(games)}, so that a dev cluster of this user runs it")
     echo_err("  leases stay valid: workers that are still running can report results, and the other leases expire")
     echo_err("  writes made after the backup are lost")
+    if done.paused_pools:
+        echo_err("  the pools are paused, because the original may still run; see ringraft pool list")
+    if done.paused_receivers:
+        echo_err("  notifications are paused; if this cluster takes the original's place, run ringraft notify resume")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
         echo_err(f"  restore the same backup on {others} before you start any voter")

@@ -118,7 +118,7 @@ async def list_receivers(target: Target, reveal: bool) -> int:
         print_json(answer)
         return ExitCode.OK
     rows = [
-        (row["id"], "failing" if row["error"] else "ok" if row["delivered_at"] else "untested", row["waiting"],
+        (row["id"], _state(row), row["waiting"],
          ago(row["delivered_at"]), "default" if tuple(row["topics"]) == DEFAULT_TOPICS else ",".join(row["topics"]),
          row["url"])
         for row in answer["items"]
@@ -128,7 +128,35 @@ async def list_receivers(target: Target, reveal: bool) -> int:
     )
     for row in answer["items"]:
         if row["error"]:
-            echo(f"{row['id']}: {row['error']} (first failed {ago(row['failing_since'])})")
+            since = f" (first failed {ago(row['failing_since'])})" if row["failing_since"] else ""
+            echo(f"{row['id']}: {row['error']}{since}")
+    return ExitCode.OK
+
+
+def _state(row: dict[str, Any]) -> str:
+    return "paused" if row["is_paused"] else "failing" if row["error"] else "ok" if row["delivered_at"] else "untested"
+
+
+@notify.command()
+@click.argument("receiver", required=False)
+@cluster_command
+async def resume(target: Target, receiver: str | None) -> int:
+    """Let a restored cluster send to one receiver, or to all.
+
+    A restore pauses the receivers, because the original cluster may still run.
+
+    \b
+    Examples:
+      ringraft notify resume
+    """
+    async with target.client() as client:
+        paused = [row["id"] for row in (await client.get("/notify/list"))["items"] if row["is_paused"]]
+        names = paused if receiver is None else [receiver]
+        done = [await client.post("/notify/resume", {"receiver": name}, key=client.new_key()) for name in names]
+    if target.as_json:
+        print_json({"items": done})
+    else:
+        echo_err("\n".join(f"{one['id']} is resumed" for one in done) or "no receiver is paused")
     return ExitCode.OK
 
 

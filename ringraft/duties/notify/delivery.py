@@ -43,6 +43,8 @@ RETRY_MAX_S: Final = 900.0
 LATE_MS: Final = 300_000
 """A notice that is older than this states its time."""
 UNREADABLE: Final = "its URL was encrypted with another cluster secret: remove it, and add it again"
+PAUSED: Final = "it is paused, because this cluster was restored from a backup and may be a copy"
+RESUME: Final = "if it has taken the original's place, run ringraft notify resume {}"
 
 
 class Delivery:
@@ -84,7 +86,7 @@ class Delivery:
         retry_s = RETRY_FIRST_S
         while (receiver := self._receiver(name)) is not None:
             await self._check_seal(receiver)
-            if not waiting_for(self._replica.machine.tables, receiver):
+            if not self._is_due(receiver):
                 await asyncio.sleep(POLL_S)
                 continue
             await asyncio.sleep(GATHER_S)
@@ -96,6 +98,12 @@ class Delivery:
             sent_s.append(self._clock.monotonic_s())
             if len(sent_s) == BURST and sent_s[-1] - sent_s[0] < BURST_S:
                 await asyncio.sleep(GAP_S)
+
+    def _is_due(self, receiver: ReceiverRecord) -> bool:
+        """A paused receiver gets one message, which says that it is paused."""
+        if receiver.is_paused:
+            return receiver.delivered_wall_ms is None
+        return bool(waiting_for(self._replica.machine.tables, receiver))
 
     def _receiver(self, name: str) -> ReceiverRecord | None:
         return self._replica.machine.tables.receivers.get(name)
@@ -123,21 +131,31 @@ class Delivery:
         except ProposalError:
             return False
         receiver = self._receiver(name)
-        notices = [] if receiver is None else waiting_for(self._replica.machine.tables, receiver)[:PARTS_MAX]
-        outcomes = await asyncio.gather(*map(self._outcome, notices))
-        if receiver is None or not notices or not self._leads():
+        if receiver is None or not self._is_due(receiver):
             return False
+        if receiver.is_paused:
+            text = f"It may be a copy, so it sends nothing more; {RESUME.format(name)}"
+            part = ("A cluster was restored from a backup", text, link(self._dashboard_url, ""))
+            return await self._send(receiver, [part], "info", 0)
+        notices = waiting_for(self._replica.machine.tables, receiver)[:PARTS_MAX]
+        outcomes = await asyncio.gather(*map(self._outcome, notices))
         kind = "success" if all(one.topic.endswith("_finished") for one in notices) else "failure"
         notices = [
             replace(one, text="\n".join([one.text, *lines])) for one, lines in zip(notices, outcomes, strict=True)
         ]
-        if error := await send_to(receiver, self._seal, self._parts(receiver, notices), kind):
+        return await self._send(receiver, self._parts(receiver, notices), kind, notices[-1].number)
+
+    async def _send(self, receiver: ReceiverRecord, parts: Sequence[sending.Part], kind: str, through: int) -> bool:
+        name = receiver.receiver_id
+        if not self._leads():
+            return False
+        if error := await send_to(receiver, self._seal, parts, kind):
             if error != receiver.error:
                 log.warning("a notification failed action=notify_failed receiver=%s reason=%r", name, error)
                 await self._commit(RecordDelivery(name, receiver.born, error=error))
             return False
-        await self._commit(RecordDelivery(name, receiver.born, notices[-1].number))
-        log.info("sent a notification action=notified receiver=%s notices=%d", name, len(notices))
+        await self._commit(RecordDelivery(name, receiver.born, through))
+        log.info("sent a notification action=notified receiver=%s notices=%d", name, len(parts))
         return True
 
     async def _outcome(self, notice: NoticeRecord) -> list[str]:

@@ -41,7 +41,7 @@ Records = dict[RecordId, Any]
 def set_receiver(tables: Tables, op: ops.SetReceiver, at: EntryContext) -> Decision | Rejected:
     known = tables.receivers.get(op.receiver_id)
     if known is not None:
-        record = replace(known, sealed=op.sealed, topics=op.topics)
+        record = replace(known, sealed=op.sealed, topics=op.topics, is_paused=False)
     elif len(tables.receivers) >= RECEIVERS_MAX:
         return Rejected("conflict", f"there are {RECEIVERS_MAX} receivers, which is the limit: remove one first")
     else:
@@ -59,6 +59,14 @@ def remove_receiver(tables: Tables, op: ops.RemoveReceiver, at: EntryContext) ->
         records |= {(kind, name): None for kind in kinds for name in tables.by_kind[kind]}
     answer = Done({"status": "removed", "id": op.receiver_id})
     return Decision(answer, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def of_copy(tables: Tables) -> Records:
+    """The receivers of a cluster that is restored from a backup. The original may be alive, and speaks for itself."""
+    return {
+        ("receiver", name): replace(one, is_paused=True, delivered_wall_ms=None, error="", failing_wall_ms=None)
+        for name, one in sorted(tables.receivers.items())
+    }
 
 
 def reseal(tables: Tables, op: ops.ResealReceiver, at: EntryContext) -> Decision | Rejected:

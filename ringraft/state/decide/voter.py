@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide import pool
+from ringraft.state.decide import notice, pool
 from ringraft.state.model import Done, Epoch, Rejected
 from ringraft.state.records import VoterRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
@@ -68,7 +68,7 @@ def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rej
     event = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
     decision = _changed(at, gone | rows, "refounded", event, formation_id=op.formation_id, epoch=at.epoch)
     if op.is_copy:
-        decision.records = pool.of_copy(tables, op.formation_id, at)
+        decision.records = pool.of_copy(tables, op.formation_id, at) | notice.of_copy(tables)
     return decision
 
 

@@ -12,11 +12,12 @@ from ringraft.duties.notify.notices import Watch
 from ringraft.membership.base import MemberState
 from ringraft.membership.machines import GpuUse, Machine
 from ringraft.pools import status as pool_status
+from ringraft.rescue.generation import start_generation
 from ringraft.settings.tree import NotifySettings
 from ringraft.state import commands as ops
 from ringraft.state.decide import notice
 from ringraft.state.model import Command, Limits
-from ringraft.state.records import EndlessOrder, PoolOrder, PoolRecord, WorkerFaultRecord
+from ringraft.state.records import EndlessOrder, PoolOrder, PoolRecord, VoterRecord, WorkerFaultRecord
 from tests.state.support import Queue, code, create, new_item, order, restored, row
 
 SETTINGS = NotifySettings(None, idle_s=900, stuck_s=900, voter_down_s=30, clear_s=600)
@@ -270,3 +271,10 @@ def test_the_outbox_is_bounded_and_a_receiver_learns_what_it_missed():
     for name in ("r", "late"):
         queue.done(ops.RemoveReceiver(name))
     assert not queue.tables.notices
+
+
+def test_a_restore_pauses_the_receivers_and_a_recovery_does_not():
+    for is_copy in (False, True):
+        machine, voters = Told().machine, [VoterRecord("v9", "10.203.0.9:8770", is_voter=True)]
+        start_generation(machine, gap=1000, voters=voters, formation_id="r-new.f1", is_copy=is_copy)
+        assert machine.tables.receivers["r"].is_paused == is_copy
