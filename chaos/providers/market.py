@@ -96,6 +96,8 @@ class Market:
         """Each machine gets a folder in ``directory``. Without one, machines run nothing."""
         self.directory = directory
         self.key = f"{STAND_IN_KEY_PREFIX}-{secrets.token_hex(16)}"
+        self.user_id: int | None = secrets.randbelow(10**6)
+        """None if the key may not read its user."""
         self.rentals: dict[int, Rental] = {}
         self.history: list[Rental] = []
         """Every machine that was ever made."""

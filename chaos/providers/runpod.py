@@ -23,6 +23,7 @@ class RunPodRoutes:
         self.market = market
         self.routes = [
             ("offers", web.get("/v2/catalog/gpus", self.catalog)),
+            ("bill", web.get("/v2/billing/pods", self.bill)),
             ("create", web.post("/v2/pods", self.create)),
             ("list", web.get("/v2/pods", self.pods)),
             ("delete", web.delete(r"/v2/pods/{id:\d+}", self.delete)),
@@ -70,6 +71,14 @@ class RunPodRoutes:
     async def pods(self, request: web.Request) -> web.Response:
         return web.json_response({"pods": [_pod(rental) for rental in self.market.listed()]})
 
+    async def bill(self, request: web.Request) -> web.Response:
+        span = {"startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-02T00:00:00Z"}
+        records = [span | _amounts(one.price) | {"podId": str(one.id)} for one in list(self.market.history)]
+        counts = {"recordCount": len(records), "uniquePodCount": len(records)}
+        totals = _amounts(sum(one.price for one in list(self.market.history)))
+        metadata = {"query": span | {"bucketSize": "day"}, "totals": totals, **counts}
+        return web.json_response({"records": records, "metadata": metadata})
+
     async def delete(self, request: web.Request) -> web.Response:
         rental = self.market.rentals.get(int(request.match_info["id"]))
         if rental is None:
@@ -79,6 +88,10 @@ class RunPodRoutes:
 
     def _price(self, model: Model, cloud: str) -> float:
         return round(self.market.price_factor * CLOUD_FACTORS[cloud] * model.price, 6)
+
+
+def _amounts(dollars: float) -> dict[str, Any]:
+    return {"totalAmount": dollars, "gpuAmount": dollars, "cpuAmount": 0, "diskAmount": 0}
 
 
 def _pod(rental: Rental) -> dict[str, Any]:

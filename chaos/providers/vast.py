@@ -26,6 +26,7 @@ class VastRoutes:
     def __init__(self, market: Market) -> None:
         self.market = market
         self.routes = [
+            ("user", web.get("/api/v0/users/current", self.user)),
             ("names", web.get("/api/v0/gpu_names/unique/", self.names)),
             ("offers", web.post("/api/v0/bundles/", self.offers)),
             ("create", web.put(r"/api/v0/asks/{id:\d+}/", self.create)),
@@ -45,6 +46,11 @@ class VastRoutes:
 
     def deleted(self) -> web.Response:
         return web.json_response({"success": True})
+
+    async def user(self, request: web.Request) -> web.Response:
+        if self.market.user_id is None:
+            return self.refusal("user", 401, "the key lacks a permission")
+        return web.json_response({"id": self.market.user_id})
 
     async def names(self, request: web.Request) -> web.Response:
         return web.json_response({"gpu_names": [model.vast_name for model in MODELS]})

@@ -13,6 +13,7 @@ import logging
 import secrets
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -21,18 +22,19 @@ from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.populator import StateHolder
-from ringraft.membership.base import Member, health_faults
-from ringraft.pools import growth, lifecycle, status
+from ringraft.membership.base import Member, MemberState, health_faults
+from ringraft.pools import accounts, growth, lifecycle, status
+from ringraft.pools.accounts import Listing
 from ringraft.pools.demand import Peak, RunTimes
 from ringraft.pools.document import micros, pool_of
 from ringraft.pools.growth import Growth, Market, Rental, Verdict
-from ringraft.pools.lifecycle import SEND_MS, Eviction, Listing, Observed
-from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Provider, ProviderError
+from ringraft.pools.lifecycle import SEND_MS, Eviction, Observed
+from ringraft.pools.providers.base import Account, Cause, Made, NotMade, Offer, Provider, ProviderError
 from ringraft.pools.providers.spec import Spec
 from ringraft.pools.start import start_of, unreachable
 from ringraft.pools.status import PoolProblem
 from ringraft.pools.waiting import Activity, Waiting, campaign_shapes, survey
-from ringraft.state.commands import MoveMachine, NoteMachine, Op, RentMachine
+from ringraft.state.commands import MoveMachine, NoteHome, NoteMachine, Op, RentMachine
 from ringraft.state.model import Applied, Command, Done, Rejected
 from ringraft.state.pools import DELETING, MICROS, REFUSED, label_prefix, machines_of
 from ringraft.state.records import MachineRecord, PoolRecord, ShapeKey
@@ -53,6 +55,10 @@ LASTING_MS: Final = 60_000
 """A provider's outage, or a lack of offers, becomes a problem after this time."""
 SET_BACK_MS: Final = 10_000
 """When the clock is set back by more than this, the leader forgets the times that it has noted."""
+BILL_MS: Final = 60_000
+"""The time between two looks at an account's bill, while it is not known whose the key is."""
+MOVED_MS: Final = 20_000
+"""A leader at a new address waits this long for a voter at a known one, before it takes the cluster for a copy."""
 
 
 @dataclass(slots=True)
@@ -81,6 +87,7 @@ class _Site:
     poll: _Poll = field(default_factory=_Poll)
     listings: list[Listing] = field(default_factory=list)
     create_after_ms: float = 0
+    billed_ms: int | None = None
 
 
 @dataclass(slots=True)
@@ -103,6 +110,7 @@ class _Term:
 
     since_ms: int
     round_ms: int = 0
+    away_since_ms: int | None = None
     sites: dict[str, _Site] = field(default_factory=dict)
     pools: dict[str, _Watch] = field(default_factory=dict)
     campaigns: dict[ShapeKey, tuple[float, int]] = field(default_factory=dict)
@@ -124,6 +132,7 @@ class Pools:
         self,
         *,
         node_id: str,
+        address: str,
         replica: StateHolder,
         consensus: Consensus,
         runs: RunTimes,
@@ -136,6 +145,7 @@ class Pools:
     ) -> None:
         """``stand_ins`` names the providers with an endpoint of their own, whose machines may run on this host."""
         self._node_id = node_id
+        self._address = address
         self._replica = replica
         self._consensus = consensus
         self._runs = runs
@@ -179,9 +189,27 @@ class Pools:
             while term.outcomes:
                 await self._propose(term.outcomes[0])
                 del term.outcomes[0]
-            await self._round(term)
+            if await self._is_at_home(term):
+                await self._round(term)
         except ProposalError as fault:
             log.info("a pool's command was not committed action=pool_unheard fault=%s", fault)
+
+    async def _is_at_home(self, term: _Term) -> bool:
+        """Keep the voters' addresses in the pools. False while it is open whether this cluster has moved as a whole."""
+        tables, now_ms = self._tables, self._clock.wall_ms()
+        home = {address for one in tables.pools.values() for address in one.home}
+        addresses = tuple(sorted({self._address, *(one.address for one in tables.voters.values())}))
+        has_moved = False
+        if home and self._address not in home:
+            term.away_since_ms = term.away_since_ms or now_ms
+            if now_ms - term.away_since_ms < MOVED_MS:
+                return False
+            alive = {name.lower() for name, one in self._members().items() if one.state is MemberState.ALIVE}
+            others = (one for name, one in tables.voters.items() if name in alive - {self._node_id.lower()})
+            has_moved = not any(one.address in home for one in others)
+        if any(one.home != addresses for one in tables.pools.values()):
+            await self._propose(NoteHome(addresses, has_moved))
+        return True
 
     async def _round(self, term: _Term) -> None:
         waiting, index = self._observe(term), self._tables.index
@@ -219,7 +247,7 @@ class Pools:
             pools = [one for one in tables.pools.values() if one.order.site == name]
             changes = [at_ms for one in pools for at_ms in (term.pools[one.name].since_ms, *self._changes_ms(one))]
             if site.poll.is_due(now_ms, min(LIST_MS_MAX, max(LIST_MS_MIN, (now_ms - max(changes)) / 5))):
-                self._call(site.poll, self._list(site, self._provider(pools[0]), label_prefix(tables)))
+                self._call(site.poll, self._list(site, pools[0]))
         return self._survey(term)
 
     def _changes_ms(self, record: PoolRecord) -> Iterator[int]:
@@ -249,10 +277,33 @@ class Pools:
             released_ms=term.released_ms,
         )  # fmt: skip
 
-    async def _list(self, site: _Site, provider: Provider, prefix: str) -> None:
-        begun_ms = self._clock.wall_ms()
-        listing = Listing(begun_ms, await provider.machines(prefix))
+    async def _list(self, site: _Site, record: PoolRecord) -> None:
+        now_ms = self._clock.wall_ms()
+        reads_bill = site.billed_ms is None or not 0 <= now_ms - site.billed_ms < BILL_MS
+        listing = await self.listing(record, reads_bill=reads_bill)
+        site.billed_ms = now_ms if reads_bill and self.uncovered(record, listing) else site.billed_ms
         site.listings = [*site.listings[-1:], listing]
+
+    async def listing(self, record: PoolRecord, *, reads_bill: bool = True) -> Listing:
+        """List the pool's site as this voter sees it, and find out whose list that is. Raises ProviderError."""
+        begun_ms = self._clock.wall_ms()
+        provider, account = await self._provider(record).identified()
+        listing = Listing(begun_ms, await provider.machines(label_prefix(self._tables)), account)
+        records = list(accounts.records_at(self._tables, record.order.site))
+        if any(listing.entry_of(one) and not listing.covers(one) for one in records):
+            # Slurm's commands cannot be held to one Slurm, and a wrong proof would last.
+            if set(account).isdisjoint((await provider.identified())[1]):
+                raise ProviderError(Cause.UNAVAILABLE, "the account changed during the list")
+        listing.prove(records)
+        if reads_bill and self.uncovered(record, listing):
+            with suppress(ProviderError):
+                listing.prove(records, await provider.billed())
+        return listing
+
+    def uncovered(self, record: PoolRecord, listing: Listing) -> int:
+        """How many machines at the pool's site may be of another account than ``listing``."""
+        pools = {name for name, one in self._tables.pools.items() if one.order.site == record.order.site}
+        return sum(one.pool in pools and not listing.covers(one) for one in self._tables.machines.values())
 
     async def _search(self, watch: _Watch, provider: Provider) -> None:
         watch.offers = await provider.offers()
@@ -275,7 +326,13 @@ class Pools:
             every_ms = min(DELETE_MS_MAX, max(DELETE_MS_MIN, (now_ms - machine.changed_wall_ms) / 2))
             if not is_gone and poll.is_due(now_ms, every_ms):
                 running[record.order.site] += 1
-                self._call(poll, self._provider(record).delete(machine.machine_id))
+                self._call(poll, self._delete_one(record, machine))
+
+    async def _delete_one(self, record: PoolRecord, machine: MachineRecord) -> None:
+        provider, account = await self._provider(record).identified()
+        if not accounts.is_of(machine, account):
+            raise ProviderError(Cause.KEY, accounts.doubt(pool_of(record.order).spec.provider, 1))
+        await provider.delete(machine.machine_id)
 
     def _deleting(self) -> Iterator[MachineRecord]:
         return (one for one in self._tables.machines.values() if one.state == DELETING and one.machine_id)
@@ -317,6 +374,8 @@ class Pools:
         if (error := site.poll.error or watch.poll.error) is not None:
             return Market((), self.text_of(error))
         provider = pool_of(record.order).spec.provider
+        if site.listings and (count := self.uncovered(record, site.listings[-1])):
+            return Market((), f"on voter {self._node_id}: {accounts.doubt(provider, count)}")
         if site.listings and provider not in self._stand_ins and (why := unreachable(provider, self.join_target())):
             return Market((), why)
         age_ms = self._clock.wall_ms() - (watch.poll.ended_ms or 0)
@@ -331,11 +390,15 @@ class Pools:
 
     async def _request(self, term: _Term, record: PoolRecord, node_id: str, rental: Rental) -> Op | None:
         """Commit the intent, then send the one request. Return the command that records its outcome."""
-        offer, provider, token_id = rental.offer, self._provider(record), secrets.token_hex(TOKEN_ID_BYTES)
+        offer, token_id = rental.offer, secrets.token_hex(TOKEN_ID_BYTES)
         site, watch, credential = term.sites[record.order.site], term.pools[record.name], make_token(token_id)
+        if (access := await self._listed_access(site, record)) is None:
+            return None
+        provider, account = access
         intent = RentMachine(
             record.name, node_id, (record.revision, record.requested), micros(offer.price_per_hour), token_id,
-            digest_of(credential), offer.id, offer.host, rental.capabilities, rental.purpose,
+            digest_of(credential), offer.id, offer.host, rental.capabilities, rental.purpose, account,
+            pool_of(record.order).setup,
         )  # fmt: skip
         begun_ms, not_sent = self._clock.monotonic_ms(), MoveMachine(node_id, REFUSED)
         try:
@@ -365,6 +428,15 @@ class Pools:
             return NoteMachine(node_id, outcome.id, micros(outcome.price_per_hour))
         log.warning("the request for %s got no clear answer action=pool_unknown fault=%s", node_id, outcome.error)
         term.unknown[node_id] = f"the provider's list will tell whether it was made: {outcome.error}"
+        return None
+
+    async def _listed_access(self, site: _Site, record: PoolRecord) -> tuple[Provider, Account] | None:
+        """The provider, if it is still the account of the last list. Otherwise renting waits for a new list."""
+        with suppress(ProviderError):
+            provider, account = await self._provider(record).identified()
+            if not site.listings[-1].proven.isdisjoint(account):
+                return provider, account
+        site.poll.ended_ms, site.create_after_ms = None, self._clock.wall_ms() + OFFERS_MS
         return None
 
     # Calls and commands.
@@ -433,7 +505,9 @@ class Pools:
         for machine in machines_of(self._tables, record.name):
             name, entry = machine.node_id, site.listings[-1].entry_of(machine) if site.listings else None
             deletion = term.deletions.get(name)
-            if machine.state == DELETING and (error := (deletion and deletion.error) or site.poll.error):
+            if site.poll.error is None and accounts.is_foreign(machine, site.listings):
+                found[name] = f"voter {self._node_id} does not reach the account that rented it"
+            elif machine.state == DELETING and (error := (deletion and deletion.error) or site.poll.error):
                 found[name] = self.text_of(error)
             elif entry is None:
                 missing = (
@@ -458,13 +532,19 @@ class Pools:
         site, watch, machines = term.sites[record.order.site], term.pools[name], machines_of(self._tables, name)
         verdict, poll = self.verdict(record), site.poll if site.poll.error else watch.poll
         show = f"see ringraft pool show {name}"
-        if poll.error is not None:
+        if site.poll.error is None and (
+            foreign := [one for one in machines if accounts.is_foreign(one, site.listings)]
+        ):
+            yield status.other_account(record, foreign, self._node_id)
+        elif poll.error is not None:
             is_passing = poll.error.cause in (Cause.UNAVAILABLE, Cause.RATE_LIMIT)
             if not is_passing or now_ms - poll.failing_since_ms >= LASTING_MS:
                 detail = f"pool {name} cannot use {record.order.site} {self.text_of(poll.error)}"
                 yield PoolProblem(name, "pool_provider", bool(machines) or not is_passing, detail, show)
         elif verdict is not None and verdict.code == "provider":
-            yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {verdict.detail}", show)
+            # A machine of another account is told of by its own pool, and only after two lists.
+            if not (site.listings and self.uncovered(record, site.listings[-1])):
+                yield PoolProblem(name, "pool_provider", True, f"pool {name} rents nothing: {verdict.detail}", show)
         elif verdict is not None and verdict.code == "no_offer":
             # A refused offer is tried again before the lack has lasted.
             if record.error or now_ms - watch.verdict_since_ms >= LASTING_MS:

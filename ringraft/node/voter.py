@@ -155,7 +155,7 @@ class Voter:
         self.replicator = self._make_replicator(settings.data)
         self._space = DiskSpace(self.replica, self.consensus, self.replicator, settings.data, clock)
         self.scaler = self._make_scaler(settings.scaling)
-        self.pools = self._make_pools(settings.scaling, join_target)
+        self.pools = self._make_pools(settings.scaling, own.address, join_target)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
         self._listen()
 
@@ -190,9 +190,10 @@ class Voter:
             members=self._members,
         )
 
-    def _make_pools(self, settings: ScalingSettings, join_target: Callable[[], JoinTarget]) -> Pools:
+    def _make_pools(self, settings: ScalingSettings, address: str, join_target: Callable[[], JoinTarget]) -> Pools:
         return Pools(
             node_id=self._node_id,
+            address=address,
             replica=self.replica,
             consensus=self.consensus,
             runs=self.scaler.runs,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -67,6 +69,8 @@ class Pool:
     boot_timeout_ms: int
     worker: Mapping[str, Any]
     """The worker's settings as they were written, and the label ``pool``."""
+    setup: str
+    """A hash of the fields that a machine keeps for its life. Limits and the choice of offers are not among them."""
 
     def setting(self, name: str) -> Any:
         """One of the worker's settings in its own type; None if the pool does not set it."""
@@ -156,13 +160,17 @@ def pool_of(order: PoolOrder) -> Pool:
     worker = dict(pool.get("worker", {}))
     capabilities = settings.convert("worker.capabilities", worker.get("capabilities") or {}, text=False)
     worker["capabilities"] = {**capabilities, "labels": {"pool": pool["name"], **(capabilities.get("labels") or {})}}
+    spec = spec_of(pool)
+    own = (spec.image, spec.disk_gb) if spec.provider in PAID else spec.options
+    setup = json.dumps([spec.gpu, spec.gpu_count, own, worker], sort_keys=True, default=repr)
     return Pool(
         pool["name"],
-        spec_of(pool),
+        spec,
         round(1000 * pool.get("idle_s", IDLE_S)),
         pool.get("start_within_s", START_WITHIN_S),
         round(1000 * pool.get("boot_timeout_s", BOOT_TIMEOUT_S)),
         worker,
+        hashlib.sha256(setup.encode()).hexdigest()[:12],
     )
 
 

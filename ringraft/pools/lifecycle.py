@@ -1,22 +1,26 @@
 """Decides the next step of each machine from the log, the provider's lists and what the workers do. It is pure.
 
 A list can be late, and can skip an entry while its pages shift. So a machine counts as absent only if two lists in a
-row lack it, and one that no list has shown yet only if they were begun ``SETTLE_MS`` after its request.
+row lack it, and one that no list has shown yet only if they were begun ``SETTLE_MS`` after its request. Both must be
+lists of the account that rented it.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ringraft.pools.accounts import Listing, is_entry_of, is_foreign
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import offer_key
 from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
 from ringraft.pools.waiting import Activity
 from ringraft.state.commands import AdoptMachine, MoveMachine, NoteMachine, Release
+from ringraft.state.decide.enrolment import token_of
 from ringraft.state.matching import mismatch
 from ringraft.state.pools import (
     BOOTING,
@@ -25,6 +29,7 @@ from ringraft.state.pools import (
     ENDED,
     LEAVING,
     MICROS,
+    MOVED,
     QUEUED,
     REFUSED,
     REMOVING,
@@ -61,6 +66,8 @@ REFUSALS_MAX: Final = 3
 """The failed requests that pause a pool if the provider says that a person must act."""
 AVOID_HOST_MS: Final = 86_400_000
 AVOID_OFFER_MS: Final = 60_000
+REQUESTED_NAME: Final = re.compile(r"[a-z0-9_-]+-[0-9a-f]{8}")
+"""The node id of a machine that a pool has asked for."""
 
 
 class Eviction(NamedTuple):
@@ -71,23 +78,6 @@ class Eviction(NamedTuple):
 
 
 Step = AdoptMachine | MoveMachine | NoteMachine | Eviction
-
-
-class Listing:
-    """One complete list of a site's machines that have the cluster's label."""
-
-    def __init__(self, begun_ms: int, machines: Sequence[Machine]) -> None:
-        self.begun_ms, self.machines = begun_ms, machines
-        self._by_label: dict[str, list[Machine]] = {}
-        for entry in machines:
-            self._by_label.setdefault(entry.label, []).append(entry)
-
-    def entry_of(self, machine: MachineRecord) -> Machine | None:
-        return next((one for one in self._by_label.get(machine.label, ()) if _is_entry_of(machine, one)), None)
-
-
-def _is_entry_of(machine: MachineRecord, entry: Machine) -> bool:
-    return entry.label == machine.label and machine.machine_id in ("", entry.id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,19 +109,24 @@ class Observed:
 def strays(tables: Tables, site: str, listing: Listing) -> Iterator[AdoptMachine]:
     """Record the listed machines that the log does not know, so that they are counted and given back."""
     pools = sorted(name for name, one in tables.pools.items() if one.order.site == site)
+    if any(one.hold for one in tables.pools.values()):
+        return
+    ended = {one.label for name in pools for one in tables.pools[name].ended}
     by_label: dict[str, list[MachineRecord]] = {}
     for machine in tables.machines.values():
         by_label.setdefault(machine.label, []).append(machine)
     for entry in listing.machines if pools else ():
         prefix, same = tables.pools[pools[0]].label_prefix, by_label.get(entry.label, ())
-        if not entry.label.startswith(prefix) or any(_is_entry_of(one, entry) for one in same):
+        if not entry.label.startswith(prefix) or any(is_entry_of(one, entry) for one in same):
             continue
         name = entry.label.removeprefix(prefix)
         pool = name.rpartition("-")[0]
+        is_sighting = not same and entry.label not in ended and REQUESTED_NAME.fullmatch(name) is not None
         if same or pool not in pools or name != name.lower():
             name = f"stray-{hashlib.sha256(f'{site} {entry.id}'.encode()).hexdigest()[:12]}"
         price = micros(entry.price_per_hour or 0)
-        yield AdoptMachine(pool if pool in pools else pools[0], name, entry.label, entry.id, price)
+        pool, sighting_ms = pool if pool in pools else pools[0], listing.begun_ms if is_sighting else None
+        yield AdoptMachine(pool, name, entry.label, entry.id, price, listing.account, sighting_ms)
 
 
 def steps(tables: Tables, record: PoolRecord, seen: Observed) -> list[Step]:
@@ -155,6 +150,11 @@ class _Round:
         for machine in machines_of(self._tables, self._record.name):
             entry = self._seen.listings[-1].entry_of(machine) if self._seen.listings else None
             found += self._notes(machine, entry)
+            if self._record.hold == MOVED and machine.state != DELETING:
+                # It may be the original's. Its end is only noted, and is no failure.
+                is_gone = self._is_absent(machine, 0)
+                found += [MoveMachine(machine.node_id, DELETING, "the provider has ended it")] if is_gone else []
+                continue
             step = self._next(machine, entry)
             found += self._releases(machine) if step is None else [step]
             if machine.state not in LEAVING and (step is None or step.state not in LEAVING):
@@ -169,6 +169,10 @@ class _Round:
             price = micros(entry.price_per_hour or 0)
             if not machine.is_listed or price > machine.price_micros or (entry.host and not machine.host):
                 yield NoteMachine(name, entry.id, price, entry.host, is_listed=True)
+        if seen.listings and (last := seen.listings[-1]).covers(machine) and set(last.account) - set(machine.account):
+            yield NoteMachine(name, account=last.account)
+        if machine.state == DELETING and is_foreign(machine, seen.listings) and token_of(self._tables, name):
+            yield NoteMachine(name, is_shut_out=True)
         if machine.state == RUNNING and not machine.has_worked:
             if (
                 name in seen.activity.completed
@@ -180,7 +184,7 @@ class _Round:
         name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
         if machine.state == DELETING:
             return MoveMachine(name, ENDED) if self._is_absent(machine, machine.changed_wall_ms) else None
-        # A worker that is up outweighs the list, which may be that of another account.
+        # A worker that is up outweighs the list.
         if self._is_absent(machine, 0) and not (node is not None and node.is_up):
             return self._lost(machine)
         if entry is not None and entry.phase is Phase.STOPPED:
@@ -214,7 +218,7 @@ class _Round:
         since_ms = since_ms if machine.is_listed else max(since_ms, machine.requested_wall_ms + SETTLE_MS)
         if len(listings) < 2 or machine.node_id in self._seen.creating:
             return False
-        return all(one.begun_ms >= since_ms and one.entry_of(machine) is None for one in listings)
+        return all(one.begun_ms >= since_ms and one.covers(machine) and not one.entry_of(machine) for one in listings)
 
     def _lost(self, machine: MachineRecord) -> MoveMachine:
         if not machine.machine_id:

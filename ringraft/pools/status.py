@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from ringraft.pools import accounts
 from ringraft.pools.document import dollars, pool_of
 from ringraft.pools.growth import Verdict
 from ringraft.state.matching import unpack_map
@@ -14,6 +15,7 @@ from ringraft.state.pools import (
     MICROS,
     REMOVING,
     RUNNING,
+    STARTING,
     cost_of,
     machines_of,
     spend_of,
@@ -25,6 +27,7 @@ from ringraft.state.view import rfc3339
 BUDGET_WARNED: Final = 0.8
 DELETION_MS: Final = 300_000
 """A deletion that is not confirmed within this time is a problem."""
+NAMES_MAX: Final = 3
 
 
 class PoolProblem(NamedTuple):
@@ -57,6 +60,33 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
                 rate = sum(one.price_micros for one in machines)
                 left = f"; the rest lasts {_about((budget - spend) / rate)}" if rate else ""
                 yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
+
+
+def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: str) -> PoolProblem:
+    """The problem of machines that the leader's list does not cover."""
+    name, provider = record.name, pool_of(record.order).spec.provider
+    rate = sum(one.price_micros for one in machines)
+    detail = f"pool {name} rents nothing: on voter {voter}, {accounts.doubt(provider, len(machines))}"
+    detail += f", which it can neither see nor give back{f' ({dollars(rate / MICROS)} an hour)' if rate else ''}"
+    fix = (
+        f"{accounts.way_out(provider)}; or end the machines there whose label starts with {record.label_prefix}, "
+        f"run ringraft pool remove {name} --force, and add the pool again"
+    )
+    return PoolProblem(name, "pool_other_account", True, detail, fix)
+
+
+def is_outdated(record: PoolRecord, machine: MachineRecord) -> bool:
+    """Whether a machine that stays was started with another image, other GPUs or other settings of its worker."""
+    return machine.state in (*STARTING, RUNNING) and machine.setup not in ("", pool_of(record.order).setup)
+
+
+def outdated(tables: Tables, record: PoolRecord) -> Iterator[PoolProblem]:
+    """The machines that run an older pool.yaml. That may be meant, so only the pool's own view tells of them."""
+    if names := [one.node_id for one in machines_of(tables, record.name) if is_outdated(record, one)]:
+        count = "1 machine runs" if len(names) == 1 else f"{len(names)} machines run"
+        listed = ", ".join(names[:NAMES_MAX]) + (", …" if len(names) > NAMES_MAX else "")
+        fix = f"to replace one once its items have ended, run ringraft node drain {names[0]}"
+        yield PoolProblem(record.name, "pool_outdated", False, f"{count} an older pool.yaml ({listed})", fix)
 
 
 def _about(hours: float) -> str:
@@ -92,21 +122,24 @@ def details_view(tables: Tables, record: PoolRecord, notes: Mapping[str, str], w
     """A pool's machines and settings. ``notes`` has what the leader knows of machines, by node id."""
     live = machines_of(tables, record.name)
     return {
-        "machines": [_machine_view(tables, one, notes.get(one.node_id, ""), wall_ms) for one in live],
-        "ended": [_machine_view(tables, one, "", wall_ms) for one in reversed(record.ended)],
+        "machines": [_machine_view(tables, record, one, notes.get(one.node_id, ""), wall_ms) for one in live],
+        "ended": [_machine_view(tables, record, one, "", wall_ms) for one in reversed(record.ended)],
         "avoided": [{"host": name, "until": rfc3339(until)} for name, until in record.avoided if until > wall_ms],
         "settings": unpack_map(record.order.settings),
     }
 
 
-def _machine_view(tables: Tables, machine: MachineRecord, note: str, wall_ms: int) -> dict[str, Any]:
-    node = tables.nodes.get(machine.node_id)
+def _machine_view(
+    tables: Tables, record: PoolRecord, machine: MachineRecord, note: str, wall_ms: int
+) -> dict[str, Any]:
+    node, is_old = tables.nodes.get(machine.node_id), is_outdated(record, machine)
     if machine.state == RUNNING and (node is None or not node.is_up):
         note = note or "its worker is down"
     return {
         "node_id": machine.node_id,
         "state": machine.state,
-        "detail": "; ".join(text for text in (machine.why, note) if text),
+        "detail": "; ".join(text for text in (machine.why, note, is_old and "it runs an older pool.yaml") if text),
+        "is_outdated": is_old,
         "items": 0 if machine.state == ENDED else len(tables.indexes.leases.get(machine.node_id, ())),
         "price_per_hour": machine.price_micros / MICROS,
         "spend": cost_of(machine, wall_ms) / MICROS,

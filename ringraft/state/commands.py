@@ -867,6 +867,8 @@ class RentMachine:
     host: str = ""
     capabilities: bytes = b""
     purpose: bytes = b""
+    account: tuple[str, ...] = ()
+    setup: str = ""
 
 
 @record
@@ -879,6 +881,10 @@ class NoteMachine:
     host: str = ""
     is_listed: bool = False
     has_worked: bool = False
+    account: tuple[str, ...] = ()
+    """More fingerprints of its account."""
+    is_shut_out: bool = False
+    """It cannot be deleted. Its worker loses its token, and so ends the machine itself."""
 
 
 @record
@@ -900,6 +906,18 @@ class AdoptMachine:
     label: str
     machine_id: str
     price_micros: int = 0
+    account: tuple[str, ...] = ()
+    sighting_ms: int | None = None
+    """When its list was begun, if its label is that of a pool's request which this cluster does not remember."""
+
+
+@record
+class NoteHome:
+    """Record the voters' addresses in every pool. Result: ``{}``."""
+
+    addresses: tuple[str, ...]
+    has_moved: bool = False
+    """No voter is left at an earlier address. That pauses the pools."""
 
 
 VOTER_CHANGES = (FormVoters, AdmitVoter, AddLearner, RemoveVoter)
@@ -918,7 +936,7 @@ Op = (
     | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
     | RunSchedule | AddGame | RemoveGame | SaveCheckpoint | ImportGames | DeleteDataset
     | Unarchive | StartLoop | ControlLoop | ChangeLoop
-    | SetPool | ControlPool | RentMachine | NoteMachine | MoveMachine | AdoptMachine
+    | SetPool | ControlPool | RentMachine | NoteMachine | MoveMachine | AdoptMachine | NoteHome
 )  # fmt: skip
 
 

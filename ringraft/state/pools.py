@@ -20,6 +20,10 @@ HOUR_MS: Final = 3_600_000
 REMOVING: Final = "REMOVING"
 """A pool's third state, after ``ACTIVE`` and ``PAUSED``. The record goes with its last machine."""
 
+MOVED, RIVAL = "moved", "rival"
+"""Why a pool is held. The voters have all moved, so any machine may be the original's; or machines keep appearing that
+this cluster did not ask for, so those without a record may be another's."""
+
 REQUESTED, QUEUED, BOOTING, RUNNING = "requested", "queued", "booting", "running"
 DRAINING, DELETING, ENDED, REFUSED = "draining", "deleting", "ended", "refused"
 MACHINE_STATES: Final = (REQUESTED, QUEUED, BOOTING, RUNNING, DRAINING, DELETING, ENDED, REFUSED)

@@ -470,6 +470,7 @@ class FakeCluster:
             )
             node.pools = Pools(
                 node_id=node_id,
+                address="10.203.0.1:8770",
                 replica=replica,
                 consensus=consensus,
                 runs=RunTimes(600),

@@ -33,6 +33,7 @@ class Rented:
     phase: Phase = Phase.STARTING
     ended_ms: int | None = None
     deletions: int = 0
+    owner: str = "a"
 
 
 @dataclass
@@ -51,7 +52,13 @@ class Market:
     """The lists and deletions whose last call has failed, or is failing."""
     hanging: set[str] = field(default_factory=set)
     """The machines whose deletion never gets an answer."""
+    key: str = "a1"
+    """The leader's key. Its letter is its account."""
+    proof: str = ""
+    """How the provider tells whose a key is: by its ``user``, by its ``bill``, or not at all."""
     has_skipped: bool = False
+    misdirected: int = 0
+    """The deletions that went to another account, where the id may be another machine's."""
     first_phase: Phase = Phase.STARTING
     stock: list[Offer] = field(
         default_factory=lambda: [
@@ -72,10 +79,11 @@ class Market:
         own = (one for one in self.rented if one.label.startswith(prefix))
         return sum(one.price * ((one.ended_ms or now_ms) - one.made_ms) / 3_600_000 for one in own)
 
-    def make(self, label, price=0.3, host="", command=""):
+    def make(self, label, price=0.3, host="", command="", owner="a"):
         now_ms = self.clock.wall_ms()
         listed_ms = now_ms + round(1000 * self.lag_s_max * self.rng.random())
         one = Rented(str(100 + len(self.rented)), label, price, host, now_ms, listed_ms, command, self.first_phase)
+        one.owner = owner
         self.rented.append(one)
         return one
 
@@ -95,8 +103,20 @@ class Market:
 class Access:
     market: Market
     spec: object
+    key: str = ""
     end_command = "true"
     create_interval_s = 0.0
+
+    @property
+    def owner(self):
+        return (self.key or self.market.key)[0]
+
+    async def identified(self):
+        pinned = Access(self.market, self.spec, self.key or self.market.key)
+        return pinned, (pinned.key, *([pinned.owner] if self.market.proof == "user" else []))
+
+    async def billed(self):
+        return {one.id for one in self.market.rented if one.owner == self.owner and self.market.proof == "bill"}
 
     async def offers(self):
         await self.market.call("offers")
@@ -116,7 +136,7 @@ class Access:
         if how.startswith("timeout"):
             await asyncio.sleep(CALL_TIMEOUT_S - 1)
         price = offer.price_per_hour + market.surcharge
-        made = None if how.endswith("before") else market.make(label, price, offer.host, start.command)
+        made = None if how.endswith("before") else market.make(label, price, offer.host, start.command, self.owner)
         await asyncio.sleep(0.5)
         return Made(made.id, price) if how == "made" else Unknown(ProviderError(Cause.UNAVAILABLE, how))
 
@@ -126,6 +146,7 @@ class Access:
         await market.call("list")
         while True:
             shown = [one for one in market.live() if one.listed_ms <= market.clock.wall_ms()]
+            shown = [one for one in shown if one.owner == self.owner]
             page = shown[len(found) : len(found) + PAGE]
             found += [Machine(one.id, one.label, one.phase, one.price, one.host) for one in page]
             if len(page) < PAGE:
@@ -138,6 +159,9 @@ class Access:
 
     async def delete(self, machine_id):
         [one] = [one for one in self.market.rented if one.id == machine_id]
+        if one.owner != self.owner:
+            self.market.misdirected += 1
+            return
         one.deletions += 1
         if machine_id in self.market.hanging:
             await asyncio.sleep(CALL_TIMEOUT_S / 2)

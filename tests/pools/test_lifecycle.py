@@ -6,9 +6,12 @@ from copy import copy as copy_of
 
 import pytest
 
-from ringraft.pools.providers.base import Cause, ProviderError
+from ringraft.pools import status
+from ringraft.pools.providers.base import Cause, Phase, ProviderError
 from ringraft.state import commands as ops
+from ringraft.state.decide import enrolment
 from ringraft.state.pools import label_prefix
+from ringraft.state.records import VoterRecord
 from tests.pools.world import simulated
 
 
@@ -300,3 +303,115 @@ async def test_the_providers_reason_is_shown_when_it_refuses_every_offer(world):
     await world.after(90)
     assert "the disk is too large" in world.verdict().detail
     assert "the disk is too large" in world.problems()["pool_no_offer"].detail
+
+
+@simulated
+async def test_a_key_of_another_account_forgets_nothing_rents_nothing_and_names_the_way_out(world):
+    world.boot_s = 5
+    world.add_pool(machines_max=1)
+    world.play_for_ever()
+    await world.until(world.market.live, 10)
+    [rented], [machine], [join] = world.market.live(), world.machines(), world.tables.tokens.values()
+    world.done(ops.Enrol(join.token_id, join.sha256, machine.node_id, bytes(32)))
+    await world.until(lambda: world.states() == ["running"], 20)
+    world.market.key, rented.phase = "b1", Phase.STOPPED
+    world.add_pool(machines_max=3)
+    await world.after(160)
+    assert world.market.rented == [rented] and world.states() == ["deleting"] and not world.market.misdirected
+    assert enrolment.token_of(world.tables, machine.node_id) is None, "a machine that runs must end itself"
+    [problem] = world.problems().values()
+    assert (problem.code, problem.is_urgent) == ("pool_other_account", True)
+    assert "on voter v1, its key is not known to be of the vast account that rented 1 machine" in problem.detail
+    assert "a key of the first account" in problem.fix and label_prefix(world.tables) in problem.fix
+    world.market.key = "a2"
+    await world.until(lambda: rented.ended_ms and len(world.market.live()) == 1, 90)
+    assert not world.problems()
+
+
+@pytest.mark.parametrize("proof", ["user", "bill", "another machine"])
+@simulated
+async def test_a_new_key_of_the_same_account_confirms_the_end_of_a_machine_that_it_never_saw(world, proof):
+    world.market.proof = proof
+    await running(world, 2 if proof == "another machine" else 1)
+    gone = world.machines()[0]
+    world.market.end(world.market.live(gone.label)[0])
+    world.market.key, seen = "a2", set()
+    world.each_second = lambda: seen.update(world.problems())
+    await world.until(lambda: gone.node_id not in world.tables.machines and set(world.states()) == {"running"}, 60)
+    assert not seen
+
+
+@simulated
+async def test_a_copy_of_the_data_directories_at_other_addresses_touches_no_machine_until_it_is_resumed(world):
+    await running(world)
+    copy = world.twin(address="10.203.0.7:8770")
+    world.add_pool(machines_max=2)
+    await world.after(150)
+    assert len(world.market.live()) == 2 and not any(one.deletions for one in world.market.rented)
+    assert len(world.market.requests) == 2 and not world.problems()
+    copy.done(ops.ControlPool("cheap", "pause"))
+    copy.add_pool(name="more")
+    assert "may be a copy" in copy.do(ops.ControlPool("cheap", "remove")).detail
+    for name in ("cheap", "more"):
+        assert "no voter is left at 10.203.0.1:8770, so this cluster may be a copy" in copy.verdict(name).detail
+        copy.done(ops.ControlPool(name, "resume"))
+        copy.done(ops.ControlPool(name, "remove"))
+    await world.close()
+    await copy.until(lambda: not world.market.live(), 120)
+    await copy.close()
+
+
+@simulated
+async def test_a_leader_that_has_moved_while_another_voter_stayed_is_no_copy(world):
+    voters = [VoterRecord(f"v{number}", f"10.203.0.{number}:8770", is_voter=True) for number in (1, 2)]
+    world.done(ops.FormVoters("f1", tuple(voters)))
+    await running(world)
+    await world.kill_leader()
+    world.address, world.voters_up = "10.203.0.7:8770", ("v1", "v2")
+    world.elect()
+    await world.after(25)
+    assert world.address in world.tables.pools["cheap"].home and not world.problems()
+
+
+@simulated
+async def test_two_clusters_with_one_label_and_the_same_addresses_stop_fighting_and_say_why(world):
+    world.add_pool(machines_max=1)
+    await world.after(3)
+    rival = world.twin()
+    rival.play_for_ever()
+    await rival.until(world.problems, 300)
+    assert "a copy of the voters' data directories" in world.problems()["pool_paused"].detail
+    await rival.after(60)
+    assert [bool(one.deletions) for one in world.market.rented] == [True, True, False]
+    await rival.close()
+    world.done(ops.ControlPool("cheap", "resume"))
+    await world.until(lambda: not world.market.live(), 30)
+
+
+@simulated
+async def test_many_machines_without_a_record_at_once_are_no_rival(world):
+    world.add_pool()
+    for number in range(8):
+        world.market.make(f"{label_prefix(world.tables)}cheap-{number:08x}")
+    await world.until(lambda: not world.market.live(), 30)
+    assert not world.problems()
+
+
+@simulated
+async def test_machines_of_an_older_pool_yaml_are_named_until_they_are_drained(world):
+    def outdated():
+        return list(status.outdated(world.tables, world.tables.pools["cheap"]))
+
+    await running(world)
+    [old] = world.machines()
+    world.add_pool(machines_max=1, budget=50, idle_s=5, price_max_per_hour=0.5)
+    world.done(ops.ControlPool("cheap", "resume"))
+    assert not outdated()
+    for change in ({"image": "newer"}, {"worker": {"slots": 2}}):
+        world.add_pool(machines_max=1, idle_s=5, **change)
+        assert outdated()[0].fix.endswith(f"ringraft node drain {old.node_id}")
+    [shown] = status.details_view(world.tables, world.tables.pools["cheap"], {}, 0)["machines"]
+    assert (shown["is_outdated"], shown["detail"]) == (True, "it runs an older pool.yaml")
+    world.done(ops.DrainNode(old.node_id))
+    await world.until(lambda: world.states() == ["running"] and old.node_id not in world.tables.machines, 90)
+    assert not outdated() and "WORK_RELEASED" not in dict(world.events)

@@ -8,12 +8,13 @@ from dataclasses import replace
 import pytest
 
 from ringraft.duties import pools as duty
-from ringraft.pools import growth, lifecycle
+from ringraft.pools import accounts, growth, lifecycle
 from ringraft.pools.providers.base import Cause, Phase, ProviderError
 from ringraft.state import commands as ops
 from ringraft.state.decide import pool as deciders
 from ringraft.state.pools import MICROS, label_prefix, spend_of
 from tests.breadth import by_tier
+from tests.pools.market import Access
 from tests.pools.world import simulated
 
 OVERRUN_S = 180
@@ -34,6 +35,7 @@ class Checker:
     def check(self):
         world, market = self.world, self.world.market
         assert not any(one.deletions for one in self.others), "another's machine was touched"
+        assert not market.misdirected, "a deletion went to another account"
         labels = [label for label, _ in market.requests]
         assert len(labels) == len(set(labels)), "a request was sent twice"
         assert all(offer.price_per_hour <= PRICE_MAX for _, offer in market.requests), "the price limit was passed"
@@ -121,6 +123,39 @@ async def test_a_full_pool_of_long_items_passes_its_budget_by_no_more_than_the_s
     await world.until(lambda: world.market.bill(checker.prefix) > 0.02 and not world.machines(), 600)
 
 
+@pytest.mark.parametrize("seed", range(by_tier(1, long=30)))
+@simulated
+async def test_no_machine_is_forgotten_while_keys_and_accounts_change(world, seed):
+    """Each leader may have another key, and a key may be replaced at any moment."""
+    rng, market = world.rng, world.market
+    market.proof, market.fault_rate, market.lag_s_max = ("", "user", "bill")[seed % 3], 0.1, rng.choice((0, 15))
+    world.run_s = rng.choice((5, 60))
+    world.add_pool(machines_max=3, price_max_per_hour=PRICE_MAX)
+    checker, keys = Checker(world, {"cheap": (3, 100)}), ("a1", "a2", "a3", "b1", "b2")
+    world.play_for_ever()
+    for _ in range(20):
+        await world.after(rng.randint(1, 39))
+        market.key = rng.choice(keys)
+        await disturb(world, checker.prefix, kinds=(0, 1, 3, 4, 4, 8))
+        world.do(ops.ControlPool("cheap", "resume"))
+    market.fault_rate = 0
+    world.done(ops.ControlPool("cheap", "remove"))
+    for market.key in keys * 3:
+        await world.after(70 * bool(world.tables.pools))
+    assert not world.tables.pools and not market.live(checker.prefix), "a machine was forgotten"
+
+
+def trusts_any_account(patch):
+    patch.setattr(accounts.Listing, "covers", lambda *_: True)
+
+
+def deletes_at_any_account(patch):
+    async def delete(self, record, machine):
+        await self._provider(record).delete(machine.machine_id)
+
+    patch.setattr(duty.Pools, "_delete_one", delete)
+
+
 def trusts_a_late_list(patch):
     patch.setattr(lifecycle, "SETTLE_MS", 0)
 
@@ -128,11 +163,11 @@ def trusts_a_late_list(patch):
 def takes_a_failed_list_as_empty(patch):
     real = duty.Pools._list
 
-    async def listed(self, site, provider, prefix):
+    async def listed(self, site, record):
         try:
-            await real(self, site, provider, prefix)
+            await real(self, site, record)
         except ProviderError:
-            site.listings = [*site.listings[-1:], lifecycle.Listing(self._clock.wall_ms(), [])]
+            site.listings = [*site.listings[-1:], accounts.Listing(self._clock.wall_ms(), [], ("a1",))]
 
     patch.setattr(duty.Pools, "_list", listed)
 
@@ -140,28 +175,21 @@ def takes_a_failed_list_as_empty(patch):
 def trusts_one_list(patch):
     real = duty.Pools._list
 
-    async def listed(self, site, provider, prefix):
-        await real(self, site, provider, prefix)
+    async def listed(self, site, record):
+        await real(self, site, record)
         site.listings = [site.listings[-1]] * 2
 
     patch.setattr(duty.Pools, "_list", listed)
 
 
 def sends_a_request_again(patch):
-    real = duty.Pools._provider
+    once = Access.create
 
-    def provider(self, record):
-        access = real(self, record)
-        once = access.create
+    async def create(*arguments):
+        outcome = await once(*arguments)
+        return outcome if isinstance(outcome, duty.Made | duty.NotMade) else await once(*arguments)
 
-        async def create(*arguments):
-            outcome = await once(*arguments)
-            return outcome if isinstance(outcome, duty.Made | duty.NotMade) else await once(*arguments)
-
-        access.create = create
-        return access
-
-    patch.setattr(duty.Pools, "_provider", provider)
+    patch.setattr(Access, "create", create)
 
 
 def rents_without_a_commit(patch):
@@ -181,11 +209,11 @@ def rents_without_a_commit(patch):
 def deletes_what_it_does_not_know(patch):
     real = duty.Pools._list
 
-    async def listed(self, site, provider, prefix):
-        await real(self, site, provider, prefix)
+    async def listed(self, site, record):
+        await real(self, site, record)
         for one in site.listings[-1].machines:
             if one.label.startswith("rr-") and one.label not in {own.label for own in self._tables.machines.values()}:
-                await provider.delete(one.id)
+                await self._provider(record).delete(one.id)
 
     patch.setattr(duty.Pools, "_list", listed)
 
@@ -211,6 +239,8 @@ def lets_items_outlast_the_budget(patch):
 
 
 SEEDED_FAULTS = {
+    trusts_any_account: "forgotten",
+    deletes_at_any_account: "another account",
     trusts_a_late_list: "forgotten",
     takes_a_failed_list_as_empty: "forgotten",
     trusts_one_list: "forgotten",
@@ -231,6 +261,8 @@ def test_the_histories_catch_a_seeded_fault(fault, monkeypatch):
     test = test_no_machine_is_forgotten_or_rented_twice_and_no_limit_is_passed
     if fault is lets_items_outlast_the_budget:
         test = test_a_full_pool_of_long_items_passes_its_budget_by_no_more_than_the_stated_bound
+    elif fault in (trusts_any_account, deletes_at_any_account):
+        test = test_no_machine_is_forgotten_while_keys_and_accounts_change
     for seed in range(60):
         try:
             test(seed=seed)

@@ -67,6 +67,7 @@ class Leader:
         self.duty = duty.Pools(
             node_id="v1", replica=self, consensus=self, runs=world.runs, clock=world.clock, leads=lambda: True,
             members=world.members, provider_of=world.market.access, join_target=lambda: TARGET,
+            address=world.address,
         )  # fmt: skip
         self.task = asyncio.create_task(self._run())
 
@@ -93,7 +94,8 @@ class Leader:
 
 
 class World:
-    def __init__(self, seed, market=None, machine=None):
+    def __init__(self, seed, market=None, machine=None, address=TARGET.addresses[0]):
+        self.address, self.voters_up = address, ()
         self.rng = random.Random(seed)
         self.clock = raft_kit.LoopClock(asyncio.get_running_loop())
         self.market = market or Market(self.clock, random.Random(seed))
@@ -144,6 +146,10 @@ class World:
 
     def copy(self):
         return StateMachine.restore(list(self.machine.snapshot()))
+
+    def twin(self, **options):
+        """The world of a second cluster that is started from a copy of the data directories."""
+        return World(2, self.market, self.copy(), **options)
 
     def refounded(self, machine, *, is_copy):
         """The world of a cluster that is restored or recovered from ``machine``, with the same provider."""
@@ -203,7 +209,7 @@ class World:
         raise AssertionError(f"not within {within_s} s: {list(self.tables.machines.values())}")
 
     def members(self):
-        return {
+        return {name: Member(name, MemberState.ALIVE, 1, (), ("voter",), 0.0) for name in self.voters_up} | {
             name: Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.0, {HEALTH_FAULT_KEY: fault})
             for name, fault in self.unwell.items()
         }

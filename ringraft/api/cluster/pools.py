@@ -32,7 +32,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
 from ringraft.duties.pools import Pools
-from ringraft.pools import document, growth, start, status
+from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
 from ringraft.pools.providers.base import Cause, ProviderError
 from ringraft.state.commands import ControlPool, SetPool
@@ -82,6 +82,8 @@ async def add(call: Call) -> Reply:
     record = call.node.replica.machine.tables.pools.get(op.name)
     if record is not None and record.state == PAUSED:
         warnings.append(f"the pool is still paused; run ringraft pool resume {op.name}")
+    if record is not None:
+        warnings += [f"{one.detail}; {one.fix}" for one in status.outdated(call.node.replica.machine.tables, record)]
     return Reply({**outcome.value, "warnings": warnings})
 
 
@@ -133,13 +135,14 @@ async def access(call: Call) -> Reply:
 async def _own_access(call: Call, record: PoolRecord) -> str | None:
     try:
         async with asyncio.timeout(ACCESS_S):
-            await _duty(call).provider_of(pool_of(record.order).spec).machines(record.label_prefix)
+            listing = await _duty(call).listing(record)
     except ProviderError as error:
         # The voters ask at the same moment, and a rate limit is only applied to a key that was accepted.
         return None if error.cause is Cause.RATE_LIMIT else str(error)
     except TimeoutError:
         return f"{record.order.site} did not answer within {ACCESS_S:g} s"
-    return None
+    provider, count = pool_of(record.order).spec.provider, _duty(call).uncovered(record, listing)
+    return f"{accounts.doubt(provider, count)}; {accounts.way_out(provider)}" if count else None
 
 
 async def _access_of(call: Call, node_id: str) -> str | None:
@@ -162,7 +165,7 @@ def _view(call: Call, record: PoolRecord, problems: list[status.PoolProblem]) ->
     return {
         **status.pool_view(tables, record, duty.verdict(record), now_ms),
         **status.details_view(tables, record, duty.notes(record), now_ms),
-        "problems": [one._asdict() for one in problems if one.pool == record.name],
+        "problems": [one._asdict() for one in (*problems, *status.outdated(tables, record)) if one.pool == record.name],
     }
 
 
@@ -182,7 +185,7 @@ MACHINE = shape(
     {
         "node_id": TEXT, "state": enum(*MACHINE_STATES), "detail": TEXT, "items": COUNT, "price_per_hour": NUMBER,
         "spend": NUMBER, "label": TEXT, "provider_id": TEXT_OR_NULL, "host": TEXT_OR_NULL, "requested_at": TIME,
-        "changed_at": TIME,
+        "changed_at": TIME, "is_outdated": FLAG,
     }
 )  # fmt: skip
 VIEW = shape(
@@ -216,7 +219,7 @@ EXAMPLE: Body = {
     "machines": [{
         "node_id": "cheap-9f3c01ab", "state": "running", "detail": "", "items": 4, "price_per_hour": 0.38,
         "spend": 0.76, "label": "rr-5d41402abc-cheap-9f3c01ab", "provider_id": "2841", "host": "7712",
-        "requested_at": AT, "changed_at": AT,
+        "requested_at": AT, "changed_at": AT, "is_outdated": False,
     }],
 }  # fmt: skip
 OFFERS_EXAMPLE: Body = {

@@ -124,7 +124,7 @@ def _whole(amount: float | None) -> int | None:
 async def add(target: Target, path: Path) -> int:
     """Add a pool, or change the one with that name.
 
-    Machines that exist keep their image and settings.
+    Machines that exist keep their image and settings. "pool show" marks them, and "node drain" replaces one.
 
     \b
     Examples:

@@ -30,6 +30,7 @@ POOL_TITLES: Final = {
     "pool_paused": "has paused itself",
     "pool_not_deleted": "cannot give a machine back",
     "pool_provider": "cannot use its provider",
+    "pool_other_account": "has machines of another account",
     "pool_no_offer": "finds no machine to rent",
     "pool_queue_stuck": "has a machine that is stuck",
 }

@@ -6,8 +6,9 @@ once. No message holds the provider's key or a secret of the start command.
 
 from __future__ import annotations
 
+import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Protocol
@@ -22,6 +23,14 @@ SECRET_PIECE_CHARS: Final = 16
 """A provider may quote only a part of a secret. A part of this length is recognised."""
 TOKEN_LIKE: Final = re.compile(r"[A-Za-z0-9_-]{65}")
 """A list may quote a join token that the caller no longer has. No hash or name in a message is as long."""
+
+Account = tuple[str, ...]
+"""The fingerprints of an account, such as those of a key and of its user. Two that share one are the same account."""
+
+
+def fingerprint(kind: str, *parts: object) -> str:
+    """A short hash that tells keys or users apart. A key cannot be got from it."""
+    return f"{kind}-{hashlib.sha256(repr(('ringraft account', *parts)).encode()).hexdigest()[:16]}"
 
 
 class Cause(StrEnum):
@@ -148,6 +157,14 @@ class Provider(Protocol):
     @property
     def end_command(self) -> str:
         """A script for ``sh`` with which a machine ends itself, without the account's key. Empty if exiting does it."""
+        ...
+
+    async def identified(self) -> tuple[Provider, Account]:
+        """The account that this voter reaches now, and a provider that keeps to its key. Raises ProviderError."""
+        ...
+
+    async def billed(self) -> Collection[str]:
+        """The ids of machines that the account has lately paid for, if the provider tells. Raises ProviderError."""
         ...
 
     async def offers(self) -> list[Offer]:

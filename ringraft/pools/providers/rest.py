@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -14,7 +14,7 @@ import msgspec
 
 from ringraft import __version__
 from ringraft.base.credentials import CredentialError, read_credentials
-from ringraft.pools.providers.base import Cause, NotMade, Offer, ProviderError, Unknown, quoted
+from ringraft.pools.providers.base import Cause, NotMade, Offer, ProviderError, Unknown, fingerprint, quoted
 from ringraft.pools.providers.spec import Spec
 
 T = TypeVar("T")
@@ -60,6 +60,13 @@ class Api:
     key_file: str | None
     is_real: bool
     """Whether ``endpoint`` is the provider's own."""
+    key: str | None = field(default=None, repr=False)
+    """Without it, ``key_file`` is read at each request."""
+
+    async def pinned(self) -> tuple[Api, str]:
+        """The API with the key that is in the file now, and that key's fingerprint. Raises NotSent."""
+        key = await asyncio.to_thread(self._key)
+        return replace(self, key=key), fingerprint("key", key)
 
     async def send(
         self, method: str, path: str, *, query: Mapping[str, str] | None = None, body: object = None,
@@ -120,6 +127,8 @@ class Api:
         return ProviderError(Cause.UNAVAILABLE, f"{self.title} gave no usable answer ({reason}); {fix}")
 
     def _key(self) -> str:
+        if self.key is not None:
+            return self.key
         if self.key_file is None:
             fix = (
                 f"save it as {self.name}.key, add scaling: {{credentials: {{{self.name}: {self.name}.key}}}} to the "

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import shlex
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 from urllib.parse import quote
 
@@ -17,6 +18,7 @@ import msgspec
 from ringraft.base.schema import nearest
 from ringraft.pools.providers import rest
 from ringraft.pools.providers.base import (
+    Account,
     Cause,
     Machine,
     Made,
@@ -66,6 +68,15 @@ class _Pods(msgspec.Struct):
     pods: list[_Pod]
 
 
+class _Charge(msgspec.Struct, rename="camel"):
+    pod_id: str
+    total_amount: float
+
+
+class _Bill(msgspec.Struct):
+    records: list[_Charge]
+
+
 @dataclass(frozen=True, slots=True)
 class RunPod:
     """A pool's access to RunPod. An offer's id is ``CLOUD/GPU``."""
@@ -77,6 +88,16 @@ class RunPod:
     @property
     def end_command(self) -> str:
         return rest.delete_command(shlex.quote(f"{self.api.endpoint}/v2/pods/") + "$RUNPOD_POD_ID", "RUNPOD_API_KEY")
+
+    async def identified(self) -> tuple[RunPod, Account]:
+        """The API does not say whose a key is."""
+        api, key = await self.api.pinned()
+        return replace(self, api=api), (key,)
+
+    async def billed(self) -> Collection[str]:
+        """Those of the last 30 days."""
+        charges = self.api.decoded(await self.api.send("GET", "/v2/billing/pods"), _Bill).records
+        return {one.pod_id for one in charges if one.total_amount > 0}
 
     async def offers(self) -> list[Offer]:
         wanted = self.spec.options.get("cloud", "secure")

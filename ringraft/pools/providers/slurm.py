@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
 from ringraft.base.gpu_models import memory_gb
 from ringraft.pools.providers import slurm_commands
 from ringraft.pools.providers.base import (
+    Account,
     Cause,
     Machine,
     Made,
@@ -23,6 +25,7 @@ from ringraft.pools.providers.base import (
     ProviderError,
     Start,
     Unknown,
+    fingerprint,
     quoted,
 )
 from ringraft.pools.providers.spec import Spec, time_limit_s
@@ -37,6 +40,9 @@ LOG_DIRECTORY: Final = ".local/state/ringraft/slurm"
 LOG_DAYS: Final = 7
 NO_GRES: Final = "node"
 """The id of an offer that adds no ``--gres``. Any other id is the value of that option."""
+
+WHO: Final = 'echo "User = $(id -u)"; echo "Login = $(uname -n)"; scontrol show config 2>/dev/null; true'
+FACTS: Final = re.compile(r"^(User|Login|ClusterName|SlurmctldHost\[0\]|SlurmctldPort) *= (\S+)", re.MULTILINE)
 
 LIST_FORMAT: Final = "job|%i|%T|%N|%r|%j"
 LIST_HEADER: Final = "job|JOBID|STATE|"
@@ -98,6 +104,17 @@ class Slurm:
     spec: Spec
     create_interval_s: float = 0.0
     end_command: str = ""
+
+    async def identified(self) -> tuple[Slurm, Account]:
+        """The user at a Slurm. Where scontrol does not say which Slurm it is, the host stands for it."""
+        said = await slurm_commands.run(("/bin/sh", "-c", WHO), self._ssh, program="scontrol")
+        facts = dict(FACTS.findall(said))
+        if "ClusterName" in facts:
+            facts.pop("Login", None)
+        return self, (fingerprint("slurm", *sorted(facts.items())),)
+
+    async def billed(self) -> Collection[str]:
+        return ()
 
     async def offers(self) -> list[Offer]:
         """What Slurm would accept. It finds most impossible requests here, before anything waits."""

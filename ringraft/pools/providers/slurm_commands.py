@@ -52,9 +52,14 @@ class NotDone(ProviderError):
     """It is certain that the command changed nothing."""
 
 
-async def run(words: Sequence[str], ssh: str | None, *, script: str = "", secrets: Sequence[str] = ()) -> str:
-    """Run a command with ``script`` as its input, and return all its output. Raises NotDone, ProviderError."""
-    program = words[0]
+async def run(
+    words: Sequence[str], ssh: str | None, *, script: str = "", secrets: Sequence[str] = (), program: str = ""
+) -> str:
+    """Run a command with ``script`` as its input, and return all its output. Raises NotDone, ProviderError.
+
+    Messages call it ``program``, or by its first word.
+    """
+    program = program or words[0]
     if ssh is not None:
         remote = shlex.join(["env", *(word for name in REMOVED_VARIABLES for word in ("-u", name)), *words])
         words = ["ssh", *SSH_OPTIONS, "--", f"ssh://{ssh.removeprefix('ssh://')}", f"echo {OUTPUT_MARK}; {remote}"]

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
-from dataclasses import dataclass
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -14,6 +16,7 @@ from ringraft.base.schema import nearest
 from ringraft.pools.providers import rest
 from ringraft.pools.providers.base import (
     CALL_TIMEOUT_S,
+    Account,
     Cause,
     Machine,
     Made,
@@ -23,6 +26,7 @@ from ringraft.pools.providers.base import (
     Phase,
     ProviderError,
     Start,
+    fingerprint,
     quoted,
 )
 from ringraft.pools.providers.spec import Spec
@@ -42,6 +46,8 @@ DURATION_MIN_S: Final = 86400
 BID_FACTOR: Final = 1.2
 """A bid is this multiple of the lowest one that wins now."""
 MB_PER_GB: Final = 1024
+USER_TIMEOUT_S: Final = 3.0
+USERS_MAX: Final = 16
 STOPPED: Final = {
     "exited": "its container has exited",
     "stopped": "it was stopped: outbid, out of credit or by hand",
@@ -50,6 +56,13 @@ STOPPED: Final = {
 }
 
 Price = Annotated[float, msgspec.Meta(ge=0)]
+
+_users: dict[tuple[str, str], Account] = {}
+"""The user of a key, by endpoint and the key's fingerprint. That never changes."""
+
+
+class _User(msgspec.Struct):
+    id: int
 
 
 class _Offer(msgspec.Struct):
@@ -113,6 +126,22 @@ class Vast:
     def end_command(self) -> str:
         url = shlex.quote(f"{self.api.endpoint}/api/v0/instances/") + "$CONTAINER_ID/"
         return rest.delete_command(url, "CONTAINER_API_KEY")
+
+    async def identified(self) -> tuple[Vast, Account]:
+        """A key that may not read its user is known by its own fingerprint alone."""
+        api, key = await self.api.pinned()
+        if (api.endpoint, key) not in _users:
+            if len(_users) >= USERS_MAX:
+                _users.clear()
+            with suppress(ProviderError, TimeoutError):
+                async with asyncio.timeout(USER_TIMEOUT_S):
+                    answer = await api.send("GET", "/api/v0/users/current")
+                is_refused = answer.status in (401, 403, 404)
+                _users[api.endpoint, key] = () if is_refused else (fingerprint("vast", api.decoded(answer, _User).id),)
+        return replace(self, api=api), (key, *_users.get((api.endpoint, key), ()))
+
+    async def billed(self) -> Collection[str]:
+        return ()
 
     async def offers(self) -> list[Offer]:
         answer = await self.api.send("POST", "/api/v0/bundles/", body=self._search(await self._gpu_names()))

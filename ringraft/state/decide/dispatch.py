@@ -125,6 +125,7 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.NoteMachine: pool.note,
     ops.MoveMachine: pool.move,
     ops.AdoptMachine: pool.adopt,
+    ops.NoteHome: pool.note_home,
 }
 
 KEYED = frozenset({

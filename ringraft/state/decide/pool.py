@@ -6,6 +6,7 @@ leader believes: no request beyond a pool's limits or on a stale view, and no wa
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -20,9 +21,11 @@ from ringraft.state.pools import (
     LEAVING,
     MACHINE_STATES,
     MICROS,
+    MOVED,
     REFUSED,
     REMOVING,
     REQUESTED,
+    RIVAL,
     cost_of,
     is_spent,
     label_prefix,
@@ -43,6 +46,11 @@ SPENT_MICROS_MAX = 1 << 55
 WAIT_MS_MAX = 1 << 40
 """These three keep sums within what the log can encode."""
 WHY_CHARS_MAX = 1000
+FINGERPRINTS_MAX = 32
+"""Of one machine's account: every voter may have a key of its own, and each key may be replaced."""
+SIGHTINGS_MAX, SIGHTINGS_MS = 3, 3_600_000
+"""A recovery leaves machines without a record once. New ones in this many lists within this time are a rival's."""
+COPIES = "make copies with ringraft backup restore, which gives them a label of their own"
 
 
 def set_pool(tables: Tables, op: ops.SetPool, at: EntryContext) -> Decision | Rejected:
@@ -53,6 +61,8 @@ def set_pool(tables: Tables, op: ops.SetPool, at: EntryContext) -> Decision | Re
         if len(tables.pools) >= POOLS_MAX:
             return Rejected("conflict", f"there are {POOLS_MAX} pools, which is the limit: remove one first")
         status, pool = "added", PoolRecord(op.name, op.order, label_prefix(tables), at.wall_ms, op.by, at.index)
+        if held := next((one for _, one in sorted(tables.pools.items()) if one.hold and one.state == PAUSED), None):
+            pool = replace(pool, state=PAUSED, why=held.why, hold=held.hold)
     elif known.state == REMOVING:
         return Rejected("conflict", f"pool {op.name} is being removed: wait until it is gone, or choose another name")
     elif known.order == op.order:
@@ -79,6 +89,9 @@ def control(tables: Tables, op: ops.ControlPool, at: EntryContext) -> Decision |
     key, data = ("pool", op.name), {"pool": op.name, "by": op.by}
     if op.action in ("remove", "forget"):
         machines = machines_of(tables, op.name)
+        if machines and op.action == "remove" and pool.hold == MOVED:
+            fix = f"if the original is gone, run ringraft pool resume {op.name} first; in a copy, add --force"
+            return Rejected("conflict", f"this cluster may be a copy, and its machines the original's: {fix}")
         if machines and op.action == "remove":
             return _answer(tables, at, "removing", op.name, {key: replace(pool, state=REMOVING, why="")}, [])
         records: dict[RecordId, Any] = {key: None}
@@ -91,9 +104,11 @@ def control(tables: Tables, op: ops.ControlPool, at: EntryContext) -> Decision |
         return Rejected("conflict", f"pool {op.name} is being removed")
     if op.action == "pause":
         events = [] if pool.state == PAUSED else [("POOL_PAUSED", data | {"why": ""})]
-        return _answer(tables, at, "paused", op.name, {key: replace(pool, state=PAUSED, why="")}, events)
+        paused = pool if pool.hold else replace(pool, state=PAUSED, why="")
+        return _answer(tables, at, "paused", op.name, {key: paused}, events)
     events = [] if pool.state == ACTIVE else [("POOL_RESUMED", data)]
-    return _answer(tables, at, "resumed", op.name, {key: replace(_afresh(pool, at), state=ACTIVE, why="")}, events)
+    resumed = replace(_afresh(pool, at), state=ACTIVE, why="", hold="", sightings=())
+    return _answer(tables, at, "resumed", op.name, {key: resumed}, events)
 
 
 def _answer(
@@ -114,7 +129,8 @@ def rent(tables: Tables, op: ops.RentMachine, at: EntryContext) -> Decision | Re
         return token
     machine = MachineRecord(
         op.node_id, op.pool, pool.label_prefix + op.node_id, REQUESTED, op.price_micros, at.wall_ms, at.wall_ms,
-        pool.revision, op.offer, op.host, op.capabilities, op.purpose,
+        pool.revision, op.offer, op.host, op.capabilities, op.purpose, account=op.account[-FINGERPRINTS_MAX:],
+        setup=op.setup,
     )  # fmt: skip
     data = {"pool": op.pool, "node_id": op.node_id, "price_per_hour": op.price_micros / MICROS}
     records = {**token.records, ("machine", op.node_id): machine}
@@ -152,6 +168,18 @@ def adopt(tables: Tables, op: ops.AdoptMachine, at: EntryContext) -> Decision | 
     same = (one for one in tables.machines.values() if one.label == op.label)
     if any(one.machine_id in ("", op.machine_id) for one in same):
         return Rejected("conflict", f"{op.label} is known")
+    if any(one.hold for one in tables.pools.values()):
+        return Rejected("conflict", f"{op.label} may be a machine of another cluster with this label")
+    if op.sighting_ms is not None:
+        recent = (one for one in pool.sightings if 0 < op.sighting_ms - one < SIGHTINGS_MS)
+        pool = replace(pool, sightings=(*recent, op.sighting_ms))
+        if len(pool.sightings) >= SIGHTINGS_MAX:
+            why = (
+                f"machines with this cluster's label keep appearing that it has not asked for, such as {op.label}, and "
+                "it no longer gives those back. Probably a copy of the voters' data directories runs as a second "
+                f"cluster: stop one of the two, and {COPIES}"
+            )
+            return _held(tables.pools, RIVAL, why)
     # After a recovery, the machine's worker may be registered under the name in its label.
     is_own_name = op.label == pool.label_prefix + op.node_id and op.node_id not in tables.machines
     if not (is_own_name or _is_free(tables, op.node_id)) or len(tables.machines) >= 2 * MACHINES_MAX:
@@ -159,8 +187,36 @@ def adopt(tables: Tables, op: ops.AdoptMachine, at: EntryContext) -> Decision | 
     machine = MachineRecord(
         op.node_id, op.pool, op.label, DELETING, _price(op.price_micros), at.wall_ms, at.wall_ms,
         machine_id=op.machine_id, is_listed=True, why="it has this cluster's label, and the log did not know it",
+        account=op.account[-FINGERPRINTS_MAX:],
     )  # fmt: skip
-    return Decision(Done({}), records={("machine", op.node_id): machine, **_drained(tables, machine, at)})
+    records = {("machine", op.node_id): machine, ("pool", op.pool): pool, **_drained(tables, machine, at)}
+    return Decision(Done({}), records=records)
+
+
+def note_home(tables: Tables, op: ops.NoteHome, at: EntryContext) -> Decision | Rejected:
+    pools = {name: replace(one, home=op.addresses) for name, one in sorted(tables.pools.items())}
+    if not op.has_moved:
+        return Decision(Done({}), records={("pool", name): one for name, one in pools.items()})
+    former = sorted({address for one in tables.pools.values() for address in one.home})
+    why = (
+        f"no voter is left at {', '.join(former[:5])}, so this cluster may be a copy of one that runs there. It gives "
+        f"back no machine, whatever that costs. If it is a copy, stop it, and {COPIES}. If it has only moved, make "
+        "sure that the old voters stay off"
+    )
+    return _held(pools, MOVED, why)
+
+
+def _held(pools: Mapping[str, PoolRecord], hold: str, why: str) -> Decision:
+    """Pause all pools. One that is being removed goes on: both clusters want its machines gone."""
+    records: dict[RecordId, Any] = {}
+    events: list[PendingEvent] = []
+    for name, pool in sorted(pools.items()):
+        if pool.state == REMOVING:
+            records["pool", name] = replace(pool, hold=RIVAL)
+        else:
+            records["pool", name] = replace(pool, state=PAUSED, why=why[:WHY_CHARS_MAX], hold=hold)
+            events.append(("POOL_PAUSED", {"pool": name, "by": "", "why": why[:WHY_CHARS_MAX]}))
+    return Decision(Done({}), events=events, records=records)
 
 
 def _price(micros: int) -> int:
@@ -178,6 +234,7 @@ def note(tables: Tables, op: ops.NoteMachine, at: EntryContext) -> Decision | Re
         price_micros=max(known.price_micros, _price(op.price_micros)),
         is_listed=known.is_listed or op.is_listed,
         has_worked=known.has_worked or op.has_worked,
+        account=(*(one for one in known.account if one not in op.account), *op.account)[-FINGERPRINTS_MAX:],
         # After a clock was set back, times in the future would stop the machine's spend and all its time-outs.
         requested_wall_ms=min(known.requested_wall_ms, at.wall_ms),
         changed_wall_ms=min(known.changed_wall_ms, at.wall_ms),
@@ -189,7 +246,10 @@ def note(tables: Tables, op: ops.NoteMachine, at: EntryContext) -> Decision | Re
         pool = replace(pool, failed_starts=0, worked_wall_ms=at.wall_ms)
     if not pool.failed_requests and not pool.failed_starts:
         pool = replace(pool, error="")
-    return Decision(Done({}), records={("machine", op.node_id): machine, ("pool", pool.name): pool})
+    records: dict[RecordId, Any] = {("machine", op.node_id): machine, ("pool", pool.name): pool}
+    if op.is_shut_out and known.state == DELETING:
+        records |= enrolment.dismissal(tables, op.node_id, at) | _drained(tables, machine, at)
+    return Decision(Done({}), records=records)
 
 
 def move(tables: Tables, op: ops.MoveMachine, at: EntryContext) -> Decision | Rejected:
@@ -274,5 +334,6 @@ def of_copy(tables: Tables, formation_id: str, at: EntryContext) -> dict[RecordI
         )
         spent = min(SPENT_MICROS_MAX, pool.spent_micros + sum(cost_of(one, at.wall_ms) for one in machines))
         prefix = label_prefix_of(formation_id)
+        pool = replace(pool, home=(), hold="", sightings=())
         records["pool", name] = replace(pool, state=PAUSED, why=why, spent_micros=spent, label_prefix=prefix)
     return records

@@ -129,6 +129,7 @@ OPS: dict[str, type[Any]] = {
     "note_machine": ops.NoteMachine,
     "move_machine": ops.MoveMachine,
     "adopt_machine": ops.AdoptMachine,
+    "note_home": ops.NoteHome,
 }
 SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
@@ -138,7 +139,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ImportGames, ops.DeleteDataset, DatasetRecord, GamesPageRecord), 7),
     ops.RecallModels: 7,
     **dict.fromkeys((ops.SetPool, ops.ControlPool, PoolRecord, MachineRecord), 7),
-    **dict.fromkeys((ops.RentMachine, ops.NoteMachine, ops.MoveMachine, ops.AdoptMachine), 7),
+    **dict.fromkeys((ops.RentMachine, ops.NoteMachine, ops.MoveMachine, ops.AdoptMachine, ops.NoteHome), 7),
     **dict.fromkeys((ops.SetReceiver, ops.RemoveReceiver, ops.ResealReceiver, ops.RecordDelivery), 7),
     **dict.fromkeys((ops.AddNotice, ops.ForgetNoticed), 7),
     **dict.fromkeys((ConditionRecord, GroupTallyRecord, NoticeRecord, ReceiverRecord), 7),

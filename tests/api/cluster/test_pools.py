@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from ringraft.client import ApiError, Client, Pools
+from ringraft.pools.document import pool_of
 from ringraft.pools.providers.base import Cause, ProviderError
+from ringraft.state.commands import RentMachine
+from ringraft.state.model import Command
 from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.pools.market import Market
 from tests.pools.world import POOL
@@ -54,6 +59,18 @@ async def test_a_follower_without_the_key_is_found_before_it_leads(cluster, pool
     async with Client([cluster.nodes["n1"].url], token=SECRET) as client:
         found = await Pools(client).access("cheap")
     assert (found["n1"], found["n2"]) == (None, "there is no key")
+
+
+async def test_a_changed_image_and_a_voter_with_another_accounts_key_are_told(cluster, pools):
+    await pools.add(POOL)
+    record = cluster.nodes["n1"].replica.machine.tables.pools["cheap"]
+    rent = RentMachine("cheap", "cheap-1", (record.revision, 0), 1, "ab12", bytes(32))
+    cluster.append(Command(replace(rent, account=("a1",), setup=pool_of(record.order).setup)))
+    cluster.nodes["n2"].pools.provider_of = Market(cluster.clock, key="b1").access
+    found = await pools.access("cheap")
+    assert found["n1"] is None and "give every voter a key of the first account" in found["n2"]
+    assert "ringraft node drain cheap-1" in (await pools.add(POOL | {"image": "newer"}))["warnings"][-1]
+    assert [one["code"] for one in (await pools.get("cheap"))["problems"]] == ["pool_outdated"]
 
 
 async def test_a_spent_budget_is_in_the_leaders_list_of_problems(cluster, pools):

@@ -91,7 +91,10 @@ async def converse(server):
     for machine in await provider.machines("ours"):
         await provider.delete(machine.id)
         await provider.delete(machine.id)
+    await provider.identified()
+    await provider.billed()
     server.key_file.write_text("stand-in-wrong")
+    await provider.identified()
     for call in (provider.offers(), provider.machines("ours"), provider.create(offer, "ours-9", START)):
         with contextlib.suppress(ProviderError):
             await call
@@ -107,7 +110,8 @@ async def test_requests_and_answers_follow_the_providers_reference(name, tmp_pat
     with stand_in(name, tmp_path, boots=False) as server:
         await converse(server)
     checked = [exchange for exchange in server.exchanges if exchange.route not in UNDOCUMENTED]
-    assert {exchange.call for exchange in checked} == {"offers", "create", "list", "delete"}
+    proof = "user" if name == "vast" else "bill"
+    assert {exchange.call for exchange in checked} == {"offers", "create", "list", "delete", proof}
     for exchange in checked:
         reference.check(exchange)
     create = next(exchange for exchange in checked if exchange.call == "create")

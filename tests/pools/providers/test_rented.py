@@ -214,6 +214,44 @@ async def test_a_wrong_key_is_named_by_every_call_and_a_new_one_needs_no_restart
     assert len(await provider.machines("ours")) == 1
 
 
+def change_key(server):
+    server.market.key += "2"
+    server.key_file.write_text(server.market.key)
+
+
+@only_vast
+async def test_two_keys_are_of_one_account_if_they_have_one_user(server):
+    async def account():
+        return set((await provider_of(server).identified())[1])
+
+    first = await account()
+    change_key(server)
+    server.market.fail("user", Fault.BAD_GATEWAY)
+    assert not first & await account()
+    assert first & await account() and first & await account() and server.count("user") == 3
+    for user_id in (server.market.user_id + 1, None):
+        change_key(server)
+        server.market.user_id = user_id
+        assert not first & await account()
+    assert await account() and server.count("user") == 5
+
+
+@only_runpod
+async def test_a_new_key_is_known_by_its_bill(server):
+    made = await rent(provider_of(server))
+    await provider_of(server).delete(made.id)
+    server.market.rent("free", price=0)
+    assert await provider_of(server).billed() == {made.id}
+
+
+async def test_an_identified_provider_keeps_its_key_and_does_not_show_it(server):
+    provider, account = await provider_of(server).identified()
+    assert server.market.key[-16:] not in repr((provider, account))
+    server.key_file.write_text("stand-in-of-another")
+    assert isinstance(await rent(provider), Made)
+    assert not set(account) & set((await provider_of(server).identified())[1])
+
+
 @pytest.mark.parametrize(
     ("content", "said"), [(None, "is missing"), ("", "is empty"), ('API_KEY="stand-in-abc"', "leave only the key")]
 )

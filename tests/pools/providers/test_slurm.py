@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import shutil
 import time
 
 import pytest
@@ -156,6 +158,32 @@ async def test_a_failed_login_makes_nothing_and_is_no_empty_list(site, login, ca
     assert (type(outcome), outcome.error.cause) == (NotMade, cause)
     with pytest.raises(ProviderError, match=said):
         await provider.machines("login")
+
+
+async def test_an_account_is_a_user_at_a_slurm_by_whatever_way_it_is_reached(site, monkeypatch, tmp_path):
+    async def account(**options):
+        return (await provider_of(options).identified())[1]
+
+    def replace_by(name, script):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+
+    found = [await account()]
+    assert await account(ssh=LOGIN) == found[0]
+    real = shutil.which("scontrol")
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    replace_by("uname", "echo another-login-node")
+    assert await account() == found[0]
+    for name, script in [
+        ("scontrol", f"{real} show config | sed '/^ClusterName/s/$/2/'"),
+        ("scontrol", f"{real} show config | sed '/^SlurmctldHost/s/= /= other/'"),
+        ("id", "echo 4242"),
+        ("scontrol", "exit 1"),
+        ("uname", "echo a-third"),
+    ]:
+        replace_by(name, script)
+        found.append(await account())
+    assert len(set(found)) == 6
 
 
 @pytest.fixture

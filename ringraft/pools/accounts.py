@@ -1,0 +1,73 @@
+"""Tells whether a list is of the account that rented a machine. It is pure.
+
+Another account's list lacks the machine too, and its id may be another machine's there. Each record has the
+fingerprints of its account. A key with none of them is of that account if it sees, or has paid for, any machine that
+the account has rented.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from ringraft.pools.providers.base import Account, Machine
+from ringraft.state.pools import machines_of
+from ringraft.state.records import MachineRecord
+from ringraft.state.tables import Tables
+
+
+class Listing:
+    """One complete list of a site's machines that have the cluster's label."""
+
+    def __init__(self, begun_ms: int, machines: Sequence[Machine], account: Account) -> None:
+        self.begun_ms, self.machines, self.account = begun_ms, machines, account
+        self.proven = frozenset(account)
+        """All fingerprints that are known to be the account's."""
+        self._by_label: dict[str, list[Machine]] = {}
+        for entry in machines:
+            self._by_label.setdefault(entry.label, []).append(entry)
+
+    def entry_of(self, machine: MachineRecord) -> Machine | None:
+        return next((one for one in self._by_label.get(machine.label, ()) if is_entry_of(machine, one)), None)
+
+    def covers(self, machine: MachineRecord) -> bool:
+        """Whether this list would have the machine."""
+        return is_of(machine, self.proven)
+
+    def prove(self, records: Sequence[MachineRecord], billed: Collection[str] = ()) -> None:
+        """Add the fingerprints of the records that are evidently the account's."""
+        own = (one for one in records if self.covers(one) or self.entry_of(one) or one.machine_id in billed)
+        self.proven = self.proven.union(*(one.account for one in own))
+
+
+def is_entry_of(machine: MachineRecord, entry: Machine) -> bool:
+    return entry.label == machine.label and machine.machine_id in ("", entry.id)
+
+
+def is_of(machine: MachineRecord, fingerprints: Collection[str]) -> bool:
+    return not machine.account or any(one in fingerprints for one in machine.account)
+
+
+def records_at(tables: Tables, site: str) -> Iterator[MachineRecord]:
+    """The machines of a site's pools, also the ended ones that they still list."""
+    for name, record in tables.pools.items():
+        if record.order.site == site:
+            yield from (*machines_of(tables, name), *record.ended)
+
+
+def is_foreign(machine: MachineRecord, listings: Sequence[Listing]) -> bool:
+    """Whether the last two lists are of another account. One alone may have been late, or have skipped the proof."""
+    return len(listings) >= 2 and not any(one.covers(machine) for one in listings)
+
+
+def doubt(provider: str, count: int) -> str:
+    """What is wrong when a voter's list does not cover ``count`` machines."""
+    machines = f"{count} machine{'s' * (count != 1)}"
+    if provider == "slurm":
+        return f"it reaches another Slurm, or is another user there, than the voter that submitted {machines}"
+    return f"its key is not known to be of the {provider} account that rented {machines}"
+
+
+def way_out(provider: str) -> str:
+    if provider == "slurm":
+        return "let every voter reach the first Slurm as the first user"
+    return "give every voter a key of the first account"
