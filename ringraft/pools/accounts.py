@@ -47,6 +47,11 @@ def is_of(machine: MachineRecord, fingerprints: Collection[str]) -> bool:
     return not machine.account or any(one in fingerprints for one in machine.account)
 
 
+def user_of(account: Account) -> str | None:
+    """The fingerprint that all keys of the account share; None if the provider does not say whose a key is."""
+    return next((one for one in account if not one.startswith("key-")), None)
+
+
 def records_at(tables: Tables, site: str) -> Iterator[MachineRecord]:
     """The machines of a site's pools, also the ended ones that they still list."""
     for name, record in tables.pools.items():

@@ -113,7 +113,7 @@ class Access:
 
     async def identified(self):
         pinned = Access(self.market, self.spec, self.key or self.market.key)
-        return pinned, (pinned.key, *([pinned.owner] if self.market.proof == "user" else []))
+        return pinned, (f"key-{pinned.key}", *([pinned.owner] if self.market.proof == "user" else []))
 
     async def billed(self):
         return {one.id for one in self.market.rented if one.owner == self.owner and self.market.proof == "bill"}

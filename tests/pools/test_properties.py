@@ -167,7 +167,7 @@ def takes_a_failed_list_as_empty(patch):
         try:
             await real(self, site, record)
         except ProviderError:
-            site.listings = [*site.listings[-1:], accounts.Listing(self._clock.wall_ms(), [], ("a1",))]
+            site.listings = [*site.listings[-1:], accounts.Listing(self._clock.wall_ms(), [], ("key-a1",))]
 
     patch.setattr(duty.Pools, "_list", listed)
 

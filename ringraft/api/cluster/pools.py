@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import asdict
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 
@@ -50,6 +50,11 @@ CONTROL = {
     action: Verb(f"pools/{action}", Role.ADMIN, True, False, Checker(Object(NAMED)))
     for action in ("pause", "resume", "remove", "forget")
 }
+
+
+class _Access(NamedTuple):
+    fault: str | None
+    account: str | None = None
 
 
 def _duty(call: Call) -> Pools:
@@ -128,29 +133,38 @@ async def access(call: Call) -> Reply:
     record, own = _find(call), call.service.node_id
     others = [name for name in call.node.voter_addresses() if name != own and call.principal.role is not Role.PEER]
     checks = [_own_access(call, record), *(_access_of(call, name) for name in others)]
-    rows = zip([own, *others], await asyncio.gather(*checks), strict=True)
-    return Reply({"items": [{"node_id": name, "fault": fault} for name, fault in sorted(rows)]})
+    found = dict(sorted(zip([own, *others], await asyncio.gather(*checks), strict=True)))
+    # A voter with a fault may be the one with the wrong account.
+    first = next((name for name, one in found.items() if one.account and not one.fault), "")
+    for name, one in found.items():
+        if one.account and not one.fault and one.account != found[first].account:
+            fault = (
+                f"it reaches another account than voter {first}, and as leader could not give back that one's machines"
+            )
+            found[name] = one._replace(fault=f"{fault}; give all voters the same access to {record.order.site}")
+    return Reply({"items": [{"node_id": name, **one._asdict()} for name, one in found.items()]})
 
 
-async def _own_access(call: Call, record: PoolRecord) -> str | None:
+async def _own_access(call: Call, record: PoolRecord) -> _Access:
     try:
         async with asyncio.timeout(ACCESS_S):
             listing = await _duty(call).listing(record)
     except ProviderError as error:
         # The voters ask at the same moment, and a rate limit is only applied to a key that was accepted.
-        return None if error.cause is Cause.RATE_LIMIT else str(error)
+        return _Access(None if error.cause is Cause.RATE_LIMIT else str(error))
     except TimeoutError:
-        return f"{record.order.site} did not answer within {ACCESS_S:g} s"
+        return _Access(f"{record.order.site} did not answer within {ACCESS_S:g} s")
     provider, count = pool_of(record.order).spec.provider, _duty(call).uncovered(record, listing)
-    return f"{accounts.doubt(provider, count)}; {accounts.way_out(provider)}" if count else None
+    fault = f"{accounts.doubt(provider, count)}; {accounts.way_out(provider)}" if count else None
+    return _Access(fault, accounts.user_of(listing.account))
 
 
-async def _access_of(call: Call, node_id: str) -> str | None:
+async def _access_of(call: Call, node_id: str) -> _Access:
     try:
-        fault: str | None = (await ask_voter(call.service, node_id, call.request.path, {}))["items"][0]["fault"]
+        [row] = (await ask_voter(call.service, node_id, call.request.path, {}))["items"]
     except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
-        return "it did not answer, so it was not checked"
-    return fault
+        return _Access("it did not answer, so it was not checked")
+    return _Access(row["fault"], row["account"])
 
 
 def _find(call: Call) -> PoolRecord:
@@ -239,6 +253,7 @@ def routes() -> list[Route]:
                      problems=("not_found", *keyed), writes=True, doc=doc, **more)  # fmt: skip
 
     added = shape({"status": enum("added", "changed", "exists"), "name": TEXT, "warnings": array(TEXT)})
+    access_row = shape({"node_id": TEXT, "fault": TEXT_OR_NULL, "account": TEXT_OR_NULL})
     offered = shape({"items": array(OFFER), "within_limit": COUNT, "no_offer": VERDICT, "warnings": array(TEXT)})
     return [
         Route("POST", "/pools", add, (Role.ADMIN,), "Add or change a pool", "nodes",
@@ -257,9 +272,10 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The pool. Money is in dollars.", VIEW, EXAMPLE)], problems=("not_found",),
               path_fields=NAMED, consistency=Consistency.LEADER),
         Route("GET", "/pools/{name}/access", access, (Role.ADMIN, Role.PEER), "Check each voter's access to a provider",
-              "nodes", answers=[Answer(200, "`fault` is null if the voter could list the pool's machines.",
-                                       shape({"items": array(shape({"node_id": TEXT, "fault": TEXT_OR_NULL}))}),
-                                       {"items": [{"node_id": "n1", "fault": None}]})],
+              "nodes", answers=[Answer(200, "`fault` is null if the voter could list the pool's machines. `account` "
+                                            "is a hash of its user at the provider, if the provider names one.",
+                                       shape({"items": array(access_row)}),
+                                       {"items": [{"node_id": "n1", "fault": None, "account": None}]})],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
         controlled("POST", "/pools/{name}/pause", ("paused",), "Pause a pool",
                    "It rents no more machines. Those that it has go on until they are idle."),

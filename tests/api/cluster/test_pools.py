@@ -61,11 +61,21 @@ async def test_a_follower_without_the_key_is_found_before_it_leads(cluster, pool
     assert (found["n1"], found["n2"]) == (None, "there is no key")
 
 
+async def test_voters_with_keys_of_two_accounts_are_found_before_anything_is_rented(cluster, pools):
+    await pools.add(POOL)
+    for key, is_other in (("a2", False), ("b1", True)):
+        for name, node in cluster.nodes.items():
+            if node.pools is not None:
+                node.pools.provider_of = Market(cluster.clock, key=key if name == "n2" else "a1", proof="user").access
+        found = await pools.access("cheap")
+        assert found["n1"] is None and ("another account than voter n1" in (found["n2"] or "")) == is_other
+
+
 async def test_a_changed_image_and_a_voter_with_another_accounts_key_are_told(cluster, pools):
     await pools.add(POOL)
     record = cluster.nodes["n1"].replica.machine.tables.pools["cheap"]
     rent = RentMachine("cheap", "cheap-1", (record.revision, 0), 1, "ab12", bytes(32))
-    cluster.append(Command(replace(rent, account=("a1",), setup=pool_of(record.order).setup)))
+    cluster.append(Command(replace(rent, account=("key-a1",), setup=pool_of(record.order).setup)))
     cluster.nodes["n2"].pools.provider_of = Market(cluster.clock, key="b1").access
     found = await pools.access("cheap")
     assert found["n1"] is None and "give every voter a key of the first account" in found["n2"]
