@@ -35,7 +35,7 @@ def pool() -> None:
     """Rent machines while work waits for them.
 
     A pool.yaml names a provider (vast, runpod or slurm), a GPU and the limits. The setting scaling.credentials
-    names the file with the provider's key, and "fleet update" copies it to the voters.
+    names the file with the provider's key, and "fleet update --settings-only" copies it to the voters.
 
     \b
     Examples:

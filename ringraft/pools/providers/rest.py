@@ -132,7 +132,7 @@ class Api:
         if self.key_file is None:
             fix = (
                 f"save it as {self.name}.key, add scaling: {{credentials: {{{self.name}: {self.name}.key}}}} to the "
-                "host list, and run ringraft fleet update; without a host list, set "
+                "host list, and run ringraft fleet update --settings-only; without a host list, set "
                 f"scaling.credentials: {{{self.name}: FILE}} on every voter"
             )
             raise NotSent(Cause.KEY, f"there is no API key for {self.title}; {fix}")
