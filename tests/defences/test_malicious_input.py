@@ -100,6 +100,8 @@ def test_false_frame_lengths_and_compression_bombs_use_no_memory(secured: Secure
         secured.cluster.post("n1", "/work/add", raw=packed, headers=headers).refused(415, "unsupported_media_type")
     assert memory_bytes(node) - before < RISE_BYTES_MAX
     assert secured.cluster.get(node.node_id, "/health").ok()["status"] == "ok"
+    log = (secured.cluster.directory / "n1.err").read_text()
+    assert "decode content-encoding" not in log, "a refused body is not inflated, so gzip called deflate goes unnoticed"
 
 
 @pytest.mark.parametrize(

@@ -131,7 +131,8 @@ class Connection(web.RequestHandler):
         self, server: web.Server, limiter: ConnectionLimiter, on_connect: Callable[[], None] | None, **options: Any
     ) -> None:
         """``on_connect`` is called just before the connection is counted against the connection limit."""
-        super().__init__(server, **options)
+        # Compressed bodies are refused. aiohttp would still inflate them on the event loop while it discards them.
+        super().__init__(server, auto_decompress=False, **options)
         self._on_connect = on_connect
         self._limiter = limiter
         self._address = ""
