@@ -36,6 +36,9 @@ def test_all_nodes_see_a_kill_and_a_restart_and_exit_cleanly(tmp_path: Path, mod
         worker.start().wait_ready()
         for name in names:
             eventually(lambda name=name: states(cluster, name) == dict.fromkeys(names, "alive"))
+        # Heartbeats decide about a new incarnation until SWIM has seen it.
+        for name in names:
+            eventually(lambda name=name: _swim_status(cluster, name, 3))
         (row,) = (r for r in cluster.get("n1", "/swim/members").ok()["items"] if r["node_id"] == "w1")
         assert (row["incarnation"], row["state"], row["roles"]) == (2, "alive", ["worker"])
         assert worker.terminate() == 0
