@@ -61,15 +61,16 @@ class Machine:
 def machines(members: Iterable[Member], leases: Mapping[str, Sized]) -> list[Machine]:
     """Return one ``Machine`` per member. ``leases`` has each node's leased items, by lower-case node id.
 
-    Nodes that share a host report the same GPUs. Each GPU is listed once, under a running worker if there is one.
+    Nodes that share a host report the same GPUs. Each GPU is listed once, under a running worker if there is one,
+    and preferably one with a price.
     """
     found = [
         Machine(one, figure(one.resources.get("cost_per_hour")), len(leases.get(one.node_id.lower(), ())))
         for one in members
     ]
-    found.sort(key=lambda machine: (not machine.is_up, "worker" not in machine.member.roles, machine.member.node_id))
+    found.sort(key=lambda machine: (*_rank(machine), machine.member.node_id))
     by_uuid: dict[str, GpuUse] = {}
-    for machine in found:
+    for machine in sorted(found, key=lambda machine: (*_rank(machine), not machine.cost_per_hour)):
         for index, reported in enumerate(machine.member.gpus):
             fields = reported if isinstance(reported, Mapping) else {"name": reported}
             gpu, uuid = _gpu(index, fields), fields.get("uuid")
@@ -79,6 +80,10 @@ def machines(members: Iterable[Member], leases: Mapping[str, Sized]) -> list[Mac
             elif machine.is_up:
                 first.work_ids += gpu.work_ids
     return found
+
+
+def _rank(machine: Machine) -> tuple[bool, bool]:
+    return not machine.is_up, "worker" not in machine.member.roles
 
 
 def _gpu(index: int, fields: Mapping[str, Any]) -> GpuUse:

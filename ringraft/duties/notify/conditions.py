@@ -163,6 +163,6 @@ def of_disks(tables: Tables, files: Mapping[str, Any]) -> Iterator[Condition]:
             yield Condition("disk", keys, title, f"{one['detail']}; {one['fix']}", "files")
     for node in files["nodes"]:
         if node["is_short"] and node["is_up"]:
-            name, text = node["node_id"], f"It has {node['room_bytes'] / 2**30:.1f} GiB left for files."
+            name, text = node["node_id"], f"It has {node['room_bytes'] >> 20:,} MiB left for files."
             key, after_s = f"disk:{name.lower()}", 0.0 if name.lower() in tables.voters else WORKER_DISK_S
             yield Condition("disk", (key,), f"The disk of {name} is nearly full", text, "files", after_s)

@@ -10,7 +10,7 @@ from ringraft.duties.notify import conditions, groups
 from ringraft.duties.notify.conditions import Condition
 from ringraft.duties.notify.notices import Watch
 from ringraft.membership.base import MemberState
-from ringraft.membership.machines import GpuUse, Machine
+from ringraft.membership.machines import GpuUse, Machine, machines
 from ringraft.pools import status as pool_status
 from ringraft.rescue.generation import start_generation
 from ringraft.settings.tree import NotifySettings
@@ -209,6 +209,13 @@ def test_paid_idle_gpus_are_told_again_when_their_number_doubles():
     assert told[1] == "Idle for 15 minutes or more, at $0.80 an hour: w0, w1"
 
 
+def test_a_shared_idle_gpu_is_paid_for_if_any_worker_of_its_host_has_a_price():
+    shared = {"state": MemberState.ALIVE, "roles": ["worker"], "gpus": [{"uuid": "GPU-1", "percent": 0, "idle_s": 900}]}
+    members = [SimpleNamespace(node_id=n, resources={"cost_per_hour": c}, **shared) for n, c in (("a", None), ("b", 2))]
+    (told,) = conditions.of_gpus(machines(members, {}), SETTINGS)
+    assert told.text == "Idle for 15 minutes or more, at $2.00 an hour: b"
+
+
 def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
     faults = {(name, "t"): WorkerFaultRecord(name, "t", 1, 1, error="no GPU", suspensions=int(name)) for name in "012"}
     tables = SimpleNamespace(worker_faults=faults, voters={name: row(name, 7) for name in ("n1", "n2", "n3")})
@@ -220,7 +227,7 @@ def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
     queue, present = Told(), [*conditions.of_nodes(tables, up, SETTINGS), *conditions.of_disks(tables, disks)]
     workers, disk, voter = queue.after(0, present) + queue.after(30_000, present)
     assert workers.title == "Worker 1 is out of service, and 1 more" and workers.text.count("no GPU") == 2
-    assert "A disk is filling up" in disk.text and "n1 is nearly full: It has 0.5 GiB" in disk.text
+    assert "A disk is filling up" in disk.text and "n1 is nearly full: It has 512 MiB" in disk.text
     assert voter.title == "Voter n3 is down" and "2 of 3 voters are up. If another" in voter.text
     queue.watch = Watch(SETTINGS.clear_s)
     assert queue.after(0) + queue.after(30 * MINUTE_MS) == []
