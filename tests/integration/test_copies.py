@@ -16,9 +16,9 @@ POOL = {"name": "cheap", "gpu": "RTX 4090", "price_max_per_hour": 0.45, "image":
 
 
 @contextlib.contextmanager
-def cluster_in(directory, *flags):
+def cluster_in(directory, *flags, voters=1):
     directory.mkdir()
-    with contextlib.closing(Loops(directory, *flags, voters=1, environment=SECURED)) as cluster:
+    with contextlib.closing(Loops(directory, *flags, voters=voters, environment=SECURED)) as cluster:
         cluster.headers = {"Authorization": f"Bearer {SECRET}"}
         yield cluster
 
@@ -78,6 +78,21 @@ def test_a_copy_of_a_data_directory_at_another_address_leaves_the_originals_mach
         assert server.count("delete") == 0
         copy.cli("pool", "resume", "cheap")
         eventually(lambda: len(server.market.rentals) == 1, WAIT_S)
+
+
+def test_three_voters_that_move_at_once_pause_their_pools(tmp_path):
+    with (
+        stand_in("runpod", tmp_path / "provider", boots=False) as server,
+        cluster_in(tmp_path / "a", *server.flags, voters=3) as original,
+        cluster_in(tmp_path / "b", *server.flags, voters=3) as copy,
+    ):
+        original.start().post("n1", "/pools", POOL | {"provider": "runpod", "machines_min": 1}).ok()
+        eventually(lambda: server.market.rentals, WAIT_S)
+        original.close()
+        for name in original.nodes:
+            shutil.copytree(tmp_path / "a" / name, tmp_path / "b" / name)
+        copy.start()
+        assert "may be a copy" in eventually(lambda: problems(copy).get("pool_paused"), WAIT_S)
 
 
 @pytest.mark.parametrize("name", ["vast", "runpod"])

@@ -206,6 +206,21 @@ def test_a_recovered_cluster_keeps_its_machine_and_a_restored_one_lets_it_end_it
         assert "ending this machine" in "".join(path.read_text() for path in tmp_path.rglob("output.log"))
 
 
+def test_a_machine_that_is_given_back_under_another_accounts_key_ends_itself_and_stays_listed(tmp_path, releases):
+    with (
+        provider_of("vast", tmp_path, releases) as provider,
+        cluster_of(tmp_path, *provider.flags, voters=1) as cluster,
+    ):
+        cluster.add_pool(**provider.fields, machines_min=1, machines_max=1, worker=WORKER)
+        wait_for(cluster.running)
+        market = provider.market
+        market.key, market.user_id, market.list_delay_s = f"{market.key}2", market.user_id + 1, 10**6
+        (tmp_path / "provider" / "vast.key").write_text(market.key)
+        cluster.cli("pool", "remove", "cheap")
+        wait_for(lambda: not provider.labels())
+        assert [one["code"] for one in cluster.pool()["problems"]][-1] == "pool_other_account"
+
+
 def test_a_machine_whose_worker_refuses_its_settings_is_given_back_with_the_reason(tmp_path, releases):
     with (
         provider_of("vast", tmp_path, releases) as provider,
