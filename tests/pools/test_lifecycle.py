@@ -351,7 +351,8 @@ async def test_a_copy_of_the_data_directories_at_other_addresses_touches_no_mach
     assert len(world.market.requests) == 2 and not world.problems()
     copy.done(ops.ControlPool("cheap", "pause"))
     copy.add_pool(name="more")
-    assert "may be a copy" in copy.do(ops.ControlPool("cheap", "remove")).detail
+    for action in ("remove", "forget"):
+        assert "may be a copy" in copy.do(ops.ControlPool("cheap", action)).detail
     for name in ("cheap", "more"):
         assert "no voter is left at 10.203.0.1:8770, so this cluster may be a copy" in copy.verdict(name).detail
         copy.done(ops.ControlPool(name, "resume"))

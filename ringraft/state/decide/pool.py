@@ -89,8 +89,9 @@ def control(tables: Tables, op: ops.ControlPool, at: EntryContext) -> Decision |
     key, data = ("pool", op.name), {"pool": op.name, "by": op.by}
     if op.action in ("remove", "forget"):
         machines = machines_of(tables, op.name)
-        if machines and op.action == "remove" and pool.hold == MOVED:
-            fix = f"if the original is gone, run ringraft pool resume {op.name} first; in a copy, add --force"
+        # The pause would go with the pool, and the next pool would give back the original's machines.
+        if pool.hold == MOVED:
+            fix = f"in a copy, leave it paused; if the original is gone, run ringraft pool resume {op.name} first"
             return Rejected("conflict", f"this cluster may be a copy, and its machines the original's: {fix}")
         if machines and op.action == "remove":
             return _answer(tables, at, "removing", op.name, {key: replace(pool, state=REMOVING, why="")}, [])
