@@ -302,7 +302,7 @@ class Bully:
         until_s = access.clock.monotonic_s() + deadline_s
         try:
             await access.transfer(to, deadline_s)
-        except ProposalError:
+        except (ProposalError, asyncio.CancelledError):
             self._core.end_backoff()
             access.soon()
             raise

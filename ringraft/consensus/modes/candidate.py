@@ -373,9 +373,12 @@ class LeaseCandidate:
     # Releasing
 
     def release(self, now_ms: int, view: LogView, reason: str, backoff_ms: int) -> None:
-        """Release the lease and back off for ``backoff_ms``."""
-        self._release(now_ms, view, reason)
-        self._backoff_until_ms = now_ms + backoff_ms
+        """Stop holding the lease, for a transfer of Raft leadership, and back off for ``backoff_ms``.
+
+        The voters keep their grants, which become void once another node is the Raft leader. If they were freed now, a
+        third node could take the lease before the transfer has succeeded or failed.
+        """
+        self._back_off(now_ms, view, reason, backoff_ms)
 
     def end_backoff(self) -> None:
         """Allow this node to compete for the lease again at once."""
@@ -384,10 +387,13 @@ class LeaseCandidate:
     def _release(self, now_ms: int, view: LogView, reason: str) -> None:
         for voter in view.voters:
             self._send(voter, Release(self._number))
-        self._leave(reason)
         # Each voter backs off for a different time, so that two candidates do not keep splitting the grants.
         place = view.voters.index(self.node_id) if self.node_id in view.voters else 0
         backoff_ms = self._times.election_ms * (len(view.voters) + place) // max(1, len(view.voters))
+        self._back_off(now_ms, view, reason, backoff_ms)
+
+    def _back_off(self, now_ms: int, view: LogView, reason: str, backoff_ms: int) -> None:
+        self._leave(reason)
         self._backoff_until_ms, self._has_released = now_ms + backoff_ms, True
         self._eligible_since_ms = now_ms if view.is_eligible else None
 

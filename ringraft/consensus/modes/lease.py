@@ -130,7 +130,7 @@ class ElectionCore:
         return answer
 
     def release(self, now_ms: int, view: LogView, reason: str, *, backoff_ms: int) -> Effects:
-        """Release the lease and back off for ``backoff_ms``."""
+        """Stop holding the lease, for a transfer of Raft leadership, and back off for ``backoff_ms``."""
         self.candidate.release(now_ms, view, reason, backoff_ms)
         return self._effects()
 

@@ -327,6 +327,7 @@ def test_a_transfer_to_a_voter_that_reaches_no_majority_is_refused_and_deposes_n
             await c.until(lambda: c.leader_now() == "n1", 30)
             await c.write("a")
             await c.converged()
+            await asyncio.sleep(3)  # The backoffs of the first election run out.
             before = terms(c)
             cut = {pair for other in ("n3", "n4", "n5") for pair in (("n2", other), (other, "n2"))}
             if is_noticed:
