@@ -16,13 +16,17 @@ from tests.integration.cluster import Cluster
 from tests.node.processes import free_ports
 
 VERBOSE_PROGRAM = """
-import time
-for i in range(30):
-    for j in range(1000):
-        print(i * 1000 + j, 'x' * 40)
-    time.sleep(0.05)
+import json, os, time
+seen = json.load(open(os.environ["RINGRAFT_ITEM_FILE"]))["config"]["seen"]
+for i in range(30_000):
+    print(i, 'x' * 40)
+    while i % 10_000 == 9_999 and not os.path.exists(f"{seen}/{i}"):
+        time.sleep(0.01)
 """
-"""A program that prints 1.4 MiB, which is more than the cluster stores of an attempt's output."""
+"""A program that prints 1.4 MiB, which is more than the cluster stores of an attempt's output.
+
+After each third it waits for the reader, who would otherwise miss lines on a slow machine.
+"""
 
 EXECUTORS = {
     "t-verbose": {"command": [sys.executable, "-uc", VERBOSE_PROGRAM]},

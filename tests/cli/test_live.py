@@ -7,15 +7,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.kit import Command
+from tests.cli.kit import Command, start_process, stop_process
 
 
-def test_followed_output_has_each_line_once_beyond_the_stored_size(live: Command) -> None:
-    work_id = live("work", "add", "t-verbose")[1].strip()
-    code, out, err = live("work", "logs", "-f", work_id)
-    assert (code, err) == (0, "")
-    numbers = [int(line.split()[0]) for line in out.splitlines()[1:]]  # The first line may be incomplete.
-    assert numbers == list(range(numbers[0], 30_000))
+def test_followed_output_has_each_line_once_beyond_the_stored_size(live_cluster, tmp_path: Path) -> None:
+    work_id = live_cluster.add(work_type="t-verbose", config={"seen": str(tmp_path)})
+    follower = start_process(tmp_path, "work", "logs", "-f", work_id, "--addr", live_cluster.nodes["n1"].url)
+    try:
+        for number in range(30_000):
+            assert follower.stdout.readline() == f"{number} {'x' * 40}\n"
+            if number % 10_000 == 9_999:
+                (tmp_path / str(number)).touch()
+        assert (follower.stdout.read(), follower.wait()) == ("", 0)
+        assert (tmp_path / "started.log").read_text() == ""
+    finally:
+        stop_process(follower)
 
 
 @pytest.mark.parametrize(("text", "expected"), [("node: {port: 9000}", 0), ("node: {prot: 9000}", 1), (None, 255)])
