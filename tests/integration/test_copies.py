@@ -114,7 +114,8 @@ def test_a_pool_waits_for_a_key_of_its_account_and_takes_any(name, tmp_path):
         first = (market.user_id, market.rentals, market.history)
         change_key(market.user_id + 1, {}, [])
         eventually(lambda: "pool_other_account" in problems(cluster), WAIT_S)
-        assert "a key of the first account" in " ".join(cluster.cli("status").stdout.split())
+        for command in (["status"], ["pool", "show", "cheap"]):
+            assert "a key of the first account" in " ".join(cluster.cli(*command).stdout.split())
         cluster.cli("pool", "remove", "cheap")
         change_key(*first)
         eventually(lambda: not cluster.get("n1", "/pools").ok()["items"], 3 * WAIT_S)

@@ -215,11 +215,17 @@ async def show(target: Target, name: str) -> int:
     return ExitCode.OK
 
 
+def _only_repeats(problem: Answer, why: Answer) -> bool:
+    """Whether a problem adds nothing to why the pool is not growing: no other cause, and no next step that it lacks."""
+    is_same = why["detail"].rpartition(": ")[2] in problem["detail"]
+    return is_same and (bool(why["fix"]) or problem["fix"] == f"see ringraft pool show {problem['pool']}")
+
+
 def _fields(found: Answer) -> list[tuple[str, Any]]:
     why, limit, budget = found["not_growing"], found["price_max_per_hour"], found["budget"]
     gpus = f", {found['gpu_count']} x {found['gpu'] or 'any GPU'}" if found["gpu_count"] else ""
     counts = f"{found['machine_count']} ({found['running_count']} running)"
-    others = [one for one in found["problems"] if why is None or why["detail"].rpartition(": ")[2] not in one["detail"]]
+    others = [one for one in found["problems"] if why is None or not _only_repeats(one, why)]
     return [
         ("pool", f"{found['name']} ({found['provider']}{gpus})"),
         ("state", found["state"]),
