@@ -13,6 +13,7 @@ from ringraft.state.pools import (
     DELETING,
     ENDED,
     MICROS,
+    MOVED,
     REMOVING,
     RUNNING,
     STARTING,
@@ -27,6 +28,8 @@ from ringraft.state.view import rfc3339
 BUDGET_WARNED: Final = 0.8
 DELETION_MS: Final = 300_000
 """A deletion that is not confirmed within this time is a problem."""
+DOWN_MS: Final = 120_000
+"""A worker that has been down for this long is not just restarting, and its machine is a problem."""
 NAMES_MAX: Final = 3
 
 
@@ -50,6 +53,8 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
         if record.state == PAUSED and record.why:
             fix = f"when that is settled, run ringraft pool resume {name}"
             yield PoolProblem(name, "pool_paused", True, f"pool {name} is paused: {record.why}", fix)
+        if record.hold != MOVED and (down := [one for one in machines if _is_down(tables, one, wall_ms)]):
+            yield _workers_down(record, down)
         budget, spend = record.order.budget_micros, spend_of(tables, record, wall_ms)
         if budget is not None and spend >= BUDGET_WARNED * budget and record.state != REMOVING:
             detail = f"pool {name} has spent {dollars(spend / MICROS)} of its budget of {dollars(budget / MICROS)}"
@@ -60,6 +65,23 @@ def conditions(tables: Tables, wall_ms: int) -> Iterator[PoolProblem]:
                 rate = sum(one.price_micros for one in machines)
                 left = f"; the rest lasts {_about((budget - spend) / rate)}" if rate else ""
                 yield PoolProblem(name, "pool_budget_low", False, detail + left, fix)
+
+
+def _is_down(tables: Tables, machine: MachineRecord, wall_ms: int) -> bool:
+    node = tables.nodes.get(machine.node_id) if machine.state == RUNNING else None
+    return node is not None and not node.is_up and wall_ms - node.changed_wall_ms >= DOWN_MS
+
+
+def _workers_down(record: PoolRecord, machines: Sequence[MachineRecord]) -> PoolProblem:
+    count = "1 machine" if len(machines) == 1 else f"{len(machines)} machines"
+    detail = f"pool {record.name} has {count} whose worker is down ({_listed([one.node_id for one in machines])})"
+    if rate := sum(one.price_micros for one in machines):
+        detail += f", at {dollars(rate / MICROS)} an hour"
+    fix = (
+        "see the machine's log at the provider, and check that it can reach the voters' addresses; it is given back "
+        f"at the latest after boot_timeout_s ({pool_of(record.order).boot_timeout_ms / 1000:g} s)"
+    )
+    return PoolProblem(record.name, "pool_worker_down", False, detail, fix)
 
 
 def other_account(record: PoolRecord, machines: Sequence[MachineRecord], voter: str) -> PoolProblem:
@@ -84,9 +106,12 @@ def outdated(tables: Tables, record: PoolRecord) -> Iterator[PoolProblem]:
     """The machines that run an older pool.yaml. That may be meant, so only the pool's own view tells of them."""
     if names := [one.node_id for one in machines_of(tables, record.name) if is_outdated(record, one)]:
         count = "1 machine runs" if len(names) == 1 else f"{len(names)} machines run"
-        listed = ", ".join(names[:NAMES_MAX]) + (", …" if len(names) > NAMES_MAX else "")
         fix = f"to replace one once its items have ended, run ringraft node drain {names[0]}"
-        yield PoolProblem(record.name, "pool_outdated", False, f"{count} an older pool.yaml ({listed})", fix)
+        yield PoolProblem(record.name, "pool_outdated", False, f"{count} an older pool.yaml ({_listed(names)})", fix)
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMES_MAX]) + (", …" if len(names) > NAMES_MAX else "")
 
 
 def _about(hours: float) -> str:

@@ -363,6 +363,24 @@ async def test_a_copy_of_the_data_directories_at_other_addresses_touches_no_mach
 
 
 @simulated
+async def test_a_machine_that_is_paid_for_while_its_worker_stays_down_is_a_problem_until_it_is_given_back(world):
+    world.add_pool(machines_min=1, machines_max=1, boot_timeout_s=200)
+    await world.until(lambda: world.states() == ["running"], 60)
+    [machine] = world.machines()
+    del world.workers[machine.node_id]
+    world.done(ops.NodeStatus(machine.node_id, 1, False))
+    await world.after(110)
+    assert not world.problems(), "it may be restarting"
+    await world.after(15)
+    [problem] = world.problems().values()
+    assert (problem.code, problem.is_urgent) == ("pool_worker_down", False)
+    assert f"1 machine whose worker is down ({machine.node_id}), at $0." in problem.detail
+    assert "boot_timeout_s (200 s)" in problem.fix
+    await world.until(lambda: not world.market.live(machine.label), 90)
+    assert not world.problems()
+
+
+@simulated
 async def test_a_leader_that_has_moved_while_another_voter_stayed_is_no_copy(world):
     voters = [VoterRecord(f"v{number}", f"10.203.0.{number}:8770", is_voter=True) for number in (1, 2)]
     world.done(ops.FormVoters("f1", tuple(voters)))

@@ -33,8 +33,9 @@ POOL_TITLES: Final = {
     "pool_other_account": "has machines of another account",
     "pool_no_offer": "finds no machine to rent",
     "pool_queue_stuck": "has a machine that is stuck",
+    "pool_worker_down": "has a machine whose worker is down",
 }
-POOL_PASSING_CODES: Final = ("pool_provider", "pool_no_offer")
+POOL_PASSING_CODES: Final = ("pool_provider", "pool_no_offer", "pool_worker_down")
 """Unless they are urgent, these often pass by themselves, and are told only after ``notify.stuck_s``."""
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
 FORECAST_CLEAR_S: Final = 21_600.0
